@@ -12,7 +12,7 @@ To share locks between processes, run a cluster and call :func:`connect` in each
 Keys are ``str`` or ``bytes``. All of Tenure's exceptions derive from :class:`Error`.
 ``docs/guarantees.md`` describes the guarantees and their limits.
 
-Less common names are in submodules such as :mod:`tenure.errors`, :mod:`tenure.types` and
+Less common names are in submodules such as :mod:`tenure.errors`, :mod:`tenure.replica` and
 :mod:`tenure.shards`. All modules are loaded on first use.
 """
 
@@ -112,6 +112,7 @@ _SUBMODULES = (
     "orchestrator",
     "plug",
     "recovery",
+    "replica",
     "shards",
     "statements",
     "status",
@@ -133,6 +134,7 @@ if TYPE_CHECKING:
     from tenure import orchestrator as orchestrator
     from tenure import plug as plug
     from tenure import recovery as recovery
+    from tenure import replica as replica
     from tenure import shards as shards
     from tenure import statements as statements
     from tenure import status as status

@@ -5,59 +5,84 @@ It wraps :mod:`tenure.shards`, which defines the terms host, group, migration an
 
 from __future__ import annotations
 
-import inspect
+import asyncio
+import math
 from collections.abc import Iterable
 from datetime import datetime
+from functools import partial
 from typing import Any
 
-from tenure._aio_orchestrator import on_loop
-from tenure._aio_threads import to_thread
-from tenure._core import Permit
+from tenure._aio_grant import on_loop
+from tenure._aio_replica import CopyPermit, WritePermit
+from tenure._aio_threads import open_in_thread, to_thread, wait_for_event
 from tenure._noncopyable import NonCopyable
+from tenure._settings import milliseconds
 from tenure._typing import Self
-from tenure.enums import WriteClass
-from tenure.shards import METHODS, SLOTS, ReadDecision, ShardLocation, ShardRead
+from tenure.enums import EventKind, WriteClass
+from tenure.node import Node as _SyncNode
+from tenure.replica import GroupStatus, Position
+from tenure.shards import SLOTS, ReadDecision, Routing, ShardLocation, ShardRead
 from tenure.shards import Shards as _SyncShards
-from tenure.types import Duration, Key
+from tenure.types import Duration, Event, Key
 
-
-class Host:
-    """Adapts a shard host so that its coroutine methods run on the current event loop."""
-
-    def __init__(self, host: object) -> None:
-        for name in (*METHODS, "load"):
-            method = getattr(host, name, None)
-            if method is not None:
-                setattr(
-                    self, name, on_loop(method) if inspect.iscoroutinefunction(method) else method
-                )
+_CLOSE_CHECK_S = 0.2
+"""Interval at which a waiting task checks whether the service has been closed, in seconds."""
 
 
 class Shards(NonCopyable):
-    """A node's sharding service. An async context manager that closes it.
+    """A node's sharding service. An async context manager that starts and closes it.
 
     Methods that may block are coroutines. The host's methods may be coroutine functions, which run
     on the loop that opened the service. See :class:`tenure.shards.Shards`.
     """
 
-    def __init__(self, shards: _SyncShards) -> None:
+    def __init__(self, node: _SyncNode, shards: _SyncShards) -> None:
+        self._node = node
         self._sync = shards
 
-    def enter(self, shard: int, *others: int) -> Permit:
-        """Admits a write to a shard: ``with shards.enter(shard) as permit:``.
+    def start(self) -> None:
+        """Registers the node and starts calling the host. No callback runs before this."""
+        self._sync.start()
+
+    def enter(self, *shards: int) -> WritePermit:
+        """Admits a client's write to shards of one group: ``with shards.enter(shard) as permit:``.
 
         The block may contain ``await``. See :meth:`tenure.shards.Shards.enter`.
         """
-        return self._sync.enter(shard, *others)
+        return WritePermit(self._sync.enter(*shards))
+
+    def enter_all(self, group: str) -> WritePermit:
+        """Admits a client's write to all shards of a group, such as ``FLUSHALL``.
+
+        See :meth:`tenure.shards.Shards.enter_all`.
+        """
+        return WritePermit(self._sync.enter_all(group))
 
     def enter_group(
         self, group: str, write_class: WriteClass | str = WriteClass.DEFERRABLE
-    ) -> Permit:
-        """Admits an internal write to a group, such as an incoming batch of a copy.
+    ) -> WritePermit:
+        """Admits an internal write to a group, such as the deletions of ``drop_shards``.
 
         See :meth:`tenure.shards.Shards.enter_group`.
         """
-        return self._sync.enter_group(group, write_class)
+        return WritePermit(self._sync.enter_group(group, write_class))
+
+    async def enter_copy(
+        self, migration: int, epoch: int, *, timeout: Duration = 10.0
+    ) -> CopyPermit:
+        """Admits a batch of copied data: ``with await shards.enter_copy(id, epoch) as permit:``.
+
+        See :meth:`tenure.shards.Shards.enter_copy`.
+        """
+        enter = partial(self._sync.enter_copy, migration, epoch, timeout=timeout)
+        return CopyPermit(await open_in_thread(enter, lambda permit: permit.leave()))
+
+    def confirmed(self, group: str, replica_id: int, position: Position) -> None:
+        """Records, on the primary of a ``sync`` group, that a replica has the log to ``position``.
+
+        See :meth:`tenure.replica.Replica.confirmed`.
+        """
+        self._sync.confirmed(group, replica_id, position)
 
     def check(self, shard: int) -> int:
         """Returns a version that stays constant while this node may serve reads of the shard.
@@ -66,26 +91,48 @@ class Shards(NonCopyable):
         """
         return self._sync.check(shard)
 
-    def acks(self, group: str) -> list[str]:
-        """Returns the replicas that must acknowledge a write. Call it on the group's primary.
-
-        See :meth:`tenure.shards.Shards.acks`.
-        """
-        return self._sync.acks(group)
-
-    async def may_copy(self, migration: int, epoch: int) -> None:
-        """Checks, on the target of a copy, that an incoming batch may be written.
-
-        See :meth:`tenure.shards.Shards.may_copy`.
-        """
-        await to_thread(self._sync.may_copy, migration, epoch)
-
     async def locate(self, shard: int | Key) -> ShardLocation:
-        """Returns where to route requests for a shard.
-
-        See :meth:`tenure.shards.Shards.locate`.
-        """
+        """Returns the primary that serves a shard. See :meth:`tenure.shards.Shards.locate`."""
         return await to_thread(self._sync.locate, shard)
+
+    def redirect(self, shard: int | Key) -> ShardLocation | None:
+        """Returns where to send a request that this node has rejected, or ``None`` to hold it.
+
+        See :meth:`tenure.shards.Shards.redirect`.
+        """
+        return self._sync.redirect(shard)
+
+    async def routing(self) -> Routing:
+        """Returns the shard ranges and the groups, from this node's copy of the routing table."""
+        return await to_thread(self._sync.routing)
+
+    def routing_version(self) -> int:
+        """Returns a number that increases with every ``routing_changed`` event."""
+        return self._sync.routing_version()
+
+    async def wait_routing(self, version: int, *, timeout: Duration | None = None) -> int:
+        """Waits until the routing version exceeds ``version``, and returns the current version.
+
+        The wait occupies no thread. See :meth:`tenure.shards.Shards.wait_routing`.
+        """
+        loop, changed = asyncio.get_running_loop(), asyncio.Event()
+        seconds = math.inf if timeout is None else milliseconds("timeout", timeout) / 1e3
+        deadline = loop.time() + seconds
+
+        def wake(event: Event) -> None:
+            if event.kind is EventKind.ROUTING_CHANGED:
+                changed.set()
+
+        unsubscribe = self._node.on_event(on_loop(loop, wake))
+        try:
+            while (current := self._sync.wait_routing(version, timeout=0)) <= version:
+                if (remaining := deadline - loop.time()) <= 0:
+                    break
+                await wait_for_event(changed, min(remaining, _CLOSE_CHECK_S))
+                changed.clear()
+            return current
+        finally:
+            unsubscribe()
 
     async def begin_read(self, level: str) -> ShardRead:
         """Starts a read on any replica of a shard's group.
@@ -94,7 +141,7 @@ class Shards(NonCopyable):
         """
         return await to_thread(self._sync.begin_read, level)
 
-    async def may_read(self, read: ShardRead, shard: int, applied: int) -> ReadDecision:
+    async def may_read(self, read: ShardRead, shard: int, applied: Position) -> ReadDecision:
         """Decides whether this replica may serve a read.
 
         See :meth:`tenure.shards.Shards.may_read`.
@@ -145,6 +192,23 @@ class Shards(NonCopyable):
         """
         await to_thread(self._sync.wait, migration, timeout=timeout)
 
+    async def switchover(
+        self, group: str, to: str | None = None, *, timeout: Duration = 30.0
+    ) -> str:
+        """Switches a group over to ``to``, or to any in-sync replica. Returns the new primary.
+
+        Cancelling the call does not cancel the switchover. See
+        :meth:`tenure.shards.Shards.switchover`.
+        """
+        return await to_thread(self._sync.switchover, group, to, timeout=timeout)
+
+    async def resign(self, group: str, to: str | None = None, *, timeout: Duration = 30.0) -> str:
+        """Like :meth:`switchover`, but called on the primary, so it needs no ``admin`` permission.
+
+        See :meth:`tenure.shards.Shards.resign`.
+        """
+        return await to_thread(self._sync.resign, group, to, timeout=timeout)
+
     async def evacuate(self, node: str, *, timeout: Duration | None = 60.0) -> None:
         """Moves all primaries off a node and waits for completion. :meth:`restore` undoes it.
 
@@ -176,8 +240,8 @@ class Shards(NonCopyable):
         """Returns the shard ranges, each with its group, primary and the primary's address."""
         return await to_thread(self._sync.ranges)
 
-    async def groups(self) -> list[dict[str, Any]]:
-        """Returns the groups with their primaries and replicas."""
+    async def groups(self) -> list[GroupStatus]:
+        """Returns the status of all groups. See :meth:`tenure.shards.Shards.groups`."""
         return await to_thread(self._sync.groups)
 
     async def nodes(self) -> list[dict[str, Any]]:
@@ -196,13 +260,14 @@ class Shards(NonCopyable):
         return await to_thread(self._sync.explain, name, migration)
 
     async def close(self, *, timeout: Duration = 5.0) -> None:
-        """Closes the gates of all groups, and releases their leases after the last write.
+        """Leaves the groups gracefully. No callback runs after this returns.
 
         See :meth:`tenure.shards.Shards.close`.
         """
         await to_thread(self._sync.close, timeout=timeout)
 
     async def __aenter__(self) -> Self:
+        self._sync.__enter__()
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -26,25 +26,32 @@ LOCK_OPTIONS = """\
 - ``metadata``: up to 1024 bytes that ``holder()`` and watches report.
 """
 
-SHARD_OPTIONS = """\
+REPLICA_OPTIONS = """\
 - ``address``: address at which the host serves clients and replication.
 - ``labels``: node labels. A group's replicas are spread across distinct values of ``zone``.
-- ``weight``: relative capacity. An ordinary node has 1000.
-- ``max_groups``: maximum number of groups on this node. 0 means no limit.
-- ``groups``: groups for which the host already has data. The data is deleted if the node is
-  no longer a replica.
 - ``lease_ttl``: TTL of a primary's lease. Default 2 s.
+- ``lag``: the lag limit. A replica that lags further is removed from the in-sync set.
+  Default 1 s in ``sync`` groups, whose writes wait this long, and 5 s in ``async`` groups.
+- ``callback_timeout``: deadline of a callback, including its repetitions after
+  ``AgainError``. Default 10 s.
+- ``switchover_timeout``: a switchover is cancelled if the successor has not caught up within
+  this time. Default 5 s.
+- ``unreachable``: time after which a migration to an unreachable node is aborted. Default 30 s.
+- ``replace_after``: time after which a replica without a session is replaced. Default 5 min.
+"""
+
+SHARD_OPTIONS = f"""\
+{REPLICA_OPTIONS}\
+- ``weight``: relative capacity. An ordinary node has 1000.
+- ``max_groups``: maximum number of groups on this node. 0 means no limit. Default 1, which
+  suits a host with a single log.
+- ``max_ranges``: maximum number of shard ranges in a migration from or to this node.
+  Default 64.
 - ``copies``: maximum concurrent shard copies out of a group, and into a group.
-- ``lag_bytes``: a migration may start its cutover, which pauses writes and changes the
-  shards' owner, once at most this many bytes remain to be copied.
-- ``pause``: maximum write pause of the first cutover attempt.
+- ``pause``: maximum write pause of the first cutover attempt. The cutover is the step of a
+  migration that changes the shards' owner.
 - ``pause_max``: maximum write pause of later cutover attempts.
 - ``abort_after``: time without progress after which a migration is rolled back.
-- ``unreachable``: time after which a migration to an unreachable target is aborted.
-- ``lag``: how long writes wait for a lagging replica before that replica is removed from
-  the in-sync set, the replicas that must acknowledge each write.
-- ``lead``: time limit for the host to prepare to become primary.
-- ``replace_after``: time after which an unreachable replica is replaced. Default 5 min.
 - ``balance``: interval of load measurement and rebalancing. Default 30 s.
 - ``balance_weights``: weights of the components of a shard's load: ``bytes``, ``requests``,
   ``cpu`` and ``count``.

@@ -14,11 +14,10 @@ from typing import Any, Protocol
 
 from tenure._inbox import after_nodes_close
 from tenure._log import log
-from tenure._threads import Flag, native, start
+from tenure._threads import Flag, native, now, start
 
-_MAX_THREADS = 256
 _IDLE_TIMEOUT_S = 10.0
-_EXIT_TIMEOUT_S = 1.0
+EXIT_TIMEOUT_S = 1.0
 
 
 class Calls(Protocol):
@@ -37,6 +36,8 @@ class Calls(Protocol):
 class CallRunner:
     """Thread pool that calls one application object. Threads start on demand."""
 
+    _max_threads: float = 256
+
     def __init__(self, calls: Calls, thread: str) -> None:
         self._calls = calls
         self._name = thread
@@ -49,7 +50,7 @@ class CallRunner:
         raise NotImplementedError
 
     def _start(self) -> None:
-        if len(self._running) >= _MAX_THREADS:
+        if len(self._running) >= self._max_threads:
             return
         try:
             start(self._run, self._name)
@@ -70,13 +71,12 @@ class CallRunner:
             del self._running[current]
             exited.set()
 
-    def close(self) -> None:
-        """Fails all further calls and stops the threads, except those stuck in a callback."""
+    def close(self, timeout: float = EXIT_TIMEOUT_S) -> bool:
+        """Fails all further calls. Returns whether the other threads exit within ``timeout``."""
         self._calls.close()
-        current, running = native("get_ident")(), self._running.copy()
-        for thread, exited in running.items():
-            if thread != current:
-                exited.wait(_EXIT_TIMEOUT_S / len(running))
+        current, deadline = native("get_ident")(), now() + timeout
+        others = [exited for thread, exited in self._running.copy().items() if thread != current]
+        return all(exited.wait(max(deadline - now(), 0.0)) for exited in others)
 
 
 _runners: weakref.WeakSet[CallRunner] = weakref.WeakSet()

@@ -23,10 +23,11 @@ from tenure._aio_grant import Grant, Grants, Lost, on_loop
 from tenure._aio_granter import Granter
 from tenure._aio_locks import Lock
 from tenure._aio_orchestrator import Orchestrator, Task
-from tenure._aio_shards import Host, Shards
+from tenure._aio_replica import CopyPermit, Host, Replica, WritePermit
+from tenure._aio_shards import Shards
 from tenure._aio_threads import open_in_thread, to_thread
 from tenure._aio_watch import LeaderWatch, PeerWatch, Watch
-from tenure._help import GATE_SETTINGS, NODE_SETTINGS, SHARD_OPTIONS, with_options
+from tenure._help import GATE_SETTINGS, NODE_SETTINGS, REPLICA_OPTIONS, SHARD_OPTIONS, with_options
 from tenure._noncopyable import NonCopyable
 from tenure._options import GateOptions, NodeOptions
 from tenure._paging import iterate_async
@@ -38,7 +39,8 @@ from tenure.errors import MisuseError
 from tenure.gate import Permit, Verdict
 from tenure.granter import IssuedLease
 from tenure.plug import LockService
-from tenure.shards import ShardOptions
+from tenure.replica import REPLICA_METHODS, ReplicaOptions
+from tenure.shards import SHARD_METHODS, ShardOptions
 from tenure.statements import StatementResult
 from tenure.statements import Statements as _SyncStatements
 from tenure.status import NodeStatus
@@ -70,6 +72,7 @@ __all__ = [
     "Candidate",
     "Catalog",
     "CatalogChange",
+    "CopyPermit",
     "Election",
     "Gate",
     "Grant",
@@ -83,12 +86,14 @@ __all__ = [
     "Orchestrator",
     "PeerWatch",
     "Permit",
+    "Replica",
     "Session",
     "Shards",
     "Statements",
     "Task",
     "Verdict",
     "Watch",
+    "WritePermit",
     "connect",
 ]
 
@@ -324,15 +329,25 @@ class Node(LocksAndElections):
         )
         return Orchestrator(orchestrator, self._may_block)
 
+    @with_options(REPLICA_OPTIONS)
+    async def replica(self, group: str, host: object, **options: Unpack[ReplicaOptions]) -> Replica:
+        """Opens this node's replica of ``group``. See :meth:`tenure.Node.replica`.
+
+        The host's methods may be coroutine functions.
+        """
+        adapter: Any = Host(host, REPLICA_METHODS)
+        open_ = partial(self._sync.replica, group, adapter, **options)
+        return Replica(await open_in_thread(open_, lambda replica: replica.close()))
+
     @with_options(SHARD_OPTIONS)
     async def shards(self, host: object | None = None, **options: Unpack[ShardOptions]) -> Shards:
         """Opens the sharding service on this node. See :meth:`tenure.Node.shards`.
 
         The host's methods may be coroutine functions.
         """
-        adapter: Any = None if host is None else Host(host)
+        adapter: Any = None if host is None else Host(host, (*SHARD_METHODS, "load"))
         open_ = partial(self._sync.shards, adapter, **options)
-        return Shards(await open_in_thread(open_, lambda shards: shards.close()))
+        return Shards(self._sync, await open_in_thread(open_, lambda shards: shards.close()))
 
     def catalog(
         self,

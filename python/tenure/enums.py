@@ -6,6 +6,7 @@ Each member is a ``str`` equal to its name in JSON and logs. Arguments accept ei
 import enum
 
 __all__ = [
+    "CopyOutcome",
     "DenialReason",
     "EventKind",
     "GateMode",
@@ -127,6 +128,7 @@ class DenialReason(_StrEnum):
     - ``AWAY``: another group owns the shard.
     - ``FROZEN``: writes to the shard are paused while a migration changes its owner (the cutover).
     - ``UNKNOWN_SHARD``: the shard does not exist.
+    - ``MIGRATING``: a write to all shards of a group is not possible during a migration.
     """
 
     NEVER_GRANTED = "never_granted"
@@ -143,6 +145,21 @@ class DenialReason(_StrEnum):
     AWAY = "away"
     FROZEN = "frozen"
     UNKNOWN_SHARD = "unknown_shard"
+    MIGRATING = "migrating"
+
+
+class CopyOutcome(_StrEnum):
+    """How a copy of shards ended.
+
+    - ``COMPLETED``: the target owns the shards.
+    - ``ABORTED``: the migration was aborted, and the source keeps the shards.
+    - ``INTERRUPTED``: this node is no longer the source's primary. The next primary may resume the
+      migration.
+    """
+
+    COMPLETED = "completed"
+    ABORTED = "aborted"
+    INTERRUPTED = "interrupted"
 
 
 class HeartbeatRejection(_StrEnum):
@@ -185,6 +202,8 @@ class EventKind(_StrEnum):
     - ``SHARD_MIGRATION_RESUMED``: a new primary resumed the migration with ID ``token``.
     - ``SHARD_MIGRATION_CLEANED_UP``: the migration completed.
     - ``SHARD_MIGRATION_ABORTED``: the migration was rolled back; ``reason`` has the details.
+    - ``ROUTING_CHANGED``: a shard was paused, resumed or migrated, a group changed its primary, or
+      a group's gate on this node opened or closed. Retry held requests.
     """
 
     AT_RISK = "at_risk"
@@ -202,6 +221,7 @@ class EventKind(_StrEnum):
     SHARD_MIGRATION_RESUMED = "shard_migration_resumed"
     SHARD_MIGRATION_CLEANED_UP = "shard_migration_cleaned_up"
     SHARD_MIGRATION_ABORTED = "shard_migration_aborted"
+    ROUTING_CHANGED = "routing_changed"
 
 
 class NodeState(_StrEnum):

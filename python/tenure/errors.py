@@ -294,6 +294,18 @@ class ReplacedError(StateError):
     fatal = False
 
 
+class AgainError(Error):
+    """The operation cannot complete yet, and nothing has failed. Call it again. A host's
+    callback returns this status to be called again within milliseconds.
+    """
+
+    code = 17
+    status = "AGAIN"
+    retriable = True
+    maybe_applied = False
+    fatal = False
+
+
 class InvalidArgumentError(UsageError, ValueError):
     """An argument is out of range, malformed or unexpectedly NULL. The message names the
     argument.
@@ -558,6 +570,7 @@ BY_CODE: dict[int, type[Error]] = {
     14: NotFoundError,
     15: NotConvergedError,
     16: ReplacedError,
+    17: AgainError,
     100: InvalidArgumentError,
     101: MisuseError,
     102: WouldDeadlockError,
@@ -585,6 +598,7 @@ BY_CODE: dict[int, type[Error]] = {
 
 __all__ = [
     "AbiMismatchError",
+    "AgainError",
     "BadHandleError",
     "BusyError",
     "CancelledError",

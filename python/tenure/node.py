@@ -22,7 +22,7 @@ from tenure._core import releasing
 from tenure._deferred import check_function
 from tenure._election import LocksAndElections
 from tenure._grant import BaseNode, LossTracker, keep_open, mark_closed
-from tenure._help import GATE_SETTINGS, NODE_SETTINGS, SHARD_OPTIONS, with_options
+from tenure._help import GATE_SETTINGS, NODE_SETTINGS, REPLICA_OPTIONS, SHARD_OPTIONS, with_options
 from tenure._inbox import inbox
 from tenure._log import log
 from tenure._once import tick_ms, to_datetime
@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     import tenure.catalog
     import tenure.orchestrator
     import tenure.plug
+    import tenure.replica
     import tenure.shards
 else:
     # The package loads these submodules on first access, also for `typing.get_type_hints`.
@@ -419,6 +420,22 @@ class Node(LocksAndElections, BaseNode):
             self, labels, ramp_up_ms=milliseconds("ramp_up", ramp_up), **options
         )
 
+    @with_options(REPLICA_OPTIONS)
+    def replica(
+        self,
+        group: str,
+        host: tenure.replica.ReplicaHost,
+        **options: Unpack[tenure.replica.ReplicaOptions],
+    ) -> tenure.replica.Replica:
+        """Opens this node's replica of ``group``; see :mod:`tenure.replica`.
+
+        Nothing happens until ``start()`` is called or the replica's ``with`` block is entered. The
+        node then registers under its node ID, and an operator can create the group or add the node.
+
+        Raises ``MisuseError`` if the node already has a host or uses a lock service.
+        """
+        return tenure.replica.open_replica(self, group, host, **options)
+
     @with_options(SHARD_OPTIONS)
     def shards(
         self,
@@ -427,10 +444,10 @@ class Node(LocksAndElections, BaseNode):
     ) -> tenure.shards.Shards:
         """Opens the sharding service on this node; see :mod:`tenure.shards`.
 
-        With a ``host``, the node can store replicas, and Tenure calls the host to replicate, become
-        primary and migrate shards. Without one, it can only run commands and queries.
+        With a ``host``, the node stores replicas once ``start()`` is called or the service's
+        ``with`` block is entered. Without one, it can only run commands and queries.
 
-        Raises ``MisuseError`` if the node already has a shard host or uses a lock service.
+        Raises ``MisuseError`` if the node already has a host or uses a lock service.
         """
         return tenure.shards.open_shards(self, host, **options)
 
@@ -505,10 +522,12 @@ class Node(LocksAndElections, BaseNode):
         Closing a closed node does nothing.
 
         Raises ``OperationTimeout`` if closing the sessions is not committed within ``timeout``. The
-        sessions then expire on their own.
+        sessions then expire on their own. It is also raised if a callback of a replica host or a
+        shard host is still running after a further ``timeout``.
         """
         if self._closed:
             return
+        services = self._services.copy()
         try:
             self._open.close(timeout)
         except ForkedError:
@@ -529,6 +548,9 @@ class Node(LocksAndElections, BaseNode):
             inbox().flush(1.0)
         self._listeners.clear()
         self._peer_subscriptions.clear()
+        for service in services:
+            if join := getattr(service, "_join_callbacks", None):
+                join(timeout)
 
     def __enter__(self) -> Self:
         return self

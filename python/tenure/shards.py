@@ -1,18 +1,20 @@
 """Shard placement, failover and online migration.
 
-A *shard* is a numbered subset of the application's keys. A replica *group* is a set of nodes that
-replicate the same shards, and one of them is its *primary*. A *migration* copies shards from a
-source group to a target group. It ends with the *cutover*, which briefly pauses writes to those
-shards and makes the target their owner. A *position* is a place in the application's own
-replication log, not in the Raft log. The *host* is the application's :class:`ShardHost` object.
+This module extends :mod:`tenure.replica`, which defines the terms group, primary and position. A
+*shard* is a numbered subset of the application's keys, and each shard belongs to one group. A
+*migration* copies shards from a source group to a target group. It ends with the *cutover*, which
+briefly pauses writes to those shards and makes the target their owner.
 
 The application stores and replicates the data by implementing :class:`ShardHost`. Tenure decides
-which replica group owns each shard and which node is the group's primary, and migrates shards while
-writes continue::
+which group owns each shard and which node is the group's primary, and migrates shards while writes
+continue::
 
-    shards = node.shards(host, address="10.0.0.1:6379")
-    with shards.enter(tenure.shards.key_slot(key)) as permit:
-        write(key, value, permit.epoch)
+    with node.shards(host, address="10.0.0.1:6379") as shards:
+        ...
+        with shards.enter(tenure.shards.key_slot(key)) as permit:
+            offset = log.append(key, value, permit.epoch)
+            permit.finish_at(offset)
+        acknowledge()
 
 See ``docs/shards.md`` for a guide.
 """
@@ -22,29 +24,41 @@ from __future__ import annotations
 import binascii
 import dataclasses
 import json
-import logging
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import Any, Literal, NamedTuple, Protocol, TypedDict
+from typing import Any, Literal, NamedTuple, Protocol
 
 from tenure import _core
-from tenure._core import Permit
 from tenure._grant import BaseNode, keep_open, mark_closed
-from tenure._log import log
+from tenure._host import OPTION_DURATIONS, HostRunner, to_json
 from tenure._noncopyable import NonCopyable
-from tenure._runner import CallRunner
+from tenure._permits import CopyPermit, WritePermit, enclosing_scopes
 from tenure._schedule import EPOCH
-from tenure._settings import milliseconds, unique_fields
+from tenure._settings import milliseconds
 from tenure._threads import now
 from tenure._typing import Self, Unpack
-from tenure.enums import WriteClass
-from tenure.errors import Error, LockServiceError, OperationTimeout, UnavailableError
+from tenure.enums import CopyOutcome, WriteClass
+from tenure.replica import (
+    REPLICA_METHODS,
+    GroupStatus,
+    Position,
+    ReplicaHost,
+    ReplicaOptions,
+    ReplicaRunner,
+    ShardLocation,
+)
 from tenure.types import Duration, Key
 
 __all__ = [
+    "CopyOutcome",
+    "CopyPermit",
     "CopyProgress",
     "NodeLoad",
     "ReadDecision",
+    "RouteGroup",
+    "RouteRange",
+    "RouteReplica",
+    "Routing",
     "ShardCopy",
     "ShardHost",
     "ShardLoad",
@@ -58,40 +72,19 @@ __all__ = [
 SLOTS = 16_384
 """Number of hash slots in Redis Cluster."""
 
-_DURATIONS = frozenset(
-    (
-        "abort_after",
-        "balance",
-        "lag",
-        "lead",
-        "lease_ttl",
-        "pause",
-        "pause_max",
-        "replace_after",
-        "unreachable",
-    )
-)
-"""Options that the core takes in milliseconds, under names that end in ``_ms``."""
+_COMMAND_DURATIONS = frozenset(("pause",))
 
 
-class ShardOptions(TypedDict, total=False):
+class ShardOptions(ReplicaOptions, total=False):
     """Keyword arguments of :meth:`tenure.Node.shards`, which describes them."""
 
-    address: str
-    labels: Mapping[str, str]
     weight: int
     max_groups: int
-    groups: list[str]
-    lease_ttl: Duration
+    max_ranges: int
     copies: int
-    lag_bytes: int
     pause: Duration
     pause_max: Duration
     abort_after: Duration
-    unreachable: Duration
-    lag: Duration
-    lead: Duration
-    replace_after: Duration
     balance: Duration
     balance_weights: Mapping[str, float]
     balance_start: float
@@ -114,7 +107,7 @@ class ShardCopy:
     epoch: int
     """This node's epoch.
 
-    Send it and ``id`` with each batch of copied data. The target passes both to ``may_copy()``.
+    Send it and ``id`` with each batch of copied data. The target passes both to ``enter_copy()``.
     """
     to: str
     """Target group."""
@@ -129,12 +122,16 @@ class ShardCopy:
 class CopyProgress(NamedTuple):
     """Progress of a copy."""
 
-    done: int
-    """Bytes copied so far."""
+    copied: int
+    """Amount of existing data copied so far, in any unit. It must increase as the copy proceeds."""
     total: int
-    """Estimated total bytes to copy."""
-    lag: int = 0
-    """Bytes that have not reached the target yet."""
+    """Estimated total amount of existing data, in the same unit."""
+    offset: int | None = None
+    """Offset in the source's log up to which the target has confirmed all writes to the shards.
+
+    It is ``None`` until the target has the existing data. It must also advance over the records of
+    other shards.
+    """
     reachable: bool = True
     """Whether the target is reachable."""
 
@@ -163,17 +160,45 @@ class NodeLoad:
     """Load per shard. Include at least the hottest shards."""
 
 
-class ShardLocation(NamedTuple):
-    """Where to route requests for a shard."""
+class RouteReplica(NamedTuple):
+    """A replica, in a :class:`Routing`."""
 
-    group: str
-    """Group that owns the shard."""
     node: str
-    """The group's primary."""
     address: str
-    """Address at which the application's clients reach the primary."""
+    """Address at which the application's clients reach it."""
+    in_sync: bool
+    """Whether it is in sync and has not restarted since, so that it may serve reads."""
+    reachable: bool
+    """Whether it has a session and gossip does not report it as unreachable."""
+
+
+class RouteGroup(NamedTuple):
+    """A group, in a :class:`Routing`."""
+
+    name: str
     epoch: int
-    """The primary's epoch."""
+    """Epoch of the last promoted primary; 0 if there was none."""
+    primary: RouteReplica | None
+    """``None`` if there is no reachable primary."""
+    replicas: tuple[RouteReplica, ...]
+    """The replicas, including the primary."""
+
+
+class RouteRange(NamedTuple):
+    """A maximal range of shards with one owner, in a :class:`Routing`."""
+
+    shards: range
+    group: RouteGroup
+
+
+class Routing(NamedTuple):
+    """A consistent snapshot of the routing table, from :meth:`Shards.routing`."""
+
+    version: int
+    """See :meth:`Shards.routing_version`."""
+    ranges: tuple[RouteRange, ...]
+    """The assigned shards, in ascending order."""
+    groups: tuple[RouteGroup, ...]
 
 
 class ShardRead(NamedTuple):
@@ -194,153 +219,88 @@ class ReadDecision(NamedTuple):
     - ``request``: send a new read-index request to the primary, or wait for the next response.
     - ``forward``: forward the read to the primary.
     """
-    position: int
+    position: Position | None = None
 
 
-class ShardHost(Protocol):
-    """Callbacks through which Tenure controls the application's storage and replication.
+class ShardHost(ReplicaHost, Protocol):
+    """The callbacks of a database that also migrates shards between groups.
 
-    Tenure calls them on its own threads, one call at a time per migration and per group.
-    ``position`` and ``acked`` may run concurrently with other calls. Callbacks may use the
-    :class:`Shards` object but must not close it. They must be idempotent, because they may be
-    retried after a crash.
-
-    Raise ``TimeoutError`` to report that the work is not finished; the call is then retried. Other
-    exceptions also cause a retry, but repeated failures abort the migration. Exceptions other than
-    ``OSError`` and ``tenure.Error`` are logged.
+    The rules of :class:`tenure.replica.ReplicaHost` apply. The calls for one migration never
+    overlap, but they may run concurrently with any others. Repeated exceptions in ``copy_begin`` or
+    ``copy_poll`` abort the migration.
 
     The optional method ``load() -> NodeLoad | None`` reports this node's load for rebalancing. It
     is called every 30 s by default, concurrently with other calls.
     """
 
-    def follow(self, group: str, primary: str, address: str, epoch: int) -> None:
-        """Starts replicating ``group`` from ``primary`` and returns immediately.
-
-        Discard any entries that are not in the primary's log. Reject an epoch lower than the
-        highest seen.
-        """
-
-    def lead(self, group: str, epoch: int, timeout: float) -> None:
-        """Prepares this node to become primary. The group's gate opens when this returns.
-
-        Apply all received entries, and return once every replica in ``shards.acks(group)`` has
-        acknowledged them. Any exception other than ``TimeoutError`` causes another replica to be
-        elected.
-        """
-
-    def position(self, group: str) -> int:
-        """Returns the last position in this primary's log. Positions never decrease."""
-
-    def acked(self, group: str, node: str) -> int:
-        """Returns the log position that the replica ``node`` has acknowledged to this primary.
-
-        Only the current connection counts: return 0 if it is closed or unresponsive.
-        """
-
     def copy_begin(self, copy: ShardCopy) -> None:
-        """Starts or resumes sending shards to the target: existing data first, then new writes.
+        """Starts or resumes copying shards to the target: first the existing data, then new writes.
 
-        It replaces an earlier copy with the same ID. On the target, it overwrites any data that an
-        earlier migration left for these shards.
+        The copy must replace any data that the target already has for these shards.
         """
 
     def copy_poll(self, copy: ShardCopy) -> CopyProgress:
-        """Returns the progress of a copy."""
+        """Returns the progress of a copy. After an exception, ``copy_begin`` is called again."""
 
-    def copy_finish(self, copy: ShardCopy, position: int, timeout: float) -> None:
-        """Waits until the target has all writes up to ``position``.
+    def copy_finish(self, copy: ShardCopy, offset: int) -> None:
+        """Returns once the target has confirmed all writes to the shards up to ``offset``.
 
-        Every replica that must acknowledge the target's writes must have them too. Writes to these
-        shards are paused during the call.
+        Raise ``AgainError`` until then. The target confirms a batch after its permit's
+        ``finish_at`` has returned. Writes to the shards are paused meanwhile, so send the remaining
+        ones at once. Any other exception abandons this cutover attempt.
         """
 
-    def copy_cancel(self, copy: ShardCopy) -> None:
-        """Releases the copy's local resources. It is the last call for every copy that started.
+    def copy_end(self, copy: ShardCopy, outcome: CopyOutcome) -> None:
+        """Stops sending, and releases the source's resources for a copy.
 
-        The data on the target is kept.
+        Whatever the outcome, Tenure takes care of deleting data on either side.
         """
 
-    def unpark(self, shards: tuple[range, ...]) -> None:
-        """Retries the requests that were rejected as ``frozen``.
+    def drop_shards(self, group: str, shards: tuple[range, ...]) -> None:
+        """Deletes the data of shards that the group does not own, through the group's log.
 
-        The host keeps such requests waiting during a cutover. A retried request is admitted, or
-        rejected as ``away`` (another group owns the shard) or as ``frozen`` again. This callback is
-        called on every replica of the source group.
-        """
-
-    def drop_shards(self, group: str, shards: tuple[range, ...], upto: int) -> None:
-        """Deletes the data of shards that the group does not own.
-
-        ``upto`` is a migration ID. Keep any data written by a migration with a greater ID, because
-        that migration is moving the shards into this group again.
+        It is called on the primary; see :meth:`Shards.enter_group`. No copy writes to these shards
+        during the call.
         """
 
     def drop_group(self, group: str) -> None:
-        """Deletes all data of a group of which this node is no longer a replica."""
+        """Deletes all data of a group that no longer has a replica here. The host is detached."""
 
 
-METHODS = (
-    "follow",
-    "lead",
-    "position",
-    "acked",
+SHARD_METHODS = (
+    *REPLICA_METHODS,
     "copy_begin",
     "copy_poll",
     "copy_finish",
-    "copy_cancel",
-    "unpark",
+    "copy_end",
     "drop_shards",
     "drop_group",
 )
-"""Methods of a :class:`ShardHost`."""
 
 
-def _argument(value: Any) -> Any:
-    """Converts a JSON argument from the core: shard intervals become ``range`` objects."""
-    if isinstance(value, dict):
-        return ShardCopy(**{**value, "shards": _argument(value["shards"])})
-    if isinstance(value, list):
-        return tuple(range(first, last + 1) for first, last in value)
-    return value
+def _ranges(pairs: list[list[int]]) -> tuple[range, ...]:
+    return tuple(range(first, last + 1) for first, last in pairs)
 
 
-class HostRunner(CallRunner):
+class _ShardRunner(ReplicaRunner):
     """Thread pool that calls a :class:`ShardHost`."""
 
-    def __init__(self, host: object) -> None:
-        missing = [name for name in METHODS if not callable(getattr(host, name, None))]
-        if missing:
-            raise TypeError(f"host: missing {', '.join(missing)}")
-        self._host = host
-        self.plug = _core.ShardPlug()
-        super().__init__(self.plug, "tenure-host")
-
-    def _serve(self, number: int, method: str, arguments: str) -> None:
-        plug = self.plug
-        try:
-            if method == "load":
-                return self._load(number)
-            response = getattr(self._host, method)(*map(_argument, json.loads(arguments)))
-            if method in ("position", "acked"):
-                plug.position(number, response)
-            elif method == "copy_poll":
-                plug.progress(number, *response)
-            else:
-                plug.done(number)
-        except Error as error:
-            plug.failed(number, error.code, str(error))
-        except TimeoutError as error:
-            plug.failed(number, OperationTimeout.code, f"{method}: {str(error) or 'not yet'}")
-        except OSError as error:
-            plug.failed(number, UnavailableError.code, f"{method}: {error!r}")
-        except BaseException as error:
-            # This thread serves other calls too, so it must survive even sys.exit().
-            log(logging.ERROR, "the shard host failed in %s", method, error=error)
-            plug.failed(number, LockServiceError.code, f"{method}: {error!r}")
+    def _dispatch(self, number: int, method: str, arguments: list[Any]) -> None:
+        if method.startswith("copy_"):
+            arguments[0] = ShardCopy(**{**arguments[0], "shards": _ranges(arguments[0]["shards"])})
+        if method == "copy_end":
+            arguments[1] = CopyOutcome(arguments[1])
+        elif method == "drop_shards":
+            arguments[1] = _ranges(arguments[1])
+        if method == "copy_poll":
+            self.plug.progress(number, *self._call(method, *arguments))
+        elif method == "load":
+            self._load(number)
+        else:
+            super()._dispatch(number, method, arguments)
 
     def _load(self, number: int) -> None:
-        measure = getattr(self._host, "load", None)
-        load: NodeLoad | None = measure() if measure else None
+        load: NodeLoad | None = self._call("load") if hasattr(self._host, "load") else None
         if load is None:
             self.plug.no_load(number)
             return
@@ -348,19 +308,11 @@ class HostRunner(CallRunner):
         self.plug.load(number, load.cpu, p95_us, load.bytes, list(load.shards))
 
 
-def _to_json(fields: Mapping[str, Any], durations: frozenset[str]) -> str:
-    """Encodes a command or options as JSON, with durations in milliseconds."""
-    pairs = (
-        (f"{name}_ms", milliseconds(name, value)) if name in durations else (name, value)
-        for name, value in fields.items()
-    )
-    return json.dumps(unique_fields(pairs))
-
-
 class Shards(NonCopyable):
-    """A node's sharding service, from ``node.shards()``. A context manager that closes it.
+    """A node's sharding service, from ``node.shards()``. It is thread-safe.
 
-    It is thread-safe. :meth:`enter` and :meth:`check` never block.
+    As a context manager, it calls :meth:`start` on entry if it has a host, and :meth:`close` on
+    exit.
     """
 
     def __init__(self, node: BaseNode, core: _core.Shards, runner: HostRunner | None) -> None:
@@ -370,30 +322,70 @@ class Shards(NonCopyable):
         if runner is not None:
             keep_open(node, self)
 
-    def enter(self, shard: int, *others: int) -> Permit:
-        """Admits a write to a shard: ``with shards.enter(shard) as permit:``.
+    def start(self) -> None:
+        """Registers the node and starts calling the host. No callback runs before this.
 
-        ``others`` are additional shards that the write changes; all must belong to the same group.
-        The permit comes from the group's gate; see :meth:`tenure.Gate.write`. Store
-        ``permit.epoch`` with the write, and finish the permit once every replica in :meth:`acks`
-        has acknowledged it.
+        Raises ``MisuseError`` if the service was opened without a host.
+        """
+        self._core.start()
+
+    def enter(self, *shards: int) -> WritePermit:
+        """Admits a client's write to shards of one group: ``with shards.enter(shard) as permit:``.
+
+        Store ``permit.epoch`` with the write, and call ``permit.finish_at(offset)`` inside the
+        block; see :class:`tenure.replica.WritePermit`. This method never blocks.
+
+        Without any shard, the transaction is empty or read-only. It is admitted on any node, and
+        finishing it is optional and never waits.
 
         Raises ``DeniedError`` if the write is rejected. Its ``reason`` is ``away`` if another group
-        owns the shard (see :meth:`locate`), ``frozen`` during a cutover (wait for the host's
-        ``unpark``), ``unknown_shard``, or the reason why the gate is closed.
+        owns a shard, ``frozen`` during a cutover, ``unknown_shard``, or the reason why the group's
+        gate is closed. Call :meth:`redirect` to decide what to do with the request.
         """
-        return self._core.enter(shard, list(others))
+        if not shards:
+            return WritePermit(self._core, None)
+        for scope in enclosing_scopes(self._core):
+            if nested := scope._nest(shards):
+                return nested
+        permit = self._core.enter(shards[0], list(shards[1:]))
+        return WritePermit(self._core, permit, covered=set(shards))
+
+    def enter_all(self, group: str) -> WritePermit:
+        """Admits a client's write to all shards of a group, such as ``FLUSHALL``.
+
+        Raises ``DeniedError``. Its ``reason`` is ``migrating`` while shards migrate from or to the
+        group, ``away`` if this node has no replica of it, or the reason why its gate is closed.
+        """
+        return WritePermit(self._core, self._core.enter_all(group), covered=set())
 
     def enter_group(
         self, group: str, write_class: WriteClass | str = WriteClass.DEFERRABLE
-    ) -> Permit:
-        """Admits an internal write to a group, such as an incoming batch of a copy.
+    ) -> WritePermit:
+        """Admits an internal write to a group, such as the deletions of ``drop_shards``.
 
-        Unlike :meth:`enter`, it does not check shard ownership, so the target of a migration can
-        write shards that it does not own yet. Raises ``InvalidArgumentError`` if this node is not a
-        replica of the group, and the same exceptions as :meth:`tenure.Gate.write`.
+        It does not check shard ownership, so never use it for a client's write or for copied data.
+        Raises ``InvalidArgumentError`` if this node has no replica of the group, and the same
+        exceptions as :meth:`tenure.Gate.write`.
         """
-        return self._core.enter_group(group, write_class)
+        return WritePermit(self._core, self._core.enter_group(group, write_class))
+
+    def enter_copy(self, migration: int, epoch: int, *, timeout: Duration = 10.0) -> CopyPermit:
+        """Admits a batch of copied data, on the target of a migration.
+
+        The arguments are ``id`` and ``epoch`` of the source's :class:`ShardCopy`.
+
+        Raises ``FencedError`` if the sender has been deposed, this node is not the target's
+        primary, or the migration has cut over or finished. Raises ``AgainError`` if the batch still
+        cannot be written after ``timeout``, and the same exceptions as :meth:`tenure.Gate.write`.
+        """
+        return CopyPermit(self._core, self._core.enter_copy(migration, epoch, timeout))
+
+    def confirmed(self, group: str, replica_id: int, position: Position) -> None:
+        """Records, on the primary of a ``sync`` group, that a replica has the log to ``position``.
+
+        See :meth:`tenure.replica.Replica.confirmed`.
+        """
+        self._core.confirmed(group, replica_id, position)
 
     def check(self, shard: int) -> int:
         """Returns a version that stays constant while this node may serve reads of the shard.
@@ -403,36 +395,58 @@ class Shards(NonCopyable):
         """
         return self._core.check(shard)
 
-    def acks(self, group: str) -> list[str]:
-        """Returns the replicas that must acknowledge a write. Call it on the group's primary.
-
-        Call it after the write has a log position, and wait until all returned replicas have
-        acknowledged the write. Call it again while waiting, because an unresponsive replica is
-        eventually removed from the set. Raises ``UnavailableError`` while too few replicas are in
-        sync; no write may be acknowledged then.
-        """
-        return self._core.acks(group)
-
-    def may_copy(self, migration: int, epoch: int) -> None:
-        """Checks, on the target of a copy, that an incoming batch may be written.
-
-        The arguments come from the source's :class:`ShardCopy`. Hold one lock across this call and
-        the write of the batch, and take the same lock in the host's ``drop_shards``. Otherwise a
-        batch that has passed this check could be written after the shards were deleted.
-
-        Raises ``FencedError`` if the batch is permanently rejected. Raises ``OperationTimeout`` if
-        this node has not seen the migration yet; retry in that case.
-        """
-        self._core.may_copy(migration, epoch)
-
     def locate(self, shard: int | Key) -> ShardLocation:
-        """Returns where to route requests for a shard.
+        """Returns the primary that serves a shard. :func:`key_slot` maps a key to its shard.
 
-        A key is mapped to a shard by :func:`key_slot`. Raises ``UnavailableError`` if no group owns
-        the shard or the group has no reachable primary.
+        A server that has rejected a request should use :meth:`redirect` instead. Raises
+        ``UnavailableError`` if no group owns the shard or the group has no reachable primary.
         """
-        number = shard if isinstance(shard, int) else key_slot(shard)
-        return ShardLocation(*self._core.locate(number))
+        return ShardLocation(*self._core.locate(_shard_number(shard)))
+
+    def redirect(self, shard: int | Key) -> ShardLocation | None:
+        """Returns where to send a request that this node has rejected, or ``None`` to hold it.
+
+        It never blocks, and never sends a client back and forth between two nodes. To miss no
+        change, read the routing version before the attempt::
+
+            version = shards.routing_version()
+            try:
+                return write(shard)
+            except tenure.DeniedError:
+                if primary := shards.redirect(shard):
+                    return moved(primary.address)
+                shards.wait_routing(version, timeout=1)  # Then try again.
+
+        Raises ``UnavailableError`` if no group owns the shard.
+        """
+        fields = self._core.redirect(_shard_number(shard))
+        return None if fields is None else ShardLocation(*fields)
+
+    def routing(self) -> Routing:
+        """Returns the shard ranges and the groups, from this node's copy of the routing table."""
+        version, ranges, rows = self._core.routing()
+        groups = []
+        for name, epoch, primary, members in rows:
+            replicas = tuple(RouteReplica(*member) for member in members)
+            groups.append(
+                RouteGroup(name, epoch, None if primary is None else replicas[primary], replicas)
+            )
+        owned = (RouteRange(range(first, last + 1), groups[owner]) for first, last, owner in ranges)
+        return Routing(version, tuple(owned), tuple(groups))
+
+    def routing_version(self) -> int:
+        """Returns a number that increases with every ``routing_changed`` event. It never blocks.
+
+        It is 0 until the routing table has been loaded.
+        """
+        return self._core.routing_version()
+
+    def wait_routing(self, version: int, *, timeout: Duration | None = None) -> int:
+        """Waits until the routing version exceeds ``version``, and returns the current version.
+
+        After ``timeout``, it returns the unchanged version.
+        """
+        return self._core.wait_routing(version, timeout)
 
     def begin_read(self, level: str) -> ShardRead:
         """Starts a read on any replica of a shard's group.
@@ -446,12 +460,15 @@ class Shards(NonCopyable):
         """
         return ShardRead(self._core.begin_read(level), level)
 
-    def may_read(self, read: ShardRead, shard: int, applied: int) -> ReadDecision:
+    def may_read(self, read: ShardRead, shard: int, applied: Position) -> ReadDecision:
         """Decides whether this replica may serve a read.
 
-        ``applied`` is the position up to which the replica has applied the primary's log.
+        ``applied`` is the position up to which the replica has applied the primary's log. Take the
+        read's snapshot before this call, or call it again after the read. Otherwise the shard could
+        migrate away and be deleted in between.
         """
-        return ReadDecision(*self._core.may_read(read.started_us, read.level, shard, applied))
+        action, position = self._core.may_read(read.started_us, read.level, shard, applied)
+        return ReadDecision(action, None if position is None else Position(*position))
 
     def read_index_request(self, peer: str) -> bytes:
         """Returns a read-index request for :meth:`read_index_respond` on ``peer``.
@@ -490,7 +507,7 @@ class Shards(NonCopyable):
         naming a conflicting migration, ``ConflictError`` if the command has a ``rev`` (expected
         revision) that is no longer current, and ``InvalidArgumentError``.
         """
-        return self._core.execute(_to_json(command, frozenset(("pause",))))
+        return self._core.execute(to_json(command, _COMMAND_DURATIONS))
 
     def plan(self, **command: Any) -> dict[str, list[Any]]:
         """Performs a dry run of a command: ``shards.plan(decommission=["n1"])["rejections"]``.
@@ -499,7 +516,7 @@ class Shards(NonCopyable):
         commands that the rebalancer would issue afterwards (``commands``), and explanations
         (``notes``). Without a command, it shows what the rebalancer would do now.
         """
-        text = _to_json(command, frozenset(("pause",))) if command else ""
+        text = to_json(command, _COMMAND_DURATIONS) if command else ""
         result: dict[str, list[Any]] = json.loads(self._core.query("plan", text, 0))
         return result
 
@@ -514,6 +531,23 @@ class Shards(NonCopyable):
         with its current step if it is still running after ``timeout``.
         """
         self._core.wait(migration, timeout)
+
+    def switchover(self, group: str, to: str | None = None, *, timeout: Duration = 30.0) -> str:
+        """Switches a group over to ``to``, or to any in-sync replica. Returns the new primary.
+
+        No acknowledged write is lost. Raises ``UnsafeError`` if the group has no primary or the
+        successor is not in sync. Raises ``CancelledError`` if the successor does not catch up
+        within the primary's ``switchover_timeout``; the primary then keeps its lease. Raises
+        ``OperationTimeout`` if the switchover is still in progress after ``timeout``.
+        """
+        return self._core.switchover(group, to, timeout)
+
+    def resign(self, group: str, to: str | None = None, *, timeout: Duration = 30.0) -> str:
+        """Like :meth:`switchover`, but called on the primary, so it needs no ``admin`` permission.
+
+        Raises ``NotHolderError`` if this node is not the group's primary.
+        """
+        return self._core.resign(group, to, timeout)
 
     def evacuate(self, node: str, *, timeout: Duration | None = 60.0) -> None:
         """Moves all primaries off a node and waits for completion. :meth:`restore` undoes it.
@@ -552,9 +586,13 @@ class Shards(NonCopyable):
         """Returns the shard ranges, each with its group, primary and the primary's address."""
         return self._query("ranges")
 
-    def groups(self) -> list[dict[str, Any]]:
-        """Returns the groups with their primaries and replicas."""
-        return self._query("groups")
+    def groups(self) -> list[GroupStatus]:
+        """Returns the status of all groups, with each replica's position, lag and callback errors.
+
+        It reads from the ledger. While that is unavailable, the positions are ``unreported``.
+        """
+        result: list[GroupStatus] = json.loads(self._core.query("groups", "", 0))
+        return result
 
     def nodes(self) -> list[dict[str, Any]]:
         """Returns the nodes with their states and groups."""
@@ -574,16 +612,21 @@ class Shards(NonCopyable):
         return self._query("explain", name, migration)
 
     def close(self, *, timeout: Duration = 5.0) -> None:
-        """Closes the gates of all groups, and releases their leases after the last write.
+        """Leaves the groups gracefully. No callback runs after this returns.
 
-        Waits up to ``timeout`` for running host callbacks.
+        Each primary on this node first switches over; see :meth:`tenure.replica.Replica.close`.
         """
         self._core.close(timeout)
         mark_closed(self._node, self)
+        self._join_callbacks(timeout)
+
+    def _join_callbacks(self, timeout: Duration) -> None:
         if self._runner is not None:
-            self._runner.close()
+            self._runner.join(timeout)
 
     def __enter__(self) -> Self:
+        if self._runner is not None:
+            self.start()
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -596,16 +639,16 @@ class Shards(NonCopyable):
 
 def open_shards(node: BaseNode, host: object | None, **options: Unpack[ShardOptions]) -> Shards:
     """Implements ``Node.shards``."""
-    runner = None if host is None else HostRunner(host)
-    try:
-        core = node._open.shards(
-            None if runner is None else runner.plug, _to_json(options, _DURATIONS)
-        )
-    except BaseException:
-        if runner is not None:
-            runner.close()
-        raise
-    return Shards(node, core, runner)
+    encoded = to_json(options, OPTION_DURATIONS)
+    if host is None:
+        return Shards(node, node._open.shards(None, encoded), None)
+    runner = _ShardRunner(host, SHARD_METHODS)
+    with runner.opening() as plug:
+        return Shards(node, node._open.shards(plug, encoded), runner)
+
+
+def _shard_number(shard: int | Key) -> int:
+    return shard if isinstance(shard, int) else key_slot(shard)
 
 
 def key_slot(key: Key) -> int:

@@ -283,6 +283,8 @@ class Event:
     The keys ``passed`` and ``uncertain`` count writes that were admitted in log-only mode and
     writes whose outcome was uncertain.
     """
+    version: int | None = None
+    """For ``routing_changed``: the new routing version."""
 
     def __post_init__(self) -> None:
         _convert(self, "kind", EventKind)

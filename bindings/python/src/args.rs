@@ -114,7 +114,7 @@ pub fn lock_options(
         return Ok(options);
     }
     let mut mode = String::from("exclusive");
-    let (mut units, mut limit) = (None, None);
+    let (mut units, mut limit, mut is_reentrant) = (None, None, false);
     for (name, value) in kwargs.iter() {
         match utf8("keyword", &name)? {
             "mode" => mode = utf8("mode", &value)?.to_owned(),
@@ -134,8 +134,7 @@ pub fn lock_options(
                 };
             }
             "lock_delay" => options.lock_delay = duration("lock_delay", &value)?,
-            "reentrant" if value.is_truthy()? => options.owner = owner,
-            "reentrant" => {}
+            "reentrant" => is_reentrant = value.is_truthy()?,
             "metadata" => options.metadata = bytes("metadata", &value)?.to_vec(),
             other => {
                 return Err(PyTypeError::new_err(format!("unexpected keyword argument {other:?}")));
@@ -160,5 +159,27 @@ pub fn lock_options(
             ));
         }
     };
+    if is_reentrant {
+        if options.mode != LockMode::Exclusive {
+            return Err(not_reentrant(py));
+        }
+        options.owner = owner;
+    }
     Ok(options)
+}
+
+/// Like [`lock_options`], for a request that acquires all of `keys`.
+pub fn multi_lock_options(
+    keys: &[Key],
+    ttl: &Bound<'_, PyAny>,
+    kwargs: &Bound<'_, PyDict>,
+    owner: u64,
+) -> PyResult<LockOptions> {
+    let options = lock_options(ttl, kwargs, owner)?;
+    if options.owner != 0 && keys.len() > 1 { Err(not_reentrant(ttl.py())) } else { Ok(options) }
+}
+
+/// The core rejects the same requests, but names its own option, `owner`.
+fn not_reentrant(py: Python<'_>) -> PyErr {
+    invalid(py, "reentrant", "only a single exclusive lock can be reentrant")
 }

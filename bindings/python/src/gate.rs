@@ -35,6 +35,12 @@ pub fn denied(py: Python<'_>, reason: DenialReason) -> PyErr {
     )
 }
 
+/// Builds the exception for a second attempt to finish a permit.
+#[cold]
+pub fn already_finished(py: Python<'_>) -> PyErr {
+    raise(py, &Error::new(Status::Misuse, "the permit is already finished or released"))
+}
+
 /// The fields of `HeartbeatReply`, in declaration order.
 type ReplyFields = (bool, u64, f64, u64, Option<&'static str>, Option<&'static str>);
 
@@ -255,7 +261,12 @@ impl Permit {
         Permit { epoch: permit.epoch(), inner: Mutex::new(Some(permit)) }
     }
 
-    fn take(&self) -> Option<gate::Permit> {
+    /// Returns the gate that issued the permit, unless the permit has been released.
+    pub fn gate(&self) -> Option<gate::GateRef> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?.gate()
+    }
+
+    pub fn take(&self) -> Option<gate::Permit> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
@@ -279,13 +290,7 @@ impl Permit {
     /// Releases the permit and returns the verdict. Call this after the write takes effect and
     /// before acknowledging it. A second call raises `MisuseError`.
     fn finish(&self, py: Python<'_>) -> PyResult<Verdict> {
-        match self.take() {
-            Some(permit) => Ok(permit.finish().into()),
-            None => Err(raise(
-                py,
-                &Error::new(Status::Misuse, "the permit is already finished or released"),
-            )),
-        }
+        self.take().map(|permit| permit.finish().into()).ok_or_else(|| already_finished(py))
     }
 
     /// Releases the permit without a verdict. Use this if nothing was written.

@@ -12,6 +12,7 @@ mod fence;
 mod fork_safe;
 mod gate;
 mod granter;
+mod host;
 mod host_calls;
 mod host_request;
 mod inbox;
@@ -21,6 +22,7 @@ mod node;
 mod orchestrator;
 mod plug;
 mod recovery;
+mod replica;
 mod session;
 mod shards;
 mod statements;
@@ -53,6 +55,8 @@ mod _core {
     #[pymodule_export]
     use super::granter::Granter;
     #[pymodule_export]
+    use super::host::ShardPlug;
+    #[pymodule_export]
     use super::host_request::HostRequest;
     #[pymodule_export]
     use super::node::Node;
@@ -63,9 +67,11 @@ mod _core {
     #[pymodule_export]
     use super::recovery::{inspect_member, recover_member};
     #[pymodule_export]
+    use super::replica::Replica;
+    #[pymodule_export]
     use super::session::{Session, check_lock_options};
     #[pymodule_export]
-    use super::shards::{ShardPlug, Shards};
+    use super::shards::{CopyPermit, Shards};
     #[pymodule_export]
     use super::statements::{Statements, tables};
     #[pymodule_export]

@@ -15,12 +15,14 @@ use crate::errors::{guard, invalid, raise};
 use crate::fork_safe::{ForkSafe, NodeBound};
 use crate::gate::Gate;
 use crate::granter::{Granter, IssuedLeaseFields, issued_lease_fields};
+use crate::host::ShardPlug;
 use crate::inbox::{self, InboxItem};
 use crate::json::to_json;
 use crate::orchestrator::Orchestrator;
 use crate::plug::Plug;
+use crate::replica::Replica;
 use crate::session::{HolderFields, Session, holder_fields};
-use crate::shards::{ShardPlug, Shards};
+use crate::shards::Shards;
 use crate::statements::Statements;
 use crate::watch::{PeerWatch, Watch};
 
@@ -214,6 +216,17 @@ impl Node {
     fn orchestrator(&self, py: Python<'_>, options: &str, number: u64) -> PyResult<Orchestrator> {
         let node = self.inner.get(py)?;
         Orchestrator::open(py, node, node.session(), options, number)
+    }
+
+    /// Opens the node's replica of a group. `options` is JSON.
+    fn replica(
+        &self,
+        py: Python<'_>,
+        group: &str,
+        plug: &ShardPlug,
+        options: &str,
+    ) -> PyResult<Replica> {
+        Replica::open(py, self.inner.get(py)?, group, plug, options)
     }
 
     /// Opens the shard service. `options` is JSON.
@@ -472,6 +485,10 @@ pub fn event_fields<'py>(py: Python<'py>, event: &Event) -> PyResult<Bound<'py, 
             fields.set_item("kind", format!("shard_migration_{event}"))?;
             fields.set_item("token", id)?;
             fields.set_item("reason", note)?;
+        }
+        Event::RoutingChanged { version } => {
+            fields.set_item("kind", "routing_changed")?;
+            fields.set_item("version", version)?;
         }
         Event::Poisoned { message } => {
             fields.set_item("kind", "poisoned")?;

@@ -261,8 +261,9 @@ impl Session {
         grants: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
         let py = ttl.py();
-        let (keys, options, timeout) =
-            (args::keys(keys)?, args::lock_options(ttl, options, owner)?, args::timeout(timeout)?);
+        let keys = args::keys(keys)?;
+        let options = args::multi_lock_options(&keys, ttl, options, owner)?;
+        let timeout = args::timeout(timeout)?;
         assign_tokens(grants, self.wait(py, keys, &options, timeout, None)?)
     }
 
@@ -293,8 +294,9 @@ impl Session {
         owner: u64,
     ) -> PyResult<u64> {
         let py = ttl.py();
-        let (keys, options, timeout) =
-            (args::keys(keys)?, args::lock_options(ttl, options, owner)?, args::timeout(timeout)?);
+        let keys = args::keys(keys)?;
+        let options = args::multi_lock_options(&keys, ttl, options, owner)?;
+        let timeout = args::timeout(timeout)?;
         let (session, names) = (self.inner.get(py)?.clone(), keys.clone());
         let done: TokenCallback = Box::new(move |result| {
             let outcome = match result {

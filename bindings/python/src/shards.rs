@@ -1,217 +1,104 @@
-//! Shard service bindings, and the bridge to shard hosts implemented in Python.
-//!
-//! A *shard host* is the application's object that stores and replicates shards. A *group* is a set
-//! of servers that replicate the same shards. `host_calls` describes how calls reach Python.
+//! Bindings of the shard service. A *group* is a primary and its replicas.
 
-use std::sync::Arc;
+use std::sync::mpsc::sync_channel;
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use serde_json::{Value, json};
-use tenure::base::{Error, Result, Status};
-use tenure::gate::{RouteDenial, RouteRef};
+use tenure::base::sync::lock;
+use tenure::base::{Error, Result, Status, interrupt};
+use tenure::gate::{RouteDenial, RouteRef, Verdict};
 use tenure::node;
 use tenure::node::shards::{
-    CopyProgress, NodeLoad, ReadDecision, ReadLevel, ReadTicket, ShardCommand, ShardCopy,
-    ShardHost, ShardLoad, ShardOptions, ShardRange, Shards as Core,
+    self, LogPosition, ReadDecision, ReadLevel, ReadTicket, Redirect, RouteGroup, RouteRange,
+    RouteReplica, ShardCommand, ShardHost, ShardLocation, ShardOptions, Shards as Core,
+    WriteCallback,
 };
 
-use crate::args::{self, HostText};
-use crate::errors::{guard, host_error, raise, raise_with_reason};
+use crate::args;
+use crate::errors::{guard, raise, raise_with_reason};
 use crate::fork_safe::NodeBound;
 use crate::gate::{self, Permit, denied};
-use crate::host_calls::HostCalls;
+use crate::host::ShardPlug;
+use crate::inbox::{self, InboxItem, OperationOutcome};
 
-enum HostReply {
-    Done,
-    Position(u64),
-    Progress(CopyProgress),
-    Load(Option<NodeLoad>),
-    Failed(Error),
+/// The fields of `ShardLocation`, in declaration order.
+pub type LocationFields = (String, String, String, u64);
+
+/// The fields of `RouteGroup`, with the primary as an index into the replicas.
+type GroupFields = (String, u64, Option<usize>, Vec<(String, String, bool, bool)>);
+
+/// The version, each range as its first shard, last shard and group index, and the groups.
+type RoutingFields = (u64, Vec<(u32, u32, usize)>, Vec<GroupFields>);
+
+/// Epoch and offset.
+type PositionFields = (u64, u64);
+
+pub fn location_fields(location: ShardLocation) -> LocationFields {
+    (location.group, location.node, location.address, location.epoch)
 }
 
-/// The name of a host method, and its arguments as a JSON array.
-type ShardHostCall = (&'static str, Value);
-type ShardHostCalls = HostCalls<ShardHostCall, HostReply>;
-
-fn unexpected_response() -> Error {
-    Error::new(Status::ServiceFailed, "the shard host returned the wrong type of response")
+fn log_position((epoch, offset): PositionFields) -> LogPosition {
+    LogPosition { epoch, offset }
 }
 
-/// Forwards the core's shard host callbacks to Python. The core drops it once the shard service is
-/// closed and no callback is in progress.
-struct PythonShardHost(Arc<ShardHostCalls>);
-
-impl Drop for PythonShardHost {
-    fn drop(&mut self) {
-        self.0.close();
-    }
-}
-
-impl PythonShardHost {
-    fn call(&self, method: &'static str, arguments: Value) -> Result<HostReply> {
-        let workers_exited =
-            || Error::new(Status::Unavailable, "the shard host's worker threads have exited");
-        match self.0.call((method, arguments)).ok_or_else(workers_exited)? {
-            HostReply::Failed(error) => Err(error),
-            reply => Ok(reply),
-        }
-    }
-
-    fn done(&self, method: &'static str, arguments: Value) -> Result<()> {
-        match self.call(method, arguments)? {
-            HostReply::Done => Ok(()),
-            _ => Err(unexpected_response()),
-        }
-    }
-
-    fn number(&self, method: &'static str, arguments: Value) -> Result<u64> {
-        match self.call(method, arguments)? {
-            HostReply::Position(position) => Ok(position),
-            _ => Err(unexpected_response()),
-        }
-    }
-}
-
-/// The fields of `ShardCopy`.
-fn copy_fields(copy: &ShardCopy) -> Value {
-    json!({
-        "id": copy.id, "shards": range_pairs(&copy.ranges), "source": copy.from,
-        "epoch": copy.epoch.0,
-        "to": copy.to, "target": copy.target, "address": copy.address,
-        "target_epoch": copy.target_epoch.0,
-    })
-}
-
-fn range_pairs(ranges: &[ShardRange]) -> Value {
-    ranges.iter().map(|range| json!([range.first, range.last])).collect()
-}
-
-impl ShardHost for PythonShardHost {
-    fn follow(&self, group: &str, primary: &str, address: &str, epoch: u64) -> Result<()> {
-        self.done("follow", json!([group, primary, address, epoch]))
-    }
-
-    fn lead(&self, group: &str, epoch: u64, timeout: Duration) -> Result<()> {
-        self.done("lead", json!([group, epoch, timeout.as_secs_f64()]))
-    }
-
-    fn position(&self, group: &str) -> Result<u64> {
-        self.number("position", json!([group]))
-    }
-
-    fn acked(&self, group: &str, node: &str) -> Result<u64> {
-        self.number("acked", json!([group, node]))
-    }
-
-    fn copy_begin(&self, copy: &ShardCopy) -> Result<()> {
-        self.done("copy_begin", json!([copy_fields(copy)]))
-    }
-
-    fn copy_poll(&self, copy: &ShardCopy) -> Result<CopyProgress> {
-        match self.call("copy_poll", json!([copy_fields(copy)]))? {
-            HostReply::Progress(progress) => Ok(progress),
-            _ => Err(unexpected_response()),
-        }
-    }
-
-    fn copy_finish(&self, copy: &ShardCopy, position: u64, timeout: Duration) -> Result<()> {
-        self.done("copy_finish", json!([copy_fields(copy), position, timeout.as_secs_f64()]))
-    }
-
-    fn copy_cancel(&self, copy: &ShardCopy) -> Result<()> {
-        self.done("copy_cancel", json!([copy_fields(copy)]))
-    }
-
-    fn unpark(&self, shards: &[ShardRange]) -> Result<()> {
-        self.done("unpark", json!([range_pairs(shards)]))
-    }
-
-    fn drop_shards(&self, group: &str, shards: &[ShardRange], upto: u64) -> Result<()> {
-        self.done("drop_shards", json!([group, range_pairs(shards), upto]))
-    }
-
-    fn drop_group(&self, group: &str) -> Result<()> {
-        self.done("drop_group", json!([group]))
-    }
-
-    fn load(&self) -> Result<Option<NodeLoad>> {
-        match self.call("load", json!([]))? {
-            HostReply::Load(load) => Ok(load),
-            _ => Err(unexpected_response()),
-        }
-    }
-}
-
-/// Queue of shard host calls, which Python worker threads execute.
+/// Permission to write a batch of copied data.
 #[pyclass(frozen, module = "tenure._core")]
-pub struct ShardPlug(Arc<ShardHostCalls>);
+pub struct CopyPermit {
+    #[pyo3(get)]
+    epoch: u64,
+    #[pyo3(get)]
+    group: String,
+    inner: Mutex<Option<shards::CopyPermit>>,
+}
 
 #[pymethods]
-impl ShardPlug {
-    #[new]
-    fn new() -> ShardPlug {
-        ShardPlug(Arc::default())
+impl CopyPermit {
+    /// Releases the permit without a verdict.
+    fn leave(&self) {
+        let permit = lock(&self.inner).take();
+        drop(permit);
+    }
+}
+
+/// A write that is about to wait for replicas.
+enum EndedWrite {
+    Gate(tenure::gate::Permit),
+    Copy(shards::CopyPermit),
+}
+
+impl EndedWrite {
+    /// Takes the permit out of a `Permit` or a `CopyPermit`.
+    fn take(permit: &Bound<'_, PyAny>) -> PyResult<EndedWrite> {
+        let write = match permit.cast::<CopyPermit>() {
+            Ok(copy) => lock(&copy.get().inner).take().map(EndedWrite::Copy),
+            Err(_) => permit.cast::<Permit>()?.get().take().map(EndedWrite::Gate),
+        };
+        write.ok_or_else(|| gate::already_finished(permit.py()))
     }
 
-    /// Waits for the next call. Returns its ID, the method, its arguments as JSON, and whether
-    /// another worker thread is needed. Returns `None` when this thread should exit.
-    fn take(
-        &self,
-        py: Python<'_>,
-        idle: f64,
-    ) -> PyResult<Option<(u64, &'static str, String, bool)>> {
-        let taken = self.0.take(py, idle)?;
-        Ok(taken.map(|(id, (method, arguments), needs_worker)| {
-            (id, method, arguments.to_string(), needs_worker)
-        }))
+    fn epoch(&self) -> u64 {
+        match self {
+            EndedWrite::Gate(permit) => permit.epoch(),
+            EndedWrite::Copy(permit) => permit.epoch(),
+        }
     }
 
-    /// Completes a call that has no result.
-    fn done(&self, number: u64) {
-        self.0.respond(number, HostReply::Done);
+    fn finish_at(self, shards: &Core, offset: u64, timeout: Duration, done: WriteCallback) {
+        match self {
+            EndedWrite::Gate(permit) => shards.finish_at_async(permit, offset, timeout, done),
+            EndedWrite::Copy(permit) => permit.finish_at_async(offset, timeout, done),
+        }
     }
+}
 
-    /// Completes a `position` or `acked` call.
-    fn position(&self, number: u64, position: u64) {
-        self.0.respond(number, HostReply::Position(position));
-    }
-
-    /// Completes a `copy_poll` call.
-    fn progress(&self, number: u64, done: u64, total: u64, lag: u64, reachable: bool) {
-        let progress = CopyProgress { done, total, lag, reachable };
-        self.0.respond(number, HostReply::Progress(progress));
-    }
-
-    /// Completes a `load` call. Each shard is given as its number, bytes and requests per second.
-    fn load(
-        &self,
-        number: u64,
-        cpu: Option<f32>,
-        p95_us: Option<u64>,
-        size: Option<u64>,
-        shards: Vec<(u32, u64, u64)>,
-    ) {
-        let shard = |(shard, bytes, requests)| ShardLoad { shard, bytes, requests };
-        let shards = shards.into_iter().map(shard).collect();
-        let load = NodeLoad { cpu, p95_us, bytes: size, shards };
-        self.0.respond(number, HostReply::Load(Some(load)));
-    }
-
-    /// Completes a `load` call when the load is unknown.
-    fn no_load(&self, number: u64) {
-        self.0.respond(number, HostReply::Load(None));
-    }
-
-    /// Completes a call with an error.
-    fn failed(&self, number: u64, code: i32, message: HostText) {
-        self.0.respond(number, HostReply::Failed(host_error(code, message.0)));
-    }
-
-    /// Fails all pending and future calls.
-    fn close(&self) {
-        self.0.close();
+fn require_held(verdict: Verdict, epoch: u64) -> Result<()> {
+    let message = "cannot acknowledge the write: the replicas did not confirm it in time, or the \
+                   lease was lost; it may still take effect";
+    match verdict {
+        Verdict::Held => Ok(()),
+        Verdict::Uncertain => Err(Error::new(Status::Uncertain, message).with_token(epoch)),
     }
 }
 
@@ -223,19 +110,29 @@ pub struct Shards {
     routes: Option<RouteRef>,
 }
 
-/// Builds the exception for a rejected shard access.
+/// Builds the exception for a rejected access to a shard or a group.
 #[cold]
-fn route_denied(py: Python<'_>, shard: u32, why: RouteDenial) -> PyErr {
+fn route_denied(py: Python<'_>, subject: &str, why: RouteDenial) -> PyErr {
     let text = match why {
         RouteDenial::Gate(reason) => return denied(py, reason),
-        RouteDenial::Away => "owned by another group; call locate() to find its primary",
-        RouteDenial::Frozen => "frozen for a handover; retry after the host's unpark callback",
+        RouteDenial::Away => "owned by another group; call redirect() to find its primary",
+        RouteDenial::Frozen => "frozen for a cutover; retry after the routing has changed",
         RouteDenial::Unknown => "no such shard, or the routing table is not loaded yet",
+        RouteDenial::Migrating => "a migration is in progress; retry after it has finished",
     };
-    raise_with_reason(py, &Error::new(Status::Denied, format!("shard {shard}: {text}")), why.name())
+    raise_with_reason(py, &Error::new(Status::Denied, format!("{subject}: {text}")), why.name())
+}
+
+#[cold]
+fn shard_denied(py: Python<'_>, shard: u32, why: RouteDenial) -> PyErr {
+    route_denied(py, &format!("shard {shard}"), why)
 }
 
 impl Shards {
+    pub fn new(inner: Core, node: node::Node) -> Shards {
+        Shards { routes: inner.routes().ok(), inner: NodeBound::new(inner, node) }
+    }
+
     pub fn open(
         py: Python<'_>,
         node: &node::Node,
@@ -243,11 +140,9 @@ impl Shards {
         options: &str,
     ) -> PyResult<Shards> {
         let options = ShardOptions::from_json(options).map_err(|e| raise(py, &e))?;
-        let host = plug.map(|p| Arc::new(PythonShardHost(p.0.clone())) as Arc<dyn ShardHost>);
+        let host = plug.map(|plug| plug.host() as Arc<dyn ShardHost>);
         let open = || py.detach(|| node.shards(host, &options));
-        let inner = guard(py, |reason| node.poison(reason), open)?;
-        let routes = inner.routes().ok();
-        Ok(Shards { inner: NodeBound::new(inner, node.clone()), routes })
+        Ok(Shards::new(guard(py, |reason| node.poison(reason), open)?, node.clone()))
     }
 
     fn routes(&self, py: Python<'_>) -> PyResult<RouteRef> {
@@ -256,12 +151,12 @@ impl Shards {
         self.routes.ok_or_else(|| raise(py, &none()))
     }
 
-    fn wait_for(
+    fn wait_for<R: Send>(
         &self,
         py: Python<'_>,
         timeout: &Bound<'_, PyAny>,
-        wait: impl FnOnce(&Core, Duration) -> Result<()> + Send,
-    ) -> PyResult<()> {
+        wait: impl FnOnce(&Core, Duration) -> Result<R> + Send,
+    ) -> PyResult<R> {
         let timeout = args::timeout(timeout)?.unwrap_or(Duration::MAX);
         self.inner.call(py, |s| wait(s, timeout))
     }
@@ -269,6 +164,11 @@ impl Shards {
 
 #[pymethods]
 impl Shards {
+    /// Registers the node and starts calling the host.
+    fn start(&self, py: Python<'_>) -> PyResult<()> {
+        self.inner.call(py, Core::start)
+    }
+
     /// Executes a JSON command. Returns the ID of the migration that it started, or 0.
     fn execute(&self, py: Python<'_>, command: &str) -> PyResult<u64> {
         self.inner.call(py, |s| s.execute(ShardCommand::from_json(command)?))
@@ -289,30 +189,168 @@ impl Shards {
         self.inner.call(py, |s| s.query(kind, name, number))
     }
 
-    /// Returns where to send requests for a shard, as the fields of `ShardLocation`.
-    fn locate(&self, py: Python<'_>, shard: u32) -> PyResult<(String, String, String, u64)> {
-        let location = self.inner.call(py, |s| s.locate(shard))?;
-        Ok((location.group, location.node, location.address, location.epoch))
+    /// Switches a group over. Returns the name of the new primary.
+    fn switchover(
+        &self,
+        py: Python<'_>,
+        group: &str,
+        to: Option<String>,
+        timeout: &Bound<'_, PyAny>,
+    ) -> PyResult<String> {
+        self.wait_for(py, timeout, |s, timeout| s.switchover(group, to.as_deref(), timeout))
     }
 
-    /// Returns the replicas that must acknowledge a write to a group.
-    fn acks(&self, py: Python<'_>, group: &str) -> PyResult<Vec<String>> {
-        self.inner.call(py, |s| s.acks(group)).map(|names| names.to_vec())
+    /// Like `switchover`, on the group's primary.
+    fn resign(
+        &self,
+        py: Python<'_>,
+        group: &str,
+        to: Option<String>,
+        timeout: &Bound<'_, PyAny>,
+    ) -> PyResult<String> {
+        self.wait_for(py, timeout, |s, timeout| s.resign(group, to.as_deref(), timeout))
     }
 
-    /// Checks that a migration's data may be written on this node.
-    fn may_copy(&self, py: Python<'_>, number: u64, epoch: u64) -> PyResult<()> {
-        self.inner.call(py, |s| s.may_copy(number, epoch))
+    /// Returns the primary that serves a shard.
+    fn locate(&self, py: Python<'_>, shard: u32) -> PyResult<LocationFields> {
+        self.inner.call(py, |s| s.locate(shard)).map(location_fields)
+    }
+
+    /// Returns where to send a rejected request, or `None` to hold it.
+    fn redirect(&self, py: Python<'_>, shard: u32) -> PyResult<Option<LocationFields>> {
+        Ok(match self.inner.call(py, |s| s.redirect(shard))? {
+            Redirect::Wait => None,
+            Redirect::Moved(location) => Some(location_fields(location)),
+        })
+    }
+
+    /// Returns a snapshot of the routing table.
+    fn routing(&self, py: Python<'_>) -> PyResult<RoutingFields> {
+        let routing = self.inner.call(py, Core::routing)?;
+        let range = |r: RouteRange| (r.shards.first, r.shards.last, r.group);
+        let replica = |r: RouteReplica| (r.node, r.address, r.in_sync, r.is_reachable);
+        let group = |g: RouteGroup| -> GroupFields {
+            (g.name, g.epoch, g.primary, g.replicas.into_iter().map(replica).collect())
+        };
+        let ranges = routing.ranges.into_iter().map(range).collect();
+        Ok((routing.version, ranges, routing.groups.into_iter().map(group).collect()))
+    }
+
+    /// Returns the routing version.
+    fn routing_version(&self, py: Python<'_>) -> PyResult<u64> {
+        self.inner.call(py, |s| Ok(s.routing_version()))
+    }
+
+    /// Waits until the routing version exceeds `version`. Returns the current version.
+    fn wait_routing(
+        &self,
+        py: Python<'_>,
+        version: u64,
+        timeout: &Bound<'_, PyAny>,
+    ) -> PyResult<u64> {
+        self.wait_for(py, timeout, |s, timeout| s.wait_routing(version, timeout))
+    }
+
+    /// Records that a replica holds the log up to `position`.
+    fn confirmed(
+        &self,
+        py: Python<'_>,
+        group: &str,
+        replica_id: u64,
+        position: PositionFields,
+    ) -> PyResult<()> {
+        self.inner.call(py, |s| {
+            s.confirmed(group, replica_id, log_position(position));
+            Ok(())
+        })
+    }
+
+    /// Finishes a write and waits for the replicas. Raises `UncertainError` if the write must not
+    /// be acknowledged.
+    fn finish_at(
+        &self,
+        permit: &Bound<'_, PyAny>,
+        offset: u64,
+        timeout: &Bound<'_, PyAny>,
+    ) -> PyResult<()> {
+        let (timeout, write) = (args::duration("timeout", timeout)?, EndedWrite::take(permit)?);
+        self.inner.call(permit.py(), |s| {
+            // The core's blocking form cannot be interrupted.
+            let ((sender, receiver), epoch) = (sync_channel(1), write.epoch());
+            write.finish_at(s, offset, timeout, Box::new(move |verdict| _ = sender.send(verdict)));
+            let verdict = interrupt::receive_within(&receiver, timeout);
+            require_held(verdict.unwrap_or(Verdict::Uncertain), epoch)
+        })
+    }
+
+    /// Like `finish_at`, but returns false instead of waiting. The result then arrives in the inbox
+    /// under `tag`.
+    fn submit_finish_at(
+        &self,
+        permit: &Bound<'_, PyAny>,
+        offset: u64,
+        timeout: &Bound<'_, PyAny>,
+        tag: u64,
+    ) -> PyResult<bool> {
+        let (timeout, write) = (args::duration("timeout", timeout)?, EndedWrite::take(permit)?);
+        self.inner.call(permit.py(), |s| {
+            // Holds the verdict if it arrives before this call returns, and `None` otherwise.
+            let immediate = Arc::new(OnceLock::new());
+            let (slot, epoch) = (immediate.clone(), write.epoch());
+            let done = move |verdict: Verdict| {
+                if slot.set(Some(verdict)).is_err() {
+                    let outcome = require_held(verdict, epoch)
+                        .map_or_else(OperationOutcome::Failed, |()| OperationOutcome::Released);
+                    inbox::push(InboxItem::Done { tag, outcome });
+                }
+            };
+            write.finish_at(s, offset, timeout, Box::new(done));
+            let verdict = *immediate.get_or_init(|| None);
+            verdict.map_or(Ok(false), |verdict| require_held(verdict, epoch).map(|()| true))
+        })
     }
 
     /// Admits a write to shards of one group and returns the gate's permit.
     fn enter(&self, py: Python<'_>, shard: u32, others: Vec<u32>) -> PyResult<Permit> {
         let permit =
-            self.routes(py)?.enter(shard).map_err(|reason| route_denied(py, shard, reason))?;
+            self.routes(py)?.enter(shard).map_err(|reason| shard_denied(py, shard, reason))?;
         for other in others {
-            permit.extend(other).map_err(|reason| route_denied(py, other, reason))?;
+            permit.extend(other).map_err(|reason| shard_denied(py, other, reason))?;
         }
         Ok(Permit::new(permit.into_gate_permit()))
+    }
+
+    /// Returns whether `permit` also covers `shards`, because they belong to its group.
+    fn extend(&self, py: Python<'_>, permit: &Permit, shards: Vec<u32>) -> PyResult<bool> {
+        let routes = self.routes(py)?;
+        for shard in shards {
+            let gate = routes.gate(shard).map_err(|reason| shard_denied(py, shard, reason))?;
+            if permit.gate() != Some(gate) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Admits a write to all shards of a group.
+    fn enter_all(&self, py: Python<'_>, group: &str) -> PyResult<Permit> {
+        self.routes(py)?;
+        let permit = self.inner.call(py, |s| Ok(s.enter_all(group)))?;
+        let subject = || format!("the shards of group {group}");
+        permit.map(Permit::new).map_err(|reason| route_denied(py, &subject(), reason))
+    }
+
+    /// Admits a batch of the migration `number`, which the source has sent in `epoch`.
+    fn enter_copy(
+        &self,
+        py: Python<'_>,
+        number: u64,
+        epoch: u64,
+        timeout: &Bound<'_, PyAny>,
+    ) -> PyResult<CopyPermit> {
+        let permit = self.wait_for(py, timeout, |s, t| s.enter_copy(number, epoch, t))?;
+        let (epoch, group) = (permit.epoch(), permit.group().to_owned());
+        Ok(CopyPermit { epoch, group, inner: Mutex::new(Some(permit)) })
     }
 
     /// Admits a host-internal write to a group and returns the gate's permit.
@@ -329,7 +367,7 @@ impl Shards {
 
     /// Checks that this node may serve reads of a shard now, and returns its routing table entry.
     fn check(&self, py: Python<'_>, shard: u32) -> PyResult<u64> {
-        self.routes(py)?.check(shard).map_err(|reason| route_denied(py, shard, reason))
+        self.routes(py)?.check(shard).map_err(|reason| shard_denied(py, shard, reason))
     }
 
     /// Validates a consistency level and returns the read's start time in µs on the local clock.
@@ -344,17 +382,17 @@ impl Shards {
         started_us: u64,
         level: &str,
         shard: u32,
-        applied: u64,
-    ) -> PyResult<(&'static str, u64)> {
+        applied: PositionFields,
+    ) -> PyResult<(&'static str, Option<PositionFields>)> {
         let decision = self.inner.call(py, |s| {
             let read = ReadTicket { started_us, level: ReadLevel::parse(level)? };
-            s.may_read(&read, shard, applied)
+            s.may_read(&read, shard, log_position(applied))
         })?;
         Ok(match decision {
-            ReadDecision::Serve => ("serve", 0),
-            ReadDecision::Wait(position) => ("wait", position),
-            ReadDecision::Request => ("request", 0),
-            ReadDecision::Forward => ("forward", 0),
+            ReadDecision::Serve => ("serve", None),
+            ReadDecision::Wait(position) => ("wait", Some((position.epoch, position.offset))),
+            ReadDecision::Request => ("request", None),
+            ReadDecision::Forward => ("forward", None),
         })
     }
 

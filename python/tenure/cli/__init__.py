@@ -31,6 +31,7 @@ from tenure.cli import (
     doctor,
     events,
     gates,
+    groups,
     lock,
     node,
     once,
@@ -176,15 +177,11 @@ def _parser() -> argparse.ArgumentParser:
         "schedules", schedules.run, "inspect, pause and run schedules", remote, settings
     )
     schedules.arguments(schedules_parser, shared)
+    groups.arguments(
+        add("group", shards.run, "show, create and change replica groups", remote, settings), shared
+    )
     shards.arguments(
-        add(
-            "shards",
-            shards.run,
-            "show and change shard placement and replica groups",
-            remote,
-            settings,
-        ),
-        shared,
+        add("shards", shards.run, "show and change shard placement", remote, settings), shared
     )
     for name, handler, text, arguments in (
         ("migrate", shards.migrate, "migrate shards to another group", shards.migrate_arguments),
@@ -250,7 +247,7 @@ def _parser() -> argparse.ArgumentParser:
         add(
             "switchover",
             gates.switchover,
-            "hand a gate's lease over to another node",
+            "hand a gate's lease or a group's primary role over to another node",
             remote,
             settings,
         )

@@ -16,6 +16,7 @@ from itertools import islice
 from typing import Any, TypeVar
 
 import tenure
+from tenure.cli import groups
 from tenure.cli.common import (
     EX_UNAVAILABLE,
     CommandLineError,
@@ -136,7 +137,7 @@ def _add_timeout(parser: argparse.ArgumentParser) -> None:
 
 
 def status(args: argparse.Namespace, out: Output) -> int:
-    """Shows the leader, the state of each member, the quorum and the active alerts."""
+    """Shows the leader, the state of each member, the quorum, the groups and the active alerts."""
     with connect(args) as client:
         survey = _survey(client, args.timeout)
         document = json.loads(client.ops("/status?cluster").body)
@@ -160,6 +161,7 @@ def status(args: argparse.Namespace, out: Output) -> int:
         "releases": releases,
         "oldest_release": oldest,
         "unsafe_options": unsafe_options,
+        "groups": document["groups"],
         "alerts": alerts,
         **({"clients": clients if survey.quorum else None} if args.clients else {}),
     }
@@ -173,6 +175,7 @@ def status(args: argparse.Namespace, out: Output) -> int:
     if args.clients and survey.quorum:
         out.value(None, "")
         out.table(clients, _CLIENT_COLUMNS, "no clients")
+    out.value(None, map(groups.summary, document["groups"] or ()))
     if oldest and any(release != oldest for release in releases.values()):
         out.value(oldest, f"the members can be rolled back to release {printable(oldest)}")
     for option in unsafe_options:

@@ -29,9 +29,9 @@ _SEEN_MAX = 10_000
 def arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
     parser.epilog = (
-        "Shows lost locks and why they were lost, failed runs, leader and membership changes, and "
-        "gate events. Exit status 69: the cluster has no quorum, so only the events kept in "
-        "memory by the members are shown."
+        "Shows failovers and how much each may have lost, lost locks and why they were lost, "
+        "failed runs, leader and membership changes, and gate events. Exit status 69: the cluster "
+        "has no quorum, so only the events kept in memory by the members are shown."
     )
     parser.add_argument(
         "-f", "--follow", action="store_true", help="keep running and print new events"

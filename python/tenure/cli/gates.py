@@ -8,17 +8,15 @@ from __future__ import annotations
 
 import argparse
 import dataclasses
-import time
 
 import tenure
+from tenure.cli import groups
 from tenure.cli.common import connect, seconds
 from tenure.cli.output import Output, printable
 
 _COLUMNS = ("gate", "lease_key", "holder", "state", "epoch", "remaining", "candidates")
 _GROUP_PREFIX = "tenure/group/"
-"""Prefix of the lease keys of shard groups."""
-_POLL_INTERVAL = 0.1
-"""Interval between checks of a group's primary, in seconds."""
+"""Prefix of the lease keys of replica groups."""
 
 
 def switchover_arguments(parser: argparse.ArgumentParser) -> None:
@@ -27,7 +25,7 @@ def switchover_arguments(parser: argparse.ArgumentParser) -> None:
         "The holder drains its gate and hands the lease over, so the successor does not wait for "
         "it to expire. Exit status 1: the holder kept the lease; the error gives the reason."
     )
-    parser.add_argument("gate", metavar="GATE", help="gate name or lease key")
+    parser.add_argument("gate", metavar="GATE", help="gate name, lease key or replica group")
     parser.add_argument(
         "--to",
         metavar="NODE",
@@ -60,8 +58,9 @@ def gates(args: argparse.Namespace, out: Output) -> int:
 def switchover(args: argparse.Namespace, out: Output) -> int:
     """Hands a gate's lease over to another node."""
     with connect(args) as client:
-        if args.gate.startswith(_GROUP_PREFIX):
-            return _switch_primary(client, args, out)
+        if (group := _group_named(args.gate, client)) is not None:
+            with client.shards() as shards:
+                return groups.switch_over(group, args.to, args.timeout, shards, out)
         result = client.admin.switchover(args.gate, args.to, timeout=args.timeout)
     value = {**_json_fields(result), "gate": args.gate}
     text = (
@@ -72,31 +71,21 @@ def switchover(args: argparse.Namespace, out: Output) -> int:
     return 0
 
 
-def _switch_primary(client: tenure.Node, args: argparse.Namespace, out: Output) -> int:
-    """Changes a shard group's primary.
+def _group_named(name: str, client: tenure.Node) -> str | None:
+    """Returns the replica group with this name, gate name or lease key, if there is one.
 
-    Uses the ``primary`` shard command, which checks that the successor is an in-sync replica.
+    A gate of the same name that belongs to no group takes precedence.
     """
-    group, deadline = args.gate.removeprefix(_GROUP_PREFIX), time.monotonic() + args.timeout
-    contenders = client.contenders(args.gate)
-    waiting = [waiter.node for waiter in contenders.waiters]
-    to = args.to or next(iter(waiting), None)
-    if to is None:
-        raise tenure.errors.UnsafeError(f"cannot switch over {args.gate}: it has no candidate")
-    with client.shards() as shards:
-        shards.execute(primary=to, group=group)
-    while not any(holder.node == to for holder in contenders.holders):
-        if time.monotonic() > deadline:
-            raise tenure.OperationTimeout(
-                f"timed out waiting for {to} to become the primary of {group}; see `tenure shards "
-                f"explain {group}`"
-            )
-        time.sleep(_POLL_INTERVAL)
-        contenders = client.contenders(args.gate)
-    epoch = contenders.holders[0].token
-    value = {"gate": args.gate, "lease_key": args.gate, "holder": to, "epoch": epoch}
-    out.value(value, f"{printable(to)} is the primary of {printable(group)}, epoch {epoch}")
-    return 0
+    if name.startswith(_GROUP_PREFIX):
+        return name.removeprefix(_GROUP_PREFIX)
+    keys = [
+        lease.key
+        for lease in client.admin.gate_leases()
+        if name in (lease.gate, lease.key) or lease.key == _GROUP_PREFIX + name
+    ]
+    if keys and all(key.startswith(_GROUP_PREFIX) for key in keys):
+        return keys[0].removeprefix(_GROUP_PREFIX)
+    return None
 
 
 def _json_fields(record: tenure.types.GateLease | tenure.types.Switchover) -> dict[str, object]:

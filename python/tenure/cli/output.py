@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import sys
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
@@ -41,7 +41,7 @@ class Output:
             for line in [text] if isinstance(text, str) else text:
                 print(line, flush=True)
 
-    def table(self, rows: Sequence[dict[str, Any]], columns: Sequence[str], empty: str) -> None:
+    def table(self, rows: Sequence[Mapping[str, Any]], columns: Sequence[str], empty: str) -> None:
         """Prints rows as JSON lines or as an aligned table.
 
         In text mode, prints ``empty`` if there are no rows.

@@ -82,8 +82,8 @@ def run(args: argparse.Namespace, out: Output) -> int:
                 "then add members with empty data directories and `seeds` instead of `peers`"
             ),
             (
-                "if the cluster has shards, compare `tenure shards` with the data on the servers, "
-                "then run `tenure shards confirm`"
+                "replica groups have no primary until you compare `tenure group` and `tenure "
+                "shards` with the data on the servers, and run `tenure shards confirm`"
             ),
         ],
     )

@@ -1,7 +1,8 @@
 """Commands for shard placement and node maintenance.
 
-A *group* is a set of nodes that replicate the same shards, and one of them is its *primary*. A
-replica is *in sync* if it has every acknowledged write.
+A *group* is a set of nodes that replicate the same data, and one of them is its *primary*. A
+replica is *in sync* if it keeps up with the primary. After a restart it is *unproven* until it has
+caught up again.
 
 ``tenure shards``, ``migrate``, ``evacuate``, ``restore``, ``decommission`` and ``roll``.
 """
@@ -9,6 +10,7 @@ replica is *in sync* if it has every acknowledged write.
 from __future__ import annotations
 
 import argparse
+import functools
 import json
 import shutil
 import subprocess
@@ -21,30 +23,39 @@ import tenure
 from tenure._settings import unique_fields
 from tenure.cli.common import CommandLineError, connect, did_you_mean, seconds
 from tenure.cli.output import Output, printable
+from tenure.replica import GroupStatus, ReplicaStatus
 
 Handler = Callable[[argparse.Namespace, tenure.shards.Shards, Output], int]
 
 _MAX_WIDTH = 100
 """Maximum table width, in characters."""
-_POLL_INTERVAL = 0.5
+_POLL_INTERVAL = 0.2
 """Interval between polls of the cluster, in seconds."""
 _GROUP_COLUMNS = ("group", "primary", "replicas", "shards", "ranges")
 _MIGRATION_COLUMNS = ("migration", "step", "shards", "from", "to", "copied")
-_SHARDS_HELP = "shard ranges such as 0-4095,5000"
+SHARDS_HELP = "shard ranges such as 0-4095,5000"
+
+
+def add_action(
+    actions: argparse._SubParsersAction[argparse.ArgumentParser],
+    shared: Sequence[argparse.ArgumentParser],
+    name: str,
+    handler: Handler,
+    text: str,
+) -> argparse.ArgumentParser:
+    """Adds an action for :func:`run`. ``shared`` holds the options common to actions."""
+    action = actions.add_parser(
+        name, help=text, description=text[0].upper() + text[1:] + ".", parents=list(shared)
+    )
+    action.set_defaults(handler=handler)
+    return action
 
 
 def arguments(parser: argparse.ArgumentParser, shared: Sequence[argparse.ArgumentParser]) -> None:
     """Adds the arguments of ``tenure shards``. ``shared`` holds the options common to actions."""
     actions = parser.add_subparsers(dest="action", metavar="ACTION")
     parser.set_defaults(handler=_list)
-
-    def add(name: str, handler: Handler, text: str) -> argparse.ArgumentParser:
-        action = actions.add_parser(
-            name, help=text, description=text[0].upper() + text[1:] + ".", parents=list(shared)
-        )
-        action.set_defaults(handler=handler)
-        return action
-
+    add = functools.partial(add_action, actions, shared)
     add("list", _list, "show groups, their shards and active migrations (default)")
     explain = add("explain", _explain, "explain what groups, nodes and migrations are waiting for")
     explain.add_argument("name", nargs="?", default="", help="a group or node (default: all)")
@@ -58,28 +69,6 @@ def arguments(parser: argparse.ArgumentParser, shared: Sequence[argparse.Argumen
     )
     define = add("define", _define, "set the number of shards; it cannot be changed later")
     define.add_argument("number", type=int, help="1 to 1048576; use 16384 for Redis Cluster slots")
-    group = add("group", _group, "create a replica group")
-    group.add_argument("name", metavar="GROUP", help="group name")
-    group.add_argument(
-        "--replicas",
-        metavar="NODE,...",
-        required=True,
-        help="replica nodes, preferred primary first",
-    )
-    group.add_argument("--shards", help=f"unassigned {_SHARDS_HELP}")
-    group.add_argument("--size", type=int, help="target replica count (default: as in --replicas)")
-    group.add_argument(
-        "--min-in-sync",
-        type=int,
-        metavar="N",
-        help="replicas that must store a write before it is acknowledged (default: half, rounded "
-        "up)",
-    )
-    group.add_argument(
-        "--not-durable",
-        action="store_true",
-        help="replicas acknowledge writes before persisting them",
-    )
     abort = add("abort", _abort, "roll back a migration, unless the target already owns the shards")
     abort.add_argument("migration", type=int, help="migration ID")
     balance = add("balance", _balance, "turn automatic rebalancing on or off, or rebalance once")
@@ -87,7 +76,7 @@ def arguments(parser: argparse.ArgumentParser, shared: Sequence[argparse.Argumen
     assign = add(
         "assign", _assign, "after a recovery, assign shards to the group that has their data"
     )
-    assign.add_argument("shards", metavar="SHARDS", help=_SHARDS_HELP)
+    assign.add_argument("shards", metavar="SHARDS", help=SHARDS_HELP)
     assign.add_argument("group", metavar="GROUP", help="the group that has their data")
     add("confirm", _confirm, "after a recovery, confirm and unfreeze the routing table")
     execute = add("execute", _execute, "execute a JSON shard command; see docs/shards.md")
@@ -103,8 +92,13 @@ def migrate_arguments(parser: argparse.ArgumentParser) -> None:
         "`tenure shards abort MIGRATION` rolls it back. With --wait, exit status 1 means that the "
         "migration was aborted or the wait timed out."
     )
-    parser.add_argument("shards", metavar="SHARDS", help=f"{_SHARDS_HELP}, all from the same group")
+    parser.add_argument("shards", metavar="SHARDS", help=f"{SHARDS_HELP}, all from the same group")
     parser.add_argument("group", metavar="GROUP", help="target group")
+    wait_arguments(parser)
+
+
+def wait_arguments(parser: argparse.ArgumentParser) -> None:
+    """Adds the arguments of :func:`report_migration`."""
     parser.add_argument("--wait", action="store_true", help="wait for the migration to finish")
     _timeout(parser, "timeout for --wait (default: no limit)")
 
@@ -113,8 +107,8 @@ def evacuate_arguments(parser: argparse.ArgumentParser) -> None:
     """Adds the command's arguments."""
     parser.epilog = (
         "The node remains a replica of its groups and keeps its data. It does not become a "
-        "primary again until `tenure restore`, even after a restart. Exit status 1: the node is "
-        "still a primary; the error gives the reason, and the evacuation continues."
+        "primary again until `tenure restore`, even after a restart. Exit status 1: a switchover "
+        "has not completed; the error gives the reason, and the evacuation continues."
     )
     parser.add_argument("node", metavar="NODE", help="node name")
     _timeout(parser, "maximum time to wait for the evacuation (default: 60)", 60.0)
@@ -144,10 +138,11 @@ def roll_arguments(parser: argparse.ArgumentParser) -> None:
     parser.usage = "%(prog)s [options] [--] COMMAND [ARGUMENT ...]"
     parser.epilog = (
         "COMMAND restarts or upgrades one node; {node} in its arguments is replaced with the node "
-        "name. For each node in turn, roll checks that all replicas of its groups are in sync, "
-        "evacuates it, runs COMMAND, waits until the node has been in sync in all its groups for "
-        "--settle seconds, and restores it. It stops at the first failure and leaves that node "
-        "evacuated. Example: tenure roll -- ssh {node} systemctl restart kvgate"
+        "name. For each node in turn, roll checks that all replicas of its groups are in sync and "
+        "proven, evacuates it, and runs COMMAND once its groups have other primaries. It then "
+        "waits until the node's new process has been in sync and proven for --settle seconds, and "
+        "restores it. It stops at the first failure and leaves that node evacuated. Example: "
+        "tenure roll -- ssh {node} systemctl restart kvgate"
     )
     parser.add_argument(
         "--nodes",
@@ -205,7 +200,7 @@ def _list(_args: argparse.Namespace, shards: tenure.shards.Shards, out: Output) 
     out.table(
         _fitted(rows, _GROUP_COLUMNS),
         _GROUP_COLUMNS,
-        "no groups; create one with `tenure shards group`",
+        "no groups; create one with `tenure group create`",
     )
     if None in by_group:
         out.value(None, _clipped(f"unassigned shards: {','.join(by_group[None])}", _MAX_WIDTH))
@@ -228,15 +223,23 @@ def _format_range(first: int, last: int) -> str:
     return str(first) if first == last else f"{first}-{last}"
 
 
-def _format_replica(replica: dict[str, Any]) -> str:
-    if replica["in_sync"] and replica["alive"]:
-        return str(replica["node"])
-    return f"{replica['node']}({'behind' if replica['alive'] else 'down'})"
+def replica_state(replica: ReplicaStatus) -> str:
+    """Returns ``down``, ``learner``, ``unproven`` or ``in sync``."""
+    if not replica["alive"]:
+        return "down"
+    if not replica["in_sync"]:
+        return "learner"
+    return "in sync" if replica["proven"] else "unproven"
+
+
+def _format_replica(replica: ReplicaStatus) -> str:
+    state = replica_state(replica)
+    return str(replica["node"]) if state == "in sync" else f"{replica['node']}({state})"
 
 
 def _migration_row(migration: dict[str, Any]) -> dict[str, Any]:
     """Returns the table row for a shard migration or a replica change."""
-    copied = f"{100 * migration['bytes'] // migration['total']} %" if migration["total"] else None
+    copied = f"{100 * migration['copied'] // migration['total']} %" if migration["total"] else None
     row = {"migration": migration["id"], "step": migration["step"], "copied": copied}
     if "shards" in migration:
         ranges = ",".join(
@@ -287,23 +290,6 @@ def _explain(args: argparse.Namespace, shards: tenure.shards.Shards, out: Output
 def _define(args: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
     shards.define(args.number)
     out.value({"shards": args.number}, f"defined {args.number} shards")
-    return 0
-
-
-def _group(args: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
-    command: dict[str, Any] = {
-        "replicas": args.replicas.split(","),
-        "durable": not args.not_durable,
-    }
-    for name in ("shards", "size", "min_in_sync"):
-        value = getattr(args, name)
-        if value is not None:
-            command[name] = value
-    shards.execute(group=args.name, **command)
-    out.value(
-        {"group": args.name},
-        f"created group {printable(args.name)}; its replicas will elect a primary",
-    )
     return 0
 
 
@@ -368,11 +354,20 @@ def _execute(args: argparse.Namespace, shards: tenure.shards.Shards, out: Output
 def migrate(args: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
     """Migrates shards to a group."""
     migration_id = shards.execute(migrate=args.shards, to=args.group)
+    return report_migration(migration_id, "the group already owns these shards", args, shards, out)
+
+
+def report_migration(
+    migration_id: int,
+    unchanged: str,
+    args: argparse.Namespace,
+    shards: tenure.shards.Shards,
+    out: Output,
+) -> int:
+    """Reports a migration, and waits for it with ``--wait``. ``unchanged`` is the text for ID 0."""
     out.value(
         {"migration": migration_id or None},
-        f"started migration {migration_id}"
-        if migration_id
-        else "the group already owns these shards",
+        f"started migration {migration_id}" if migration_id else unchanged,
     )
     if args.wait and migration_id:
         _wait(out, args.timeout, lambda remaining: shards.wait(migration_id, timeout=remaining))
@@ -384,8 +379,10 @@ def migrate(args: argparse.Namespace, shards: tenure.shards.Shards, out: Output)
 
 def evacuate(args: argparse.Namespace, shards: tenure.shards.Shards, out: Output) -> int:
     """Moves all primaries off a node."""
-    shards.execute(evacuate=args.node)
-    _wait_for_node(args.node, args.timeout, shards, out)
+    served = {group["name"] for group in shards.groups() if group["primary"] == args.node}
+    _evacuate(
+        args.node, args.timeout, lambda: _without_successor(args.node, served, shards), shards, out
+    )
     out.value({"evacuated": args.node}, f"{printable(args.node)} is evacuated")
     return 0
 
@@ -416,6 +413,59 @@ def _wait_for_node(
 ) -> None:
     """Waits for a node's evacuation or decommission to complete."""
     _wait(out, timeout, lambda remaining: shards.wait_node(node, timeout=remaining))
+
+
+def _evacuate(
+    node: str,
+    timeout: float,
+    blockers: Callable[[], list[str]],
+    shards: tenure.shards.Shards,
+    out: Output,
+) -> None:
+    """Evacuates a node, and waits until it is no primary and ``blockers`` returns nothing."""
+    deadline = time.monotonic() + timeout
+    shards.execute(evacuate=node)
+    _wait_for_node(node, timeout, shards, out)
+    wait_until_clear(f"node {node}", blockers, deadline, out)
+
+
+def _without_successor(node: str, groups: set[str], shards: tenure.shards.Shards) -> list[str]:
+    """Describes each of ``groups`` that has no primary other than ``node``.
+
+    The node stops being primary before its successor is promoted. If that promotion fails, the node
+    may be elected again.
+    """
+    return [
+        f"group {group['name']}: {'; '.join(group['problems']) or f'{node} is the primary'}"
+        for group in shards.groups()
+        if group["name"] in groups and group["primary"] in (None, node)
+    ]
+
+
+def wait_until_clear(
+    subject: str,
+    blockers: Callable[[], list[str]],
+    deadline: float,
+    out: Output,
+    settle: float = 0.0,
+) -> None:
+    """Polls until ``blockers`` has returned nothing for ``settle`` seconds.
+
+    Raises ``OperationTimeout`` if there is a blocker after ``deadline``, a monotonic time.
+    """
+    clear_since = None
+    try:
+        while True:
+            text, now = "; ".join(blockers()), time.monotonic()
+            if text and now > deadline:
+                raise tenure.OperationTimeout(f"timed out waiting for {subject}: {text}")
+            clear_since = None if text else clear_since or now
+            if clear_since is not None and now - clear_since >= settle:
+                return
+            out.progress(printable(f"tenure: {subject}: {text or 'waiting for --settle'}"))
+            time.sleep(_POLL_INTERVAL)
+    finally:
+        out.progress_done()
 
 
 def _wait(out: Output, timeout: float | None, wait: Callable[[float], None]) -> None:
@@ -455,7 +505,10 @@ def roll(args: argparse.Namespace, shards: tenure.shards.Shards, out: Output) ->
                 "exclude it with --nodes"
             )
     for name in names:
-        _require_in_sync(name, shards)
+        if degraded := _degraded(name, shards):
+            raise tenure.errors.UnsafeError(
+                f"cannot roll {name}: {'; '.join(degraded)}; see `tenure group`"
+            )
         command = [word.replace("{node}", name) for word in program]
         try:
             status = _roll_one(name, command, args, shards, out)
@@ -477,19 +530,24 @@ def _restore_hint(node: str) -> str:
     return f"{node} remains evacuated: fix it, then run `tenure restore {node}`"
 
 
-def _groups_of(node: str, shards: tenure.shards.Shards) -> list[dict[str, Any]]:
+def _groups_of(node: str, shards: tenure.shards.Shards) -> list[GroupStatus]:
     return [g for g in shards.groups() if any(m["node"] == node for m in g["replicas"])]
 
 
-def _require_in_sync(node: str, shards: tenure.shards.Shards) -> None:
-    """Raises ``UnsafeError`` unless every replica in the node's groups is alive and in sync."""
-    for group in _groups_of(node, shards):
-        for replica in group["replicas"]:
-            if not (replica["in_sync"] and replica["alive"]):
-                raise tenure.errors.UnsafeError(
-                    f"cannot roll {node}: {replica['node']} is not in sync in group "
-                    f"{group['name']}; see `tenure shards explain {group['name']}`"
-                )
+def _degraded(node: str, shards: tenure.shards.Shards) -> list[str]:
+    """Describes each missing primary, and each replica that is not current, in a node's groups."""
+    groups = _groups_of(node, shards)
+    return [f"group {g['name']} has no primary" for g in groups if g["primary"] is None] + [
+        f"{replica['node']} is not in sync in group {group['name']} ({replica_state(replica)})"
+        for group in groups
+        for replica in group["replicas"]
+        if replica_state(replica) != "in sync"
+    ]
+
+
+def _process(node: str, shards: tenure.shards.Shards) -> int | None:
+    """Returns the ID of the process that is registered as ``node``; ``None`` if it is down."""
+    return next((n["process"] for n in shards.nodes() if n["name"] == node and n["alive"]), None)
 
 
 def _roll_one(
@@ -500,38 +558,28 @@ def _roll_one(
     out: Output,
 ) -> int:
     groups = {group["name"] for group in _groups_of(node, shards)}
-    shards.execute(evacuate=node)
-    _wait_for_node(node, args.timeout, shards, out)
+
+    def before_restart() -> list[str]:
+        return _without_successor(node, groups, shards) or _degraded(node, shards)
+
+    _evacuate(node, args.timeout, before_restart, shards, out)
     out.value({"node": node, "step": "evacuated"}, f"{printable(node)}: evacuated")
+    old_process = _process(node, shards)
     # With --json, keep the program's output off standard output.
     status = subprocess.run(  # noqa: S603  # Runs the user's program.
         command, check=False, stdout=sys.stderr if out.as_json else None
     ).returncode
     if status:
         return status if status > 0 else 128 - status
-    deadline, in_sync_since = time.monotonic() + args.timeout, None
-    while in_sync_since is None or time.monotonic() - in_sync_since < args.settle:
-        behind = groups - {
-            group["name"]
-            for group in _groups_of(node, shards)
-            if any(m["node"] == node and m["in_sync"] and m["alive"] for m in group["replicas"])
-        }
-        if not behind:
-            in_sync_since = in_sync_since or time.monotonic()
-        elif time.monotonic() > deadline:
-            raise tenure.OperationTimeout(
-                f"{node} is still not in sync in {', '.join(behind)} after {args.timeout:g} s"
-            )
-        else:
-            in_sync_since = None
-        text = (
-            f"catching up in {', '.join(sorted(behind))}"
-            if behind
-            else "in sync, waiting for --settle"
-        )
-        out.progress(f"tenure: {printable(node)}: {printable(text)}")
-        time.sleep(_POLL_INTERVAL)
-    out.progress_done()
+
+    def after_restart() -> list[str]:
+        # A killed process appears alive, in sync and proven until its session expires.
+        if _process(node, shards) in (None, old_process):
+            return ["no new process has registered"]
+        return _degraded(node, shards)
+
+    deadline = time.monotonic() + args.timeout
+    wait_until_clear(f"node {node}", after_restart, deadline, out, args.settle)
     shards.restore(node)
     out.value({"node": node, "step": "restored"}, f"{printable(node)}: in service")
     return 0

@@ -18,16 +18,17 @@ from typing import Any
 
 import tenure
 from tenure.cli.common import CommandLineError, connect
+from tenure.cli.groups import replica_row
 from tenure.cli.output import Output, printable
 
 _INTERVAL = 1.0
 """Interval between status requests, in seconds."""
-_VIEWS = {"g": "gates", "l": "locks", "s": "schedules", "m": "members"}
+_VIEWS = {"g": "gates", "r": "replicas", "l": "locks", "s": "schedules", "m": "members"}
 _COLOURS = {"critical": "31", "warning": "33", "ok": "32", "info": "2"}
 _SHAPES = {"critical": "■", "warning": "▲", "ok": "●", "info": "○"}
 """Each level has its own shape, so the display is readable without colour."""
 _BAR_WIDTH = 8
-_KEY_HELP = "[g]ates [l]ocks [s]chedules [m]embers  / find  ↑↓ enter: queue  q quit"
+_KEY_HELP = "[g]ates [r]eplicas [l]ocks [s]chedules [m]embers  / find  ↑↓ ⏎ queue  q quit"
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -105,7 +106,9 @@ class Screen:
         rows = [row for row in rows if self.filter.lower() in " ".join(map(str, row)).lower()]
         self.selected = min(self.selected, max(0, len(rows) - 1))
         lines += ["", *_table(columns, rows)]
-        if not rows:
+        if self.view == "replicas" and status["groups"] is None:
+            lines.append("unknown: the groups cannot be read")
+        elif not rows:
             lines.append(f"no {self.view}")
         elif self.view == "locks" and self.is_open:
             lines += self._queue(status, str(rows[self.selected][0]))
@@ -135,6 +138,28 @@ class Screen:
                 ]
             )
         return ("GATE", "NODE", "STATE", "REMAINING", "IN-FLIGHT", "REJECTED/H"), rows
+
+    def _replicas(self, status: dict[str, Any], _: float) -> tuple[Sequence[str], list[list[Any]]]:
+        rows = []
+        for group in status["groups"] or ():
+            for replica in group["replicas"]:
+                row = replica_row(group, replica)
+                level = {"primary": "ok", "in sync": "ok", "down": "critical"}.get(
+                    row["state"], "warning"
+                )
+                failing = [error for error in replica["errors"] if error["is_failing"]]
+                rows.append(
+                    [
+                        group["name"],
+                        group["mode"],
+                        row["replica"],
+                        f"{_SHAPES[level]} {row['state']}",
+                        row["position"],
+                        _or_dash(row["lag"]),
+                        "; ".join(f"{error['callback']}: {error['message']}" for error in failing),
+                    ]
+                )
+        return ("GROUP", "MODE", "REPLICA", "STATE", "POSITION", "LAG", ""), rows
 
     def _locks(self, status: dict[str, Any], age: float) -> tuple[Sequence[str], list[list[Any]]]:
         rows = [

@@ -43,6 +43,8 @@ PROGRAMS = [
     "granter",
     "arguments_granter",
     "panics_granter",
+    "arguments_replica",
+    "panics_replica",
     "arguments_shards",
     "panics_shards",
     "arguments_catalog",
@@ -324,9 +326,22 @@ def test_orchestrator_in_cpp(prefix, tmp_path, name, flags):
     )
 
 
+def test_replica_group_in_c(c_program, tmp_path):
+    """A ``sync`` group keeps its acknowledged writes through a switchover and a failover."""
+    run([c_program("replica"), tmp_path, free_address()])
+
+
+@pytest.mark.parametrize("flags", [CXX17, NO_EXCEPTIONS])
+def test_replica_group_in_cpp(prefix, tmp_path, flags):
+    """An ``async`` group switches over and fails over. No callback outlives the destructor."""
+    sources = ["tests/cpp/replica.cpp"]
+    program = compile_program(prefix, sources, tmp_path / "replica", *flags, compiler="c++")
+    run([program, tmp_path, free_address()])
+
+
 @pytest.mark.parametrize("flags", [CXX17, NO_EXCEPTIONS])
 def test_shards_in_cpp(prefix, tmp_path, flags):
-    """An in-memory host migrates a shard while it is being written."""
+    """An in-memory host migrates a shard while it is being written, also by a script."""
     run(
         [
             compile_program(
@@ -348,7 +363,7 @@ def test_catalog_in_cpp(prefix, tmp_path, flags):
     )
 
 
-HEADERS = sorted(path.name for path in (ROOT / "include/tenure").iterdir())
+HEADERS = sorted(path.name for path in (ROOT / "include/tenure").glob("*.h*"))
 
 
 @pytest.mark.parametrize(

@@ -194,6 +194,38 @@ def test_orchestrator_guide_cpp_compiles_and_runs(prefix, tmp_path):
     native.run([program])
 
 
+REPLICA_GUIDE_DATABASES = {
+    "c": """
+#include <tenure/base.h>
+int db_is_empty(void*), db_is_applying(void*);
+void db_end_of_log(void*, uint64_t*, uint64_t*), db_detach(void*), db_start_epoch(void*, uint64_t);
+void db_replicate_from(void*, tenure_bytes, uint64_t);
+""",
+    "cpp": """
+#include <cstdint>
+#include <string_view>
+#include <utility>
+struct Database {
+  bool is_empty(), is_applying();
+  std::pair<uint64_t, uint64_t> end_of_log();
+  void detach(), replicate_from(std::string_view, uint64_t), start_epoch(uint64_t);
+  uint64_t append(std::string_view, uint64_t);
+};
+""",
+}
+
+
+@pytest.mark.parametrize("language", REPLICA_GUIDE_DATABASES)
+def test_replica_guide_hosts_compile(prefix, tmp_path, language):
+    compiler, standard = {"c": ("cc", "-std=c11"), "cpp": ("c++", "-std=c++17")}[language]
+    text = (ROOT / "docs/replica-groups.md").read_text()
+    (host,) = re.findall(rf"^```{language}\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
+    source = tmp_path / f"host.{language}"
+    source.write_text(REPLICA_GUIDE_DATABASES[language] + host)
+    flags = [standard, "-fsyntax-only", "-Wno-unused-parameter", "-I", prefix / "include"]
+    native.run([compiler, *native.WARNINGS, *flags, source])
+
+
 def test_snippets_are_found():
     assert any(param.id.startswith("README") for param in SNIPPETS)
     assert any(param.id.startswith("python.md") for param in SNIPPETS)

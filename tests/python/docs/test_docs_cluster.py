@@ -1,4 +1,4 @@
-"""Runs the examples in docs/cluster.md, docs/security.md and docs/orchestrator.md."""
+"""Runs the examples in the cluster, replica group, security and orchestrator guides."""
 
 from __future__ import annotations
 
@@ -77,6 +77,14 @@ def test_cluster_guide_commands_work(tmp_path: Path) -> None:
     last = output[output.rindex("NAME ") :]
     members = re.findall(r"^(\w) +\S+:\d+ +(?:leader|voter)", last, re.MULTILINE)
     assert sorted(members) == ["a", "b", "d"], "d must have replaced c"
+
+
+@pytest.mark.suite("slow")
+def test_replica_guide_fails_over(tmp_path: Path) -> None:
+    script = commands("replica-groups.md")[0].replace("cd examples", f"cd {ROOT}/examples")
+    script = script.replace("python ", f"{sys.executable} ").replace("$(mktemp -d)", str(tmp_path))
+    output = run([script, "kill $(jobs -pr)"], tmp_path)
+    assert re.search(r"Failover of group g1 from a to [bc]", output), output
 
 
 def test_security_guide_shared_secret_setup_works(tmp_path: Path) -> None:

@@ -58,7 +58,7 @@ async def test_dropped_grant_keeps_its_session_open_until_it_is_lost(api, any_no
 
 
 class Host:
-    """Shard host whose callbacks do nothing."""
+    """Host whose callbacks do nothing."""
 
     def __getattr__(self, _name):
         return lambda *_: None
@@ -80,6 +80,7 @@ HANDLES = {
     "orchestrator": lambda node: node.orchestrator(),
     "shards": lambda node: node.shards(),
     "shard host": lambda node: node.shards(Host(), address="127.0.0.1:1"),
+    "replica": lambda node: node.replica("g", Host(), address="127.0.0.1:1"),
     "catalog": lambda node: node.catalog(kinds=["table"], apply=print),
 }
 
@@ -99,7 +100,7 @@ async def test_handle_keeps_its_node_alive(api, kind):
 
 
 @IGNORE_DROPPED
-@pytest.mark.parametrize("kind", ["grant", "gate", "granter", "shard host", "catalog"])
+@pytest.mark.parametrize("kind", ["grant", "gate", "granter", "shard host", "replica", "catalog"])
 async def test_dropped_handle_keeps_running_until_its_node_is_closed(api, kind):
     handle, node = await open_handle(api, kind)
     locks = len(node().locks())

@@ -173,6 +173,15 @@ def test_session_is_a_separate_holder_and_releases_its_locks_on_close(node):
         session.try_acquire("k")
 
 
+def test_only_a_single_exclusive_lock_can_be_reentrant(node):
+    with pytest.raises(tenure.InvalidArgumentError, match=r"^reentrant: "):
+        node.acquire("k", reentrant=True, mode="shared")
+    with pytest.raises(tenure.InvalidArgumentError, match=r"^reentrant: "):
+        node.lock("k", reentrant=True, mode="semaphore", limit=2)
+    with pytest.raises(tenure.InvalidArgumentError, match=r"^reentrant: "):
+        node.acquire_all(["k", "l"], reentrant=True)
+
+
 def test_reentrant_lock_is_held_until_its_last_release(node):
     first = node.acquire("k", reentrant=True)
     second = node.try_acquire("k", reentrant=True)

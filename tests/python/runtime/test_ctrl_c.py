@@ -148,3 +148,31 @@ def test_ctrl_c_interrupts_blocking_calls_on_a_healthy_cluster(start, tmp_path, 
     """The cluster responds immediately, so each call is blocked on something else."""
     program = start(PROGRAM + HEALTHY_CLUSTER, str(tmp_path), free_address(), BLOCKING_CALLS[call])
     program.expect("interrupted")
+
+
+GROUP_WITH_TOO_FEW_REPLICAS = """
+from tenure.replica import EMPTY, Position
+
+class Host:
+    end = EMPTY
+    position = lambda self, group: self.end
+    follow = lambda self, group, primary, epoch: None
+
+    def promote(self, group, epoch):
+        self.end = Position(epoch, 0)
+
+with tenure.Node(node_id="a", gate_refresh_window=10.0, **LONG_TIMEOUTS) as node:
+    replica, shards = node.replica("g", Host(), lease_ttl=600), node.shards()
+    replica.start()
+    while not shards.nodes(): time.sleep(0.01)
+    shards.execute(group="g", replicas=["a"], size=2, min_in_sync=2)
+    while not replica.check(): time.sleep(0.01)
+    permit = replica.write()
+    interrupted(lambda: permit.finish_at(1, timeout=600))
+    interrupted(lambda: shards.wait_routing(1 << 60))
+"""
+
+
+def test_ctrl_c_interrupts_the_wait_for_replicas(program):
+    result = program(PROGRAM + GROUP_WITH_TOO_FEW_REPLICAS)
+    assert result.stdout == "interrupted\n" * 2, result.stderr

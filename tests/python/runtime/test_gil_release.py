@@ -93,6 +93,7 @@ LOCAL_METHODS = {
     "peers",
     "election",
     "gate",
+    "replica",
     "shards",
     "holder_local",
     "inherited",

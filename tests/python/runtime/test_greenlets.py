@@ -6,6 +6,8 @@ import importlib.util
 
 import pytest
 
+from waiting import LIMIT
+
 PATCHED = {
     "gevent": (
         "from gevent import monkey; monkey.patch_all(); import gevent as green; spawn = "
@@ -17,8 +19,18 @@ PATCHED = {
     ),
 }
 
+WAIT_UNTIL = f"""
+import time
+
+def wait_until(condition):
+    deadline = time.monotonic() + {LIMIT}
+    while not condition():
+        assert time.monotonic() < deadline, "timed out"
+        green.sleep(0.001)
+"""
+
 PROGRAM = """
-import time, tenure
+import tenure
 
 events = []
 with tenure.Node() as node:
@@ -36,31 +48,25 @@ with tenure.Node() as node:
         steps.append(lost.lost.wait(60))
 
     first, second = spawn(wait), spawn(lose)
-    while node.holder("k").waiters == 0 or node.holder("l") is None:
-        green.sleep(0.001)
+    wait_until(lambda: node.holder("k").waiters and node.holder("l"))
     # A waiter that is killed must leave the queue and hold nothing.
     third = spawn(wait)
-    while node.holder("k").waiters < 2:
-        green.sleep(0.001)
+    wait_until(lambda: node.holder("k").waiters == 2)
     third.kill()
-    while node.holder("k").waiters > 1:
-        green.sleep(0.001)
+    wait_until(lambda: node.holder("k").waiters == 1)
     assert steps == []
     node.force_release("l")
     held.release()
-    while len(steps) < 2 or not events:
-        green.sleep(0.001)
+    wait_until(lambda: len(steps) == 2 and events)
     assert sorted(map(str, steps)) == ["True", "locked"], steps
     assert [event.kind for event in events] == ["lost"], events
-    while node.holder("k") is not None:
-        green.sleep(0.001)
+    wait_until(lambda: node.holder("k") is None)
     with node.orchestrator(ramp_up=0) as orch:
         done = []
         orch.task("t")(lambda task: done.append(task.tick))
         orch.schedule("s", "t", every=3600, scope="singleton")
         orch.run_now("s")
-        while not done:
-            green.sleep(0.001)
+        wait_until(lambda: done)
 print("end")
 """
 
@@ -76,6 +82,7 @@ def test_blocked_greenlet_does_not_block_others(start, library, order):
         "import warnings; warnings.simplefilter('ignore', DeprecationWarning)\n"
         + early_import
         + PATCHED[library]
+        + WAIT_UNTIL
         + PROGRAM
     ).wait()
     assert (result.code, result.out) == (0, "end\n"), result.err
@@ -93,8 +100,7 @@ with tenure.Node() as node:
         grants = []
         for count in (1, 2):
             spawn(acquire, key)
-            while len(grants) < count:
-                green.sleep(0.001)
+            wait_until(lambda: len(grants) == count)
         assert grants[1] is None, grants
         grants[0].release()
     with node.lock("k", reentrant=True), node.lock("k", reentrant=True, timeout=0):
@@ -106,5 +112,49 @@ with tenure.Node() as node:
 def test_reentrant_lock_is_not_inherited_from_a_finished_greenlet(program, library):
     if importlib.util.find_spec(library) is None:
         pytest.skip(f"{library} is not installed")
-    result = program(PATCHED[library] + FINISHED_OWNER)
+    result = program(PATCHED[library] + WAIT_UNTIL + FINISHED_OWNER)
+    assert result.stdout == "end\n", result.stderr
+
+
+REPLICATED_WRITE = """
+import tenure
+from tenure.replica import EMPTY, Position
+
+class Host:
+    end, upstream = EMPTY, None
+
+    def position(self, group):
+        return self.end
+
+    def follow(self, group, primary, epoch):
+        self.upstream = primary
+
+    def promote(self, group, epoch):
+        self.end = Position(epoch, 0)
+
+settings = {"session_ttl": 600, "gate_refresh_window": 10, "request_timeout": 600}
+hosts = {"a": Host(), "b": Host()}
+nodes = [tenure.connect(sys.argv[1], node_id=name, **settings) for name in hosts]
+a, b = (node.replica("g", hosts[node.node_id], lease_ttl=600) for node in nodes)
+a.start(), b.start()
+shards = nodes[0].shards()
+wait_until(lambda: len(shards.nodes()) == 2)
+shards.execute(group="g", replicas=["a", "b"], min_in_sync=2)
+wait_until(lambda: (a.check() or b.check()) and (hosts["a"].upstream or hosts["b"].upstream))
+primary, upstream = a if a.check() else b, hosts["a"].upstream or hosts["b"].upstream
+with primary.write() as permit:
+    # This greenlet runs only if `finish_at` yields.
+    spawn(primary.confirmed, upstream.replica_id, Position(permit.epoch, 1))
+    permit.finish_at(1, timeout=30)
+print("end", flush=True)
+os._exit(0)
+"""
+
+
+@pytest.mark.parametrize("library", PATCHED)
+def test_write_that_waits_for_a_replica_yields(program, service, library):
+    if importlib.util.find_spec(library) is None:
+        pytest.skip(f"{library} is not installed")
+    code = f"{PATCHED[library]}; import os, sys{WAIT_UNTIL}{REPLICATED_WRITE}"
+    result = program(code, service.address)
     assert result.stdout == "end\n", result.stderr

@@ -66,9 +66,7 @@ def test_type_hints_resolve():
 
 def test_ttl_and_timeout_are_keyword_only():
     # These follow `threading`, or are callbacks that the host implements.
-    exempt = re.compile(
-        r"Lock\.acquire|(Lost|Stop)\.wait|Task\.wait_cancelled|(ShardHost|LockService)\..*"
-    )
+    exempt = re.compile(r"Lock\.acquire|(Lost|Stop)\.wait|Task\.wait_cancelled|LockService\..*")
     positional = [
         function.__qualname__
         for function in FUNCTIONS
@@ -203,6 +201,7 @@ def test_modules_are_loaded_on_first_use(program):
     at_import, after_use = (line.split() for line in program(LOADED).stdout.splitlines())
     assert at_import == ["tenure", "tenure._exit"]
     unneeded = {"asyncio", "tenure.aio", "tenure.orchestrator", "tenure.shards", "tenure.catalog"}
+    unneeded |= {"tenure.replica"}
     assert unneeded.isdisjoint(after_use)
 
 

@@ -23,8 +23,14 @@ NODE_SETTINGS = [
     f"session_ttl_ms={scaled_ms(10_000)}",
     f"request_timeout_ms={scaled_ms(30_000)}",
 ]
+REPLICA_OPTIONS = {
+    "lease_ttl_ms": scaled_ms(6_000),
+    "lag_ms": scaled_ms(3_000),
+    # On a busy machine, a migration under load would wait long for a lag that fits a short pause.
+    "pause_ms": scaled_ms(5_000),
+}
 SERVER_SETTINGS = {
-    "shards_options": json.dumps({"lease_ttl_ms": scaled_ms(6_000), "lag_ms": scaled_ms(3_000)}),
+    "replica_options": json.dumps(REPLICA_OPTIONS),
     "replica_ack_timeout_ms": str(scaled_ms(20_000)),
     "shards_wait_ms": str(scaled_ms(60_000)),
 }

@@ -69,7 +69,7 @@ def routed_hosts(
                 directory / "servers",
                 ledger.addresses,
                 [f"{name}={value}" for name, value in node_settings.items()],
-                shards_options=json.dumps({"lease_ttl_ms": lease_ms, "lag_ms": scaled_ms(3_000)}),
+                replica_options=json.dumps({"lease_ttl_ms": lease_ms, "lag_ms": scaled_ms(3_000)}),
                 replica_ack_timeout_ms=str(scaled_ms(20_000)),
                 shards_wait_ms=str(scaled_ms(60_000)),
             )

@@ -47,7 +47,7 @@ def database(tmp_path: Path) -> Iterator[ElasticCluster]:
     ledger = subprocess.Popen([*command, "--data-dir", str(tmp_path / "ledger")])
     settings = {
         "indexes": "yes",
-        "shards_options": json.dumps(
+        "replica_options": json.dumps(
             {"lease_ttl_ms": scaled_ms(6_000), "lag_ms": scaled_ms(3_000)}
         ),
         "replica_ack_timeout_ms": str(scaled_ms(20_000)),

@@ -10,6 +10,7 @@ import pytest
 
 import tenure
 from dictdb import HALF, Database, primaries, two_groups
+from tenure.replica import Position
 from waiting import scaled, wait_until
 
 pytestmark = pytest.mark.suite("integration")
@@ -22,8 +23,8 @@ BOUND = scaled(0.5)
 class View:
     """A replica's applied state, which lags behind what it has received."""
 
-    position: int = 0
-    value: int = 0
+    position: Position
+    value: int
 
 
 class LaggingReplica:
@@ -34,13 +35,11 @@ class LaggingReplica:
         primary = primaries(db["s1"].shards)["g1"]
         (name,) = {"s1", "s2"} - {primary}
         self.server, self.primary = db[name], primary
-        self.view = View()
+        self.apply()
 
     def apply(self) -> None:
         with self.db.lock:
-            replica = self.server.replica("g1")
-            value = replica.shards[self.shard].values[self.key]
-            self.view = View(replica.position, value)
+            self.view = View(self.server.position("g1"), self.server.values()[self.key])
 
     def refresh_read_index(self) -> None:
         shards = self.server.shards
@@ -60,7 +59,6 @@ def test_bounded_staleness_read_respects_its_bound(tmp_path):
         key = next(key for key in "abcdefgh" if tenure.shards.key_slot(key) <= HALF)
         db.put(key, 1)
         replica = LaggingReplica(db, key)
-        replica.apply()
         acknowledged = [(time.monotonic(), 1)]
         stop = threading.Event()
 

@@ -11,7 +11,7 @@ import pytest
 
 import tenure
 from cluster import Cluster
-from dictdb import Database, Writers, in_sync, primaries
+from dictdb import Database, Writers, in_sync, is_open, primaries, wait_registered
 from shell import tenure_command
 from waiting import LIMIT, wait_until
 
@@ -29,7 +29,7 @@ def one_group(directory, names, **options):
     ):
         shards = db[names[0]].shards
         shards.define()
-        wait_until(lambda: len(shards.nodes()) == len(names), "all servers are registered")
+        wait_registered(shards, *names)
         shards.execute(group="g1", replicas=names, min_in_sync=1, shards="0-16383")
         wait_until(lambda: in_sync(shards, "g1") == set(names), "all are in sync")
         wait_until(lambda: primaries(shards)["g1"], "the group has a primary")
@@ -40,12 +40,11 @@ def test_all_groups_of_a_stopped_server_fail_over(tmp_path):
     """``TENURE_GROUPS`` sets the number of groups."""
     with (
         Cluster(tmp_path / "ledger", 1) as cluster,
-        # Eight Python threads run the promotion callbacks of all groups, so allow extra time.
-        Database(cluster.addresses, ["s1", "s2"], lead=LIMIT) as db,
+        Database(cluster.addresses, ["s1", "s2"]) as db,
     ):
         shards = db["s2"].shards
         shards.define()
-        wait_until(lambda: len(shards.nodes()) == 2, "both servers are registered")
+        wait_registered(shards, *db.servers)
 
         def create_group(shard):
             members = {"replicas": ["s1", "s2"], "min_in_sync": 1}
@@ -61,17 +60,9 @@ def test_all_groups_of_a_stopped_server_fail_over(tmp_path):
         shards.evacuate("s2", timeout=LIMIT)
         wait_until(lambda: set(primaries(shards).values()) == {"s1"}, "s1 is every group's primary")
         shards.restore("s2")
-        db.stop("s1")
+        db.crash("s1")
         for shard in range(GROUPS):
-            wait_until(lambda shard=shard: may_write(shards, shard), "s2 writes")
-
-
-def may_write(shards, shard):
-    try:
-        with shards.enter(shard):
-            return True
-    except tenure.DeniedError:
-        return False
+            wait_until(lambda shard=shard: is_open(shards, f"g{shard}"), "s2 writes")
 
 
 # Scenario F61 of docs/evidence.md.

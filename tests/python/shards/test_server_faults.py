@@ -13,6 +13,7 @@ import pytest
 import redis
 from elastic import Counters, ElasticCluster
 from kvgate import BINARY, Server, node_id
+from redis.crc import key_slot
 
 from waiting import LIMIT, wait_until
 
@@ -27,9 +28,11 @@ def fill(client: redis.Redis | redis.RedisCluster) -> None:
 
 
 @contextlib.contextmanager
-def temporary_group(cluster: ElasticCluster, name: str, *replicas: str) -> Iterator[None]:
+def temporary_group(
+    cluster: ElasticCluster, name: str, *replicas: str, mode: str = "sync"
+) -> Iterator[None]:
     """Adds a group for the duration of the block, which must leave it without slots."""
-    cluster.add_group(name, replicas)
+    cluster.add_group(name, replicas, mode=mode)
     yield
     cluster.shards.execute(dissolve=name)
     groups = cluster.shards.groups
@@ -52,15 +55,51 @@ def test_primary_with_a_wiped_disk_does_not_wipe_its_group(elastic: ElasticClust
         assert [client.get(key) for key in KEYS] == [key.encode() for key in KEYS]
 
 
-@pytest.mark.suite("slow")
-def test_replica_with_data_becomes_primary_of_a_new_group(elastic: ElasticCluster) -> None:
-    full = Server(elastic.directory / "full", cluster_enabled="no", master_lease_mode="disabled")
-    with full.start().client() as client:
+def test_flushall_is_rejected_during_a_migration(elastic: ElasticCluster) -> None:
+    with elastic.client() as client:
         fill(client)
-    assert full.stop() == 0
-    full.log.unlink()  # The log contains the old process's port.
-    with temporary_group(elastic, "g3", "empty", "full"):
-        assert elastic.wait_primary("g3").name == "full"
+        with elastic.held_in("fence", "0-4000") as migration:
+            for side in ("to", "from"):
+                with pytest.raises(redis.exceptions.TryAgainError, match="reason=migrating"):
+                    elastic.wait_primary(elastic.row(migration)[side]).command("FLUSHALL")
+        assert elastic.finish(migration)["end"] == "done"
+        assert [client.get(key) for key in KEYS] == [key.encode() for key in KEYS]
+        assert elastic.wait_primary("g2").command("FLUSHALL")
+        kept = [key for key in KEYS if elastic.owner(key_slot(key.encode())) == "g1"]
+        assert [key for key in KEYS if client.exists(key)] == kept
+
+
+@pytest.mark.suite("slow")
+def test_migration_between_async_groups_survives_a_failover_of_the_target(
+    elastic: ElasticCluster,
+) -> None:
+    """The source deletes its copy, so the target's lagging replica must already have the data."""
+    keys = [f"{{async}}:{number}" for number in range(100)]
+    slot = key_slot(keys[0].encode())
+    home = elastic.owner(slot)
+    with (
+        temporary_group(elastic, "g3", "e", "f", mode="async"),
+        temporary_group(elastic, "g4", "g", "h", mode="async"),
+    ):
+        with Counters(elastic, "{async}c", 5) as counters, elastic.client() as client:
+            for key in keys:
+                client.set(key, key)
+            for group in ("g4", "g3"):
+                assert elastic.finish(elastic.migrate(str(slot), group))["end"] == "done"
+                counters.work(20)
+        counters.check()
+        assert not counters.lost
+        elastic.wait_in_sync("g4")
+        target = elastic.wait_primary("g4")
+        (lagging,) = elastic.replicas("g4", other_than=target.name)
+        lagging.command("DEBUG", "REPLICATION-DELAY", 1_000)
+        assert elastic.finish(elastic.migrate(str(slot), "g4"))["end"] == "done"
+        target.kill()
+        assert elastic.wait_primary("g4", other_than=target.name) is lagging
+        lagging.command("DEBUG", "REPLICATION-DELAY", 0)
+        assert lagging.command("MGET", *keys) == [key.encode() for key in keys]
+        target.start()
+        assert elastic.finish(elastic.migrate(str(slot), home))["end"] == "done"
 
 
 @pytest.mark.suite("slow")
@@ -115,7 +154,7 @@ def test_replicas_do_not_serve_migrated_slots(elastic: ElasticCluster) -> None:
 
 def test_primary_replicates_only_to_its_own_group(elastic: ElasticCluster) -> None:
     with pytest.raises(redis.ResponseError, match="primary of group 'g1'"):
-        elastic.wait_primary("g1").command("PSYNC", 1, "-", 1, "x", "g2")
+        elastic.wait_primary("g1").command("PSYNC", 1, "-", 1, "g2", 1, 1)
 
 
 def test_servers_have_different_ids(elastic: ElasticCluster) -> None:
@@ -128,4 +167,4 @@ def test_wildcard_bind_requires_an_advertised_address(tmp_path: Path) -> None:
     command = [str(BINARY), "--shards", "yes", "--bind", "0.0.0.0", "--dir", str(tmp_path)]
     result = subprocess.run(command, capture_output=True, check=False, timeout=LIMIT)
     assert result.returncode == 1
-    assert b"requires --shards-address" in result.stderr
+    assert b"requires --advertise-address" in result.stderr

@@ -261,11 +261,20 @@ def test_redis_benchmark_sees_no_error(elastic: ElasticCluster) -> None:
         output = running.stdout.read()
     assert exit_code is None, output
     assert "rror" not in output, output
-    elastic.shards.evacuate(elastic.wait_primary("g1").name, timeout=LIMIT)
+    evacuated = elastic.wait_primary("g1").name
+    elastic.shards.evacuate(evacuated, timeout=LIMIT)
+    successor = elastic.wait_primary("g1", other_than=evacuated)
+    seed = elastic.wait_primary("g2")
+    wait_until(lambda: successor.port in primary_ports(seed), "the new topology")
     again = subprocess.run([*command, "100"], capture_output=True, text=True, check=False)
     assert again.returncode == 0, again.stderr
     assert "requests per second" in again.stdout
     assert "rror" not in again.stdout
+
+
+def primary_ports(server: Server) -> set[int]:
+    """Returns the ports of the primaries that a server advertises."""
+    return {primary[1] for _, _, primary, *_ in server.command("CLUSTER", "SLOTS")}
 
 
 def test_migrating_slots_are_visible_only_on_their_owner(elastic: ElasticCluster) -> None:

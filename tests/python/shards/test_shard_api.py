@@ -3,21 +3,38 @@
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
+import errno
 import itertools
+import threading
 
 import pytest
 
 import tenure
 import tenure.aio
-from dictdb import HALF, Writers, in_sync, primaries, two_groups
-from waiting import LIMIT, scaled, wait_until, wait_until_async
+from dictdb import (
+    HALF,
+    NODE_SETTINGS,
+    PATIENT,
+    Record,
+    Writers,
+    in_sync,
+    is_open,
+    primaries,
+    replica_status,
+    two_groups,
+)
+from tenure.errors import AgainError
+from tenure.replica import EMPTY, Position
+from tenure.shards import CopyOutcome, CopyProgress
+from waiting import LIMIT, wait_until, wait_until_async
 
 pytestmark = pytest.mark.suite("integration")
 
 
 @pytest.fixture
-def db(tmp_path):
-    with two_groups(tmp_path) as db:
+def db(tmp_path, request):
+    with two_groups(tmp_path, getattr(request, "param", "sync")) as db:
         yield db
 
 
@@ -62,10 +79,21 @@ def test_groups_elect_primaries_and_only_the_primary_admits_writes(db):
     # One permit covers several shards if they belong to the same group.
     with db[location.node].shards.enter(0, 1, HALF) as permit:
         assert permit.epoch == location.epoch
+        permit.leave()
     with pytest.raises(tenure.DeniedError, match=f"shard {HALF + 1}: owned by another group"):
         db[location.node].shards.enter(0, HALF + 1)
     with pytest.raises(tenure.DeniedError, match="no such shard"):
         shards.enter(16384)
+    # Every server agrees on the routing, and sends clients to the primary.
+    assert shards.redirect(key) == db[other].shards.redirect(key) == location
+    assert db[location.node].shards.redirect(key) is None
+    routing = shards.routing()
+    assert [(r.shards, r.group.name) for r in routing.ranges] == [
+        (range(HALF + 1), "g1"),
+        (range(HALF + 1, 16384), "g2"),
+    ]
+    assert routing.groups[0].primary == (location.node, location.address, True, True)
+    assert 0 < routing.version <= shards.routing_version()
 
 
 def test_replica_serves_reads_that_are_fresh_enough(db):
@@ -83,15 +111,17 @@ def test_replica_serves_reads_that_are_fresh_enough(db):
         replica.shards.read_index_receive(db[primary].shards.read_index_respond(request))
 
     recent = "bounded_staleness:3600"
-    assert decide(replica.shards.begin_read("eventual")) == ("serve", 0)
+    assert decide(replica.shards.begin_read("eventual")) == ("serve", None)
     assert decide(replica.shards.begin_read(recent)).action == "request"
     strong = replica.shards.begin_read("strong")
     refresh_read_index()
     # The primary may have run a cleanup in the meantime, which the replica must apply first.
-    wait_until(lambda: decide(replica.shards.begin_read(recent)) == ("serve", 0), "a recent read")
-    wait_until(lambda: decide(strong) == ("serve", 0), "a strong read")
-    assert replica.shards.may_read(strong, shard, 0).action == "wait"
-    assert replica.shards.may_read(strong, HALF + 1, 0).action == "forward"
+    wait_until(
+        lambda: decide(replica.shards.begin_read(recent)) == ("serve", None), "a recent read"
+    )
+    wait_until(lambda: decide(strong) == ("serve", None), "a strong read")
+    assert replica.shards.may_read(strong, shard, Position(0, 0)).action == "wait"
+    assert replica.shards.may_read(strong, HALF + 1, Position(0, 0)).action == "forward"
     assert replica.shards.closed_time("g1") is not None
     with pytest.raises(tenure.InvalidArgumentError, match="bounded_staleness"):
         replica.shards.begin_read("session")
@@ -110,10 +140,14 @@ def test_stopped_primary_is_replaced(db):
     assert db.get(key) == 2
 
 
+@pytest.mark.parametrize(
+    "db", ["sync", pytest.param("async", marks=pytest.mark.suite("slow"))], indirect=True
+)
 def test_migration_under_load_loses_no_write(db):
     shards = db["s1"].shards
     events = []
-    db[primaries(shards)["g1"]].node.on_event(events.append)
+    source = db[primaries(shards)["g1"]]
+    source.node.on_event(events.append)
     wanted = keys(lambda slot: slot <= HALF)
     names = [next(wanted) for _ in range(4)]
     slots = f"0-{HALF}"
@@ -135,6 +169,58 @@ def test_migration_under_load_loses_no_write(db):
         lambda: any(e.kind == "shard_migration_cleaned_up" for e in events), "the cleanup event"
     )
     assert [r["group"] for r in shards.ranges()] == ["g1", "g2"]
+    assert source.outcomes == [(migration, CopyOutcome.COMPLETED)]
+    assert db[primaries(shards)["g2"]].values("g2") == {}
+    versions = [event.version for event in events if event.kind == "routing_changed"]
+    assert len(versions) > 1
+    assert versions == sorted(set(versions))
+
+
+def test_write_to_all_shards_is_rejected_during_a_migration(db):
+    source, target = (db[name] for name in primaries(db["s1"].shards).values())
+    with target.shards.enter_all("g2") as permit:
+        permit.finish_at(target.append("g2", Record(permit.epoch)), timeout=LIMIT)
+    source.copy_poll = lambda _: CopyProgress(copied=0, total=1)
+    migration = source.shards.execute(migrate="0", to="g2")
+    for server, group in ((source, "g1"), (target, "g2")):
+        wait_until(lambda s=server.shards: s.migrations()["open"], "the migration is visible")
+        with pytest.raises(tenure.DeniedError) as denied:
+            server.shards.enter_all(group)
+        assert denied.value.reason is tenure.DenialReason.MIGRATING
+    with pytest.raises(tenure.FencedError):
+        target.shards.enter_copy(migration, source.promoted["g1"] - 1, timeout=LIMIT)
+
+    # The deletion on the source fails, and the status shows why.
+    source.faults["drop_shards"] = OSError(errno.EIO, "Input/output error")
+    del source.copy_poll
+    (error,) = wait_until(lambda: replica_status(target.shards, source.name)["errors"])
+    assert (error["callback"], error["is_failing"]) == ("drop_shards", True)
+    assert "Input/output error" in error["message"]
+    source.faults.clear()
+    source.shards.wait(migration, timeout=LIMIT)
+    source.shards.enter_all("g1").leave()
+
+
+def test_switchover_waits_for_nested_writes(db):
+    name = primaries(db["s1"].shards)["g1"]
+    server, shards = db[name], db[name].shards
+    version = shards.routing_version()
+    with concurrent.futures.ThreadPoolExecutor(2) as pool:
+        with shards.enter(0) as outer:
+            switchover = pool.submit(shards.resign, "g1", timeout=LIMIT)
+            wait_until(lambda: not is_open(shards, "g1"), "the gate is draining")
+            with pytest.raises(tenure.DeniedError, match="draining"):
+                pool.submit(shards.enter, 0).result(LIMIT)
+            with shards.enter(0, 1) as nested:
+                nested.finish_at(server.append("g1", Record(nested.epoch, {"half": 2})))
+            with pytest.raises(tenure.DeniedError, match="another group"):
+                shards.enter(HALF + 1)
+            outer.finish_at(0, timeout=LIMIT)
+        successor = switchover.result(LIMIT)
+    assert db[successor].values() == {"half": 2}
+    assert shards.wait_routing(version, timeout=LIMIT) > version
+    wait_until(lambda: in_sync(shards, "g1") == {"s1", "s2"})
+    assert db["s3"].shards.switchover("g1", name, timeout=LIMIT) == name
 
 
 def test_evacuated_server_has_no_primaries_until_restored(db):
@@ -151,8 +237,7 @@ def test_evacuated_server_has_no_primaries_until_restored(db):
             shards.evacuate(other, timeout=0.1)
         shards.restore(other)
         shards.restore(first)
-        shards.execute(primary=first, group="g1")
-        wait_until(lambda: primaries(shards)["g1"] == first, "the primary moves back")
+        assert shards.switchover("g1", first, timeout=LIMIT) == first
         writers.wait_for_progress()
     assert db.get(name) == writers.written[name]
     assert {node["state"] for node in shards.nodes()} == {"active"}
@@ -188,33 +273,75 @@ def test_invalid_commands_are_rejected_by_name(db):
         shards.execute(migrate="1", to="g9")
     with pytest.raises(tenure.MisuseError, match="16384"):
         shards.define(17)
-    with pytest.raises(tenure.MisuseError, match="already has a shard host"):
+    with pytest.raises(tenure.MisuseError, match="already has a replica host or a shard host"):
         db["s1"].node.shards(db["s1"])
     with pytest.raises(tenure.InvalidArgumentError, match="colour"):
         db["s1"].node.shards(colour=1)
-    with pytest.raises(TypeError, match="follow, lead"):
+    with pytest.raises(TypeError, match="position, follow, promote"):
         db["s1"].node.shards(object())
     with pytest.raises(tenure.MisuseError, match="without a host"):
         db["s1"].node.shards().enter(0)
-    with pytest.raises(tenure.OperationTimeout):
-        shards.may_copy(99, 1)
+    with pytest.raises(AgainError):
+        shards.enter_copy(99, 1, timeout=0)
 
 
 class EmptyHost:
     """Host without data, for a server that is the only replica of its groups."""
 
-    def _no_op(self, *_):
-        return 0
+    def __init__(self):
+        self.ends = {}
 
-    follow = lead = position = acked = copy_begin = copy_poll = copy_finish = copy_cancel = _no_op
-    unpark = drop_shards = drop_group = _no_op
+    def position(self, group):
+        return self.ends.get(group, EMPTY)
+
+    def promote(self, group, epoch):
+        self.ends[group] = Position(epoch, 0)
+
+    def _no_op(self, *_):
+        pass
+
+    follow = copy_begin = copy_poll = copy_finish = copy_end = drop_shards = drop_group = _no_op
+
+
+# 300 is more than any bounded thread pool in the package has.
+@pytest.mark.parametrize(
+    "count",
+    [
+        pytest.param(16, marks=pytest.mark.suite("unit")),
+        pytest.param(300, marks=pytest.mark.suite("slow")),
+    ],
+)
+def test_slow_callbacks_do_not_delay_others(count):
+    stuck, release = set(), threading.Event()
+
+    class SlowHost(EmptyHost):
+        def promote(self, group, epoch):
+            if group != "quick":
+                stuck.add(group)
+                release.wait(2 * LIMIT)
+            super().promote(group, epoch)
+
+    options = {**PATIENT, "max_groups": 0, "callback_timeout": 2 * LIMIT}
+    with (
+        tenure.Node(node_id="solo", **NODE_SETTINGS) as node,
+        node.shards(SlowHost(), **options) as shards,
+    ):
+        try:
+            wait_until(shards.nodes, "the node is registered")
+            for number in range(count):
+                shards.execute(group=f"g{number}", replicas=["solo"])
+            wait_until(lambda: len(stuck) == count)
+            shards.execute(group="quick", replicas=["solo"])
+            wait_until(lambda: primaries(shards)["quick"] and is_open(shards, "quick"))
+        finally:
+            release.set()
 
 
 def test_each_target_schedules_target_groups():
     ran = []
     with (
-        tenure.Node(node_id="solo") as node,
-        node.shards(EmptyHost(), address="here:1", lease_ttl=scaled(10.0)) as shards,
+        tenure.Node(node_id="solo", **NODE_SETTINGS) as node,
+        node.shards(EmptyHost(), address="here:1", max_groups=2, **PATIENT) as shards,
         node.orchestrator(ramp_up=0) as orch,
     ):
         shards.define(16)
@@ -226,25 +353,19 @@ def test_each_target_schedules_target_groups():
         wait_until(lambda: set(ran) == {"g1", "g2"}, "the task runs for both groups")
 
 
-class AsyncHost:
+class AsyncHost(EmptyHost):
     """Host of a single-replica group, with callbacks that run on the event loop."""
 
-    def __init__(self):
-        self.called = []
+    promotions = 0
 
-    async def lead(self, group, epoch, timeout):
-        self.called.append("lead")
-        if len(self.called) == 1:
-            raise TimeoutError
+    async def promote(self, group, epoch):
+        self.promotions += 1
+        if self.promotions == 1:
+            raise AgainError
+        super().promote(group, epoch)
 
     async def position(self, group):
-        return len(self.called)
-
-    async def _other(self, *arguments):
-        self.called.append(arguments)
-
-    follow = acked = copy_begin = copy_poll = copy_finish = copy_cancel = _other
-    unpark = drop_shards = drop_group = _other
+        return super().position(group)
 
 
 async def wait_for_permit(shards, shard):
@@ -265,13 +386,19 @@ async def test_host_with_coroutine_callbacks():
 
 
 async def _served_by_coroutines(host):
-    async with tenure.aio.Node(node_id="solo", gate_refresh_window=10.0) as node:
-        shards = await node.shards(host, address="here:1", lease_ttl=scaled(10.0))
+    async with (
+        tenure.aio.Node(node_id="solo", **NODE_SETTINGS) as node,
+        await node.shards(host, address="here:1", **PATIENT) as shards,
+    ):
         await shards.define(16)
         await wait_until_async(node._sync.shards().nodes, "the registration")
-        await shards.execute(group="g", replicas=["solo"], size=1, min_in_sync=1, shards="0-15")
+        version = shards.routing_version()
+        changed = asyncio.create_task(shards.wait_routing(version))
+        await shards.execute(group="g", replicas=["solo"], shards="0-15")
+        assert await changed > version
         with await wait_for_permit(shards, 3) as permit:
             assert permit.epoch == (await shards.locate(3)).epoch
-        assert host.called[:2] == ["lead", "lead"]
-        assert shards.acks("g") == []
-        await shards.close()
+            await permit.finish_at(0)
+        assert host.promotions == 2
+        assert (await shards.groups())[0]["replicas"][0]["errors"] == []
+        assert await shards.wait_routing(1 << 60, timeout=0.01) < 1 << 60

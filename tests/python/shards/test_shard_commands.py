@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import concurrent.futures
 import json
 import sys
 
@@ -74,14 +75,14 @@ def test_switchover_changes_the_primary_of_a_group(db, run):
     switched = run("switchover", "tenure/group/g1", "--json")
     assert switched.returncode == 0, switched.stderr
     (value,) = values(switched.stdout)
-    assert value["holder"] == other
+    assert value["primary"] == other
     wait_until(lambda: primaries(db["s1"].shards)["g1"] == other, "the routing table is updated")
     back = run("switchover", "tenure/group/g1", "--to", first)
     assert back.stdout.startswith(f"{first} is the primary of g1, epoch "), back.stderr
     assert int(back.stdout.split()[-1]) > value["epoch"]
     unknown_node = run("switchover", "tenure/group/g1", "--to", "s9")
-    assert unknown_node.returncode != 0
-    assert "not in sync" in unknown_node.stderr
+    assert unknown_node.returncode == 64
+    assert "the node is not in the group" in unknown_node.stderr
 
 
 def test_node_is_evacuated_and_restored(db, run):
@@ -95,7 +96,7 @@ def test_node_is_evacuated_and_restored(db, run):
     wait_until(lambda: primaries(db["s1"].shards)["g1"] == other, "the other replica is primary")
     stuck = run("evacuate", other, "--timeout", "0.1")
     assert stuck.returncode == 1
-    assert "primary of group g1, which has no other in-sync replica" in stuck.stderr
+    assert "primary of group g1, which has no available in-sync replica" in stuck.stderr
     assert run("restore", other).returncode == run("restore", first).returncode == 0
 
 
@@ -114,10 +115,15 @@ def test_roll_restarts_all_nodes_in_turn(db, run, tmp_path):
     """The command runs once per node, while that node is not the primary of any group."""
     seen = tmp_path / "seen"
     show_shards = " ".join([*COMMAND, "shards", "--json", "--connect", db.addresses[0]])
-    rolled = run(
-        *("roll", "--settle", "0.1", "--json"),
-        *("--", "sh", "-c", f"echo '\"{{node}}\"' >> {seen}; {show_shards} >> {seen}"),
-    )
+    script = f"echo '\"{{node}}\"' >> {seen}; {show_shards} >> {seen}"
+    script += f"; cd {tmp_path}; touch {{node}}"
+    wait_until(lambda: not any(g["problems"] for g in db["s1"].shards.groups()), "all are in sync")
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        rolling = pool.submit(run, "roll", "--settle", "0.1", "--json", "--", "sh", "-c", script)
+        for name in ("s1", "s2", "s3", "s4"):
+            wait_until((tmp_path / name).exists, f"the command has run for {name}")
+            db.start(name, db.stop(name))
+        rolled = rolling.result()
     assert rolled.returncode == 0, rolled.stderr
     records = [json.loads(line) for line in seen.read_text().splitlines()]
     assert records[::2] == ["s1", "s2", "s3", "s4"]
@@ -150,12 +156,12 @@ def test_sharding_is_set_up_from_the_cli(tmp_path):
     ):
         options = ["--connect", cluster.addresses[0]]
         empty = tenure_command("shards", *options)
-        assert "no groups; create one with `tenure shards group`" in empty.stdout, empty.stderr
+        assert "no groups; create one with `tenure group create`" in empty.stdout, empty.stderr
         assert tenure_command("shards", "define", "16384", *options).returncode == 0
         assert "unassigned shards: 0-16383" in tenure_command("shards", *options).stdout
         wait_until(db["s1"].shards.nodes, "the server is registered")
         created = tenure_command(
-            "shards", "group", "g1", "--replicas", "s1", "--shards", "0-16383", *options
+            "group", "create", "g1", "--replicas", "s1", "--shards", "0-16383", *options
         )
         assert created.returncode == 0, created.stderr
         db.put("key", 1)

@@ -66,7 +66,10 @@ def test_tenure_sql_in_postgresql(cluster):
         ]
         views = [
             f"SELECT json_agg(count) FROM (SELECT count(*) FROM tenure.{view}) c"
-            for view in ("gates", "leases", "migrations", "ranges", "runs", "schedules", "sessions")
+            for view in (
+                *("callback_errors", "events", "gates", "groups", "leases", "migrations"),
+                *("ranges", "replicas", "runs", "schedules", "sessions"),
+            )
         ]
         (grants,) = re.findall(r"^```sql\n(.*?)^```", GUIDE.read_text(), re.MULTILINE | re.DOTALL)
         roles = [

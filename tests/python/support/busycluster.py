@@ -9,7 +9,7 @@ from pathlib import Path
 
 import tenure
 from cluster import Member, free_address
-from dictdb import Database, Server, both_have_primaries
+from dictdb import Database, Server, both_have_primaries, wait_registered
 from waiting import LIMIT, wait_until
 
 NAMES = ("db-1", "db-2", "db-3")
@@ -19,7 +19,7 @@ class SlowServer(Server):
     """Server whose shard copies never finish."""
 
     def copy_poll(self, _: tenure.shards.ShardCopy) -> tenure.shards.CopyProgress:
-        return tenure.shards.CopyProgress(done=1_900 << 20, total=3_100 << 20, lag=1_200 << 20)
+        return tenure.shards.CopyProgress(copied=1_900 << 20, total=3_100 << 20)
 
 
 class SlowDatabase(Database):
@@ -31,7 +31,7 @@ class SlowDatabase(Database):
         super().__init__(addresses, ["cache-1", "cache-2"])
         shards = self["cache-1"].shards
         shards.define(24)
-        wait_until(lambda: len(shards.nodes()) == 2, "both servers are registered")
+        wait_registered(shards, *self.servers)
         shards.execute(group="g1", replicas=["cache-1"], shards="0-23")
         shards.execute(group="g2", replicas=["cache-2"])
         wait_until(lambda: both_have_primaries(shards), "both groups have a primary")

@@ -1,4 +1,4 @@
-"""Sharded key-value database in the memory of one process.
+"""Replicated key-value database in the memory of one process.
 
 Each server is a client of the cluster, with its own node. Replication uses function calls::
 
@@ -6,209 +6,271 @@ Each server is a client of the cluster, with its own node. Replication uses func
         db.put("key", 1)
         assert db.get("key") == 1
 
-Replication logs are not stored: a replica keeps only its log position and its shards' data.
+A server's *disk* holds one log per group. Like a real database, a server that follows a primary
+discards the records that the primary does not have, so a wrong election destroys data.
 """
 
 from __future__ import annotations
 
 import contextlib
 import dataclasses
-import functools
-import itertools
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from types import TracebackType
 from typing import Any
 
 import tenure
 from cluster import Cluster
+from tenure.replica import EMPTY, UNKNOWN, GroupStatus, Position, ReplicaStatus, Upstream
+from tenure.shards import CopyProgress, ShardCopy, key_slot
 from waiting import LIMIT, scaled, wait_until
 
-PATIENT: dict[str, Any] = {"lease_ttl": scaled(10.0), "lag": scaled(5.0)}
-"""Options under which a server keeps its leases through a stall of a second."""
+NODE_SETTINGS: dict[str, Any] = {
+    "gate_refresh_window": 10.0,
+    "session_ttl": scaled(10.0),
+    "request_timeout": LIMIT,
+}
+"""Settings of a node whose host uses ``PATIENT``. A lease's TTL cannot exceed its session's."""
 
+PATIENT: dict[str, Any] = {
+    "lease_ttl": NODE_SETTINGS["session_ttl"],
+    "lag": scaled(5.0),
+    "callback_timeout": LIMIT,
+}
+"""Options under which a server keeps its leases through a stall of a second."""
 
 HALF = 8191
 """Last slot of the first group."""
 
 
-@dataclasses.dataclass
-class Shard:
-    """A shard's data, and the ID of the migration that copied it here."""
+def is_in(key: str, shards: tuple[range, ...]) -> bool:
+    return any(key_slot(key) in shard_range for shard_range in shards)
 
+
+@dataclasses.dataclass(frozen=True, eq=False)
+class Record:
+    """Deletes the keys in the shards ``cleared``, and then stores ``values``."""
+
+    epoch: int
     values: dict[str, int] = dataclasses.field(default_factory=dict)
-    origin: int = 0
+    cleared: tuple[range, ...] = ()
 
 
-@dataclasses.dataclass
-class Replica:
-    """One server's replica of a group."""
+class Log:
+    """A group's records, and the values that result from them. The first record has offset 0."""
 
-    epoch: int = 0
-    """Highest epoch seen."""
-    primary: str = ""
-    """Server that this replica follows. Empty on the primary."""
-    position: int = 0
-    shards: dict[int, Shard] = dataclasses.field(default_factory=dict)
+    def __init__(self, *records: Record) -> None:
+        self.records: list[Record] = []
+        self.values: dict[str, int] = {}
+        for record in records:
+            self.append(record)
 
-    def copy(self) -> dict[int, Shard]:
-        return {n: Shard(dict(s.values), s.origin) for n, s in self.shards.items()}
+    def append(self, record: Record) -> int:
+        """Applies a record and returns its offset."""
+        if record.cleared:
+            self.values = {k: v for k, v in self.values.items() if not is_in(k, record.cleared)}
+        self.values.update(record.values)
+        self.records.append(record)
+        return len(self.records) - 1
+
+    def end(self) -> Position:
+        return Position(self.records[-1].epoch, len(self.records) - 1)
+
+    def caught_up(self, source: Log) -> Log:
+        """Returns this log extended to the end of ``source``, or a new one if they diverge."""
+        count = len(self.records)
+        if self.records[-1:] != source.records[max(count - 1, 0) : count]:
+            return Log(*source.records)
+        for record in source.records[count:]:
+            self.append(record)
+        return self
 
 
-class Server:
-    """Database server with one node. Implements the shard host callbacks.
+Disk = dict[str, Log]
 
-    ``replicas`` is the state recovered from its disk.
-    """
 
-    def __init__(
-        self, db: Database, name: str, addresses: str, replicas: dict[str, Replica], **options: Any
-    ) -> None:
-        self.db, self.name, self.replicas = db, name, replicas
-        self.unparked = threading.Condition()
-        self.node = tenure.connect(
-            addresses,
-            node_id=name,
-            gate_refresh_window=10.0,
-            session_ttl=scaled(10.0),
-            request_timeout=LIMIT,
-        )
+class ReplicaServer:
+    """Database server that stores one group, ``g1``. Implements the replica host callbacks."""
+
+    def __init__(self, db: Database, name: str, disk: Disk, **options: Any) -> None:
+        self.db, self.name, self.disk = db, name, disk
+        self.upstreams: dict[str, tuple[Upstream, int]] = {}
+        self.promoted: dict[str, int] = {}
+        self.roles: list[str] = []
+        """Every primary that it has followed or become, in order."""
+        self.faults: dict[str, Exception] = {}
+        """Exceptions to raise, by callback."""
+        self.has_crashed = False
+        self.node = tenure.connect(db.addresses, node_id=name, **NODE_SETTINGS)
         self.node.wait_ready(timeout=LIMIT)
-        options = {**PATIENT, "groups": list(replicas), **options}
-        self.shards = self.node.shards(self, address=f"{name}:1", **options)
+        self.service = self.open(address=f"{name}:1", **{**PATIENT, **options})
 
-    def replica(self, group: str) -> Replica:
-        return self.replicas.setdefault(group, Replica())
+    def open(self, **options: Any) -> Any:
+        self.shards = self.node.shards()
+        self.replica = self.node.replica("g1", self, **options)
+        return self.replica
+
+    def snapshot(self) -> Disk:
+        """Returns a copy of the disk."""
+        with self.db.lock:
+            return {group: Log(*log.records) for group, log in self.disk.items()}
+
+    def was_promoted(self) -> bool:
+        return self.name in self.roles
+
+    def values(self, group: str = "g1") -> dict[str, int]:
+        with self.db.lock:
+            return dict(self.disk.get(group, Log()).values)
+
+    @contextlib.contextmanager
+    def running(self, operation: str) -> Iterator[None]:
+        """Locks the database for an operation, unless that is to fail."""
+        with self.db.lock:
+            if self.has_crashed:
+                raise ConnectionError(f"{self.name} has crashed")
+            if operation in self.faults:
+                raise self.faults[operation]
+            yield
+
+    # Replica host callbacks.
+
+    def position(self, group):
+        with self.running("position"):
+            if not group:
+                return UNKNOWN if self.disk else EMPTY
+            return self.disk[group].end() if group in self.disk else EMPTY
+
+    def follow(self, group, primary, epoch):
+        with self.running("follow"):
+            self.promoted.pop(group, None)
+            self.upstreams.pop(group, None)
+            if primary is not None:
+                assert primary.address == f"{primary.node}:1"
+                self.upstreams[group] = (primary, epoch)
+                self.roles.append(primary.node)
+                self.pull(group)
+
+    def promote(self, group, epoch):
+        with self.running("promote"):
+            self.upstreams.pop(group, None)
+            self.promoted[group] = epoch
+            self.roles.append(self.name)
+            self.disk.setdefault(group, Log()).append(Record(epoch))
+
+    # Replication. The caller holds the database's lock.
+
+    def pull(self, group: str) -> None:
+        """Copies the primary's log and confirms it, if this server is connected to its primary."""
+        if group not in self.upstreams or self.name in self.db.lagging or self.has_crashed:
+            return
+        upstream, epoch = self.upstreams[group]
+        primary = self.db.servers.get(upstream.node)
+        if primary is not None and primary.promoted.get(group) == epoch:
+            log = self.disk[group] = self.disk.get(group, Log()).caught_up(primary.disk[group])
+            primary.confirmed(group, upstream.replica_id, log.end())
+
+    def confirmed(self, group: str, replica_id: int, position: Position) -> None:
+        self.replica.confirmed(replica_id, position)
+
+    def append(self, group: str, record: Record) -> int:
+        """Writes a record on the primary and sends it to the replicas. Returns its offset."""
+        with self.running("append"):
+            if self.promoted.get(group) != record.epoch:
+                raise tenure.FencedError(f"{self.name} is no longer the primary")
+            offset = self.disk[group].append(record)
+            for server in self.db.servers.values():
+                server.pull(group)
+            return offset
+
+    # Client requests.
+
+    def locate(self, key: str) -> str | None:
+        primary = self.replica.primary()
+        return primary and primary.node
+
+    def put(self, key: str, value: int, timeout: float = LIMIT) -> None:
+        """Writes a value. Returning without an exception acknowledges the write."""
+        with self.replica.write() as permit:
+            permit.finish_at(self.append("g1", Record(permit.epoch, {key: value})), timeout=timeout)
+
+    def get(self, key: str) -> int | None:
+        """Reads a value as the primary."""
+        with self.replica.write() as permit:
+            value = self.values().get(key)
+            permit.finish_local()
+        return value
+
+
+class Server(ReplicaServer):
+    """Database server that stores shards of any number of groups."""
+
+    def open(self, **options: Any) -> Any:
+        self.sent: dict[int, dict[str, int]] = {}
+        """The values that the target has confirmed, by migration."""
+        self.outcomes: list[tuple[int, str]] = []
+        """The ID and outcome of each copy that has ended."""
+        self.shards = self.node.shards(self, **{"max_groups": 0, **options})
+        return self.shards
+
+    def confirmed(self, group: str, replica_id: int, position: Position) -> None:
+        self.shards.confirmed(group, replica_id, position)
 
     # Shard host callbacks.
 
-    def follow(self, group, primary, address, epoch):
-        assert address == f"{primary}:1"
-        with self.db.lock:
-            local, source = self.replica(group), self.db.running(primary).replica(group)
-            if epoch < local.epoch:
-                raise tenure.FencedError("stale epoch", token=local.epoch)
-            local.epoch, local.primary = epoch, primary
-            local.position, local.shards = source.position, source.copy()
-
-    def lead(self, group, epoch, timeout):
-        with self.db.lock:
-            local = self.replica(group)
-            if epoch < local.epoch:
-                raise tenure.FencedError("stale epoch", token=local.epoch)
-            local.epoch, local.primary = epoch, ""
-        if not self.confirmed(group, local.position):
-            raise TimeoutError
-
-    def position(self, group):
-        return self.replica(group).position
-
-    def acked(self, group, node):
-        with self.db.lock:
-            remote = self.db.running(node).replica(group)
-            follows = remote.primary == self.name and remote.epoch == self.replica(group).epoch
-            return remote.position if follows else 0
-
     def copy_begin(self, copy):
-        self.send(copy)
+        self.sent.pop(copy.id, None)
 
     def copy_poll(self, copy):
-        return tenure.shards.CopyProgress(done=1, total=1)
+        return CopyProgress(copied=1, total=1, offset=self.send(copy))
 
-    def copy_finish(self, copy, position, timeout):
-        assert position <= self.position(copy.source)
-        self.send(copy)
+    def copy_finish(self, copy, offset):
+        assert self.send(copy) >= offset
 
-    def copy_cancel(self, copy):
-        pass
+    def copy_end(self, copy, outcome):
+        self.sent.pop(copy.id, None)
+        self.outcomes.append((copy.id, outcome))
 
-    def unpark(self, shards):
-        with self.unparked:
-            self.unparked.notify_all()
-
-    def drop_shards(self, group, shards, upto):
-        def drop(data: dict[int, Shard]) -> None:
-            for number in [n for n in data if any(n in shard_range for shard_range in shards)]:
-                if data[number].origin <= upto:
-                    del data[number]
-
+    def drop_shards(self, group, shards):
         with self.shards.enter_group(group) as permit:
-            self.commit(group, permit, drop)
+            with self.running("drop_shards"):
+                offset = self.append(group, Record(permit.epoch, cleared=shards))
+            permit.finish_at(offset, timeout=LIMIT)
 
     def drop_group(self, group):
-        with self.db.lock:
-            self.replicas.pop(group, None)
+        with self.running("drop_group"):
+            self.disk.pop(group, None)
 
-    # Helpers for the callbacks and for clients.
+    def send(self, copy: ShardCopy) -> int:
+        """Sends the shards to the target's primary. Returns the offset that this covers."""
+        with self.running("send"):
+            log = self.disk[copy.source]
+            values = {key: value for key, value in log.values.items() if is_in(key, copy.shards)}
+            offset = log.end().offset
+        if self.sent.get(copy.id) != values:
+            self.db.running(copy.target).receive(copy, values)
+            self.sent[copy.id] = values
+        return offset
 
-    def commit(
-        self, group: str, permit: tenure.Permit, change: Any, check: Any = lambda: None
-    ) -> None:
-        """Applies a change on the primary and its replicas, and waits for acknowledgements."""
-        with self.db.lock:
-            local, epoch = self.replica(group), permit.epoch
-            if local.epoch != epoch or local.primary:
-                raise tenure.FencedError("another server is the primary", token=local.epoch)
-            check()
-            change(local.shards)
-            local.position += 1
-            position = local.position
-            for server in self.db.servers.values():
-                remote = server.replicas.get(group)
-                if remote and (remote.primary, remote.epoch) == (self.name, epoch):
-                    change(remote.shards)
-                    remote.position = position
+    def receive(self, copy: ShardCopy, values: dict[str, int]) -> None:
+        with self.shards.enter_copy(copy.id, copy.epoch, timeout=LIMIT) as permit:
+            offset = self.append(permit.group, Record(permit.epoch, values, copy.shards))
+            permit.finish_at(offset, timeout=LIMIT)
 
-        def acknowledged() -> bool:
-            if not permit.precommit():
-                raise tenure.UncertainError("this server is no longer the primary")
-            return self.confirmed(group, position)
+    # Client requests.
 
-        wait_until(acknowledged, f"the replicas of {group} acknowledge")
+    def locate(self, key: str) -> str | None:
+        return self.shards.locate(key).node
 
-    def confirmed(self, group: str, position: int) -> bool:
-        """Returns whether all required replicas have acknowledged ``position``."""
-        with contextlib.suppress(tenure.UnavailableError, ConnectionError):
-            return all(self.acked(group, m) >= position for m in self.shards.acks(group))
-        return False
+    def put(self, key: str, value: int, timeout: float = LIMIT) -> None:
+        with self.shards.enter(key_slot(key)) as permit:
+            offset = self.append(self.shards.locate(key).group, Record(permit.epoch, {key: value}))
+            permit.finish_at(offset, timeout=timeout)
 
-    def send(self, copy: tenure.shards.ShardCopy) -> None:
-        """Sends shards to the primary of the target group."""
-        with self.db.lock:
-            source = self.replica(copy.source).copy()
-        data = {
-            n: s for n, s in source.items() if any(n in shard_range for shard_range in copy.shards)
-        }
-        self.db.running(copy.target).receive(copy, data)
-
-    def receive(self, copy: tenure.shards.ShardCopy, data: dict[int, Shard]) -> None:
-        def install(local: dict[int, Shard]) -> None:
-            for number in itertools.chain(*copy.shards):
-                local.pop(number, None)
-            local.update({n: Shard(dict(s.values), copy.id) for n, s in data.items()})
-
-        with self.shards.enter_group(copy.to) as permit:
-            # The check and the write must happen under the same lock.
-            may_copy = functools.partial(self.shards.may_copy, copy.id, copy.epoch)
-            self.commit(copy.to, permit, install, may_copy)
-
-    def put(self, shard: int, key: str, value: int) -> None:
-        """Writes a value. Returning without an exception acknowledges the write."""
-
-        def write(data: dict[int, Shard]) -> None:
-            data.setdefault(shard, Shard()).values[key] = value
-
-        with self.shards.enter(shard) as permit:
-            self.commit(self.shards.locate(shard).group, permit, write)
-
-    def get(self, shard: int, key: str) -> int | None:
+    def get(self, key: str) -> int | None:
         """Reads a value as the owner of its shard."""
-        before = self.shards.check(shard)
-        with self.db.lock:
-            found = self.replica(self.shards.locate(shard).group).shards.get(shard, Shard())
-            value = found.values.get(key)
-        if self.shards.check(shard) != before:
+        before = self.shards.check(key_slot(key))
+        value = self.values(self.shards.locate(key).group).get(key)
+        if self.shards.check(key_slot(key)) != before:
             raise tenure.DeniedError("the shard was handed over", reason="away")
         return value
 
@@ -216,71 +278,93 @@ class Server:
 class Database:
     """The servers, and a client that routes each key to the server that owns it."""
 
-    server = Server
+    server: type[ReplicaServer] = Server
 
     def __init__(self, addresses: list[str], names: list[str], **options: Any) -> None:
         self.addresses, self.options = addresses, options
         self.lock = threading.RLock()
         # Copy-on-write, because writers iterate over it while servers start and stop.
-        self.servers: dict[str, Server] = {}
+        self.servers: dict[str, Any] = {}
+        self.lagging: set[str] = set()
+        """Servers that receive no records until :meth:`catch_up`."""
         for name in names:
             self.start(name)
 
-    def running(self, name: str) -> Server:
-        server = self.servers.get(name)
-        if server is None:
+    def running(self, name: str | None) -> Any:
+        if name not in self.servers:
             raise ConnectionError(f"{name} is not running")
-        return server
+        return self.servers[name]
 
-    def start(self, name: str, disk: dict[str, Replica] | None = None) -> None:
-        """Starts a server, with an empty disk or the state that :meth:`stop` returned."""
-        server = self.server(self, name, ",".join(self.addresses), disk or {}, **self.options)
-        self.servers = {**self.servers, name: server}
+    def start(self, name: str, disk: Disk | None = None, alias: str = "") -> None:
+        """Starts a server. A clone of a running server needs an ``alias`` to be looked up by."""
+        server = self.server(self, name, disk or {}, **self.options)
+        self.servers = {**self.servers, alias or name: server}
+        server.service.start()
 
-    def stop(self, name: str) -> dict[str, Replica]:
-        """Stops a server and returns its disk state."""
-        server = self.servers[name]
-        self.servers = {other: s for other, s in self.servers.items() if other != name}
-        server.node.close(timeout=LIMIT)
-        return server.replicas
+    def stop(self, name: str) -> Disk:
+        """Stops a server gracefully and returns its disk."""
+        self[name].node.close(timeout=LIMIT)
+        return self._remove(name).disk
 
-    def __getitem__(self, name: str) -> Server:
+    def crash(self, *names: str) -> list[Disk]:
+        """Stops servers at the same instant, without a switchover. Returns their disks.
+
+        Unlike after a real crash, their leases and sessions end at once, which saves waiting.
+        """
+        with self.lock:
+            servers = [self._remove(name) for name in names]
+        for server in servers:
+            # A callback that is still running can no longer change anything.
+            with contextlib.suppress(tenure.OperationTimeout):
+                server.service.close(timeout=0)
+        for server in servers:
+            server.node.close(timeout=LIMIT)
+        return [server.disk for server in servers]
+
+    def _remove(self, name: str) -> ReplicaServer:
+        with self.lock:
+            server: ReplicaServer = self[name]
+            server.has_crashed = True
+            self.servers = {other: s for other, s in self.servers.items() if other != name}
+            return server
+
+    def catch_up(self, name: str) -> None:
+        """Ends a server's lag."""
+        with self.lock:
+            self.lagging.discard(name)
+            for group in self[name].upstreams:
+                self[name].pull(group)
+
+    def __getitem__(self, name: str) -> Any:
         return self.servers[name]
 
     def __enter__(self) -> Database:
         return self
 
-    def __exit__(
-        self, _kind: type[BaseException] | None, _error: object, _trace: TracebackType | None
-    ) -> None:
-        for name in list(self.servers):
-            self.stop(name)
+    def __exit__(self, *_: object) -> None:
+        self.crash(*self.servers)
 
     def put(self, key: str, value: int) -> None:
         """Writes a value, retrying until it is acknowledged."""
-        self._route(key, lambda server, shard: server.put(shard, key, value))
+        self._route(key, lambda server: server.put(key, value))
 
     def get(self, key: str) -> int | None:
-        found: int | None = self._route(key, lambda server, shard: server.get(shard, key))
+        found: int | None = self._route(key, lambda server: server.get(key))
         return found
 
-    def _route(self, key: str, call: Any) -> Any:
-        shard = tenure.shards.key_slot(key)
-
+    def _route(self, key: str, call: Callable[[Any], Any]) -> Any:
         def attempt() -> list[Any]:
-            server = next(iter(self.servers.values()))
-            try:
-                server = self.running(server.shards.locate(shard).node)
-                return [call(server, shard)]
-            except tenure.DeniedError as error:
-                if error.reason == "frozen":
-                    with server.unparked:
-                        server.unparked.wait(0.05)
-            except (tenure.Error, ConnectionError):
-                pass
+            with contextlib.suppress(tenure.Error, ConnectionError):
+                return [call(self.running(next(iter(self.servers.values())).locate(key)))]
             return []
 
         return wait_until(attempt, f"a server to accept the request for {key}")[0]
+
+
+class ReplicaDatabase(Database):
+    """A database without shards, whose servers form the group ``g1``."""
+
+    server = ReplicaServer
 
 
 class Writers:
@@ -325,14 +409,26 @@ def primaries(shards: tenure.shards.Shards) -> dict[str, str | None]:
     return {group["name"]: group["primary"] for group in shards.groups()}
 
 
+def group_status(shards: tenure.shards.Shards, group: str = "g1") -> GroupStatus:
+    return wait_until(lambda: next((g for g in shards.groups() if g["name"] == group), None))
+
+
+def replica_status(shards: tenure.shards.Shards, node: str, group: str = "g1") -> ReplicaStatus:
+    return next(r for r in group_status(shards, group)["replicas"] if r["node"] == node)
+
+
 def in_sync(shards: tenure.shards.Shards, group: str) -> set[str]:
-    """Returns the in-sync replicas of a group."""
-    (found,) = [g for g in shards.groups() if g["name"] == group]
-    return {m["node"] for m in found["replicas"] if m["in_sync"]}
+    """Returns the replicas of a group that are in sync and proven."""
+    replicas = group_status(shards, group)["replicas"]
+    return {replica["node"] for replica in replicas if replica["in_sync"] and replica["proven"]}
+
+
+def wait_registered(shards: tenure.shards.Shards, *names: str) -> None:
+    wait_until(lambda: {n["name"] for n in shards.nodes() if n["alive"]} >= set(names))
 
 
 @contextlib.contextmanager
-def two_groups(root: Path) -> Iterator[Database]:
+def two_groups(root: Path, mode: str = "sync") -> Iterator[Database]:
     """Starts four servers in two groups, g1 and g2, each of which has half of the slots."""
     with (
         Cluster(root / "ledger", 1) as cluster,
@@ -340,18 +436,28 @@ def two_groups(root: Path) -> Iterator[Database]:
     ):
         shards = db["s1"].shards
         shards.define()
-        wait_until(lambda: len(shards.nodes()) == 4, "all servers are registered")
+        wait_registered(shards, *db.servers)
         for group, replicas, slots in (
             ("g1", ["s1", "s2"], f"0-{HALF}"),
             ("g2", ["s3", "s4"], f"{HALF + 1}-16383"),
         ):
-            shards.execute(group=group, replicas=replicas, size=2, min_in_sync=1, shards=slots)
+            shards.execute(group=group, replicas=replicas, mode=mode, shards=slots)
         # Each server has its own copy of the routing table.
         for server in db.servers.values():
             wait_until(lambda s=server.shards: both_have_primaries(s), "both groups have a primary")
             wait_until(lambda s=server.shards: in_sync(s, "g1") == {"s1", "s2"}, "g1 is in sync")
             wait_until(lambda s=server.shards: in_sync(s, "g2") == {"s3", "s4"}, "g2 is in sync")
+        for group, primary in primaries(shards).items():
+            wait_until(lambda g=group, s=db[primary].shards: is_open(s, g), "the gate is open")
         yield db
+
+
+def is_open(shards: tenure.shards.Shards, group: str) -> bool:
+    """Returns whether this server admits writes to a group."""
+    with contextlib.suppress(tenure.DeniedError):
+        shards.enter_group(group).leave()
+        return True
+    return False
 
 
 def both_have_primaries(shards: tenure.shards.Shards) -> bool:

@@ -1,0 +1,220 @@
+//! The bridge to replica hosts and shard hosts implemented in Python.
+//!
+//! A *host* is the application's object that stores and replicates data. A *group* is a primary
+//! and its replicas. `host_calls` describes how calls reach Python.
+
+use std::sync::Arc;
+
+use pyo3::prelude::*;
+use serde_json::{Value, json};
+use tenure::base::{Error, Result, Status};
+use tenure::node::shards::{
+    CopyOutcome, CopyProgress, LogPosition, NodeLoad, ReplicaHost, ReplicaPosition, ShardCopy,
+    ShardHost, ShardLoad, ShardRange, Upstream,
+};
+
+use crate::args::HostText;
+use crate::errors::{host_error, invalid};
+use crate::host_calls::HostCalls;
+
+enum HostReply {
+    Done,
+    Position(ReplicaPosition),
+    Progress(CopyProgress),
+    Load(Option<NodeLoad>),
+    Failed(Error),
+}
+
+/// The name of a host method, and its arguments as a JSON array.
+type ShardHostCall = (&'static str, Value);
+type ShardHostCalls = HostCalls<ShardHostCall, HostReply>;
+
+fn unexpected_response() -> Error {
+    Error::new(Status::ServiceFailed, "the host returned the wrong type of response")
+}
+
+/// Forwards the core's host callbacks to Python. Dropping it stops the worker threads.
+pub struct PythonHost(Arc<ShardHostCalls>);
+
+impl Drop for PythonHost {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
+impl PythonHost {
+    fn call(&self, method: &'static str, arguments: Value) -> Result<HostReply> {
+        let workers_exited =
+            || Error::new(Status::Unavailable, "the host's worker threads have exited");
+        match self.0.call((method, arguments)).ok_or_else(workers_exited)? {
+            HostReply::Failed(error) => Err(error),
+            reply => Ok(reply),
+        }
+    }
+
+    fn done(&self, method: &'static str, arguments: Value) -> Result<()> {
+        match self.call(method, arguments)? {
+            HostReply::Done => Ok(()),
+            _ => Err(unexpected_response()),
+        }
+    }
+}
+
+/// The fields of `ShardCopy`.
+fn copy_fields(copy: &ShardCopy) -> Value {
+    json!({
+        "id": copy.id, "shards": range_pairs(&copy.ranges), "source": copy.from,
+        "epoch": copy.epoch.0,
+        "to": copy.to, "target": copy.target, "address": copy.address,
+        "target_epoch": copy.target_epoch.0,
+    })
+}
+
+fn range_pairs(ranges: &[ShardRange]) -> Value {
+    ranges.iter().map(|range| json!([range.first, range.last])).collect()
+}
+
+impl ReplicaHost for PythonHost {
+    fn position(&self, group: &str) -> Result<ReplicaPosition> {
+        match self.call("position", json!([group]))? {
+            HostReply::Position(position) => Ok(position),
+            _ => Err(unexpected_response()),
+        }
+    }
+
+    fn follow(&self, group: &str, primary: Option<&Upstream>, epoch: u64) -> Result<()> {
+        let primary = primary.map(|p| json!([p.node, p.address, p.replica_id]));
+        self.done("follow", json!([group, primary, epoch]))
+    }
+
+    fn promote(&self, group: &str, epoch: u64) -> Result<()> {
+        self.done("promote", json!([group, epoch]))
+    }
+}
+
+impl ShardHost for PythonHost {
+    fn copy_begin(&self, copy: &ShardCopy) -> Result<()> {
+        self.done("copy_begin", json!([copy_fields(copy)]))
+    }
+
+    fn copy_poll(&self, copy: &ShardCopy) -> Result<CopyProgress> {
+        match self.call("copy_poll", json!([copy_fields(copy)]))? {
+            HostReply::Progress(progress) => Ok(progress),
+            _ => Err(unexpected_response()),
+        }
+    }
+
+    fn copy_finish(&self, copy: &ShardCopy, offset: u64) -> Result<()> {
+        self.done("copy_finish", json!([copy_fields(copy), offset]))
+    }
+
+    fn copy_end(&self, copy: &ShardCopy, outcome: CopyOutcome) -> Result<()> {
+        self.done("copy_end", json!([copy_fields(copy), outcome.as_str()]))
+    }
+
+    fn drop_shards(&self, group: &str, shards: &[ShardRange]) -> Result<()> {
+        self.done("drop_shards", json!([group, range_pairs(shards)]))
+    }
+
+    fn drop_group(&self, group: &str) -> Result<()> {
+        self.done("drop_group", json!([group]))
+    }
+
+    fn load(&self) -> Result<Option<NodeLoad>> {
+        match self.call("load", json!([]))? {
+            HostReply::Load(load) => Ok(load),
+            _ => Err(unexpected_response()),
+        }
+    }
+}
+
+/// Queue of host calls, which Python worker threads execute.
+#[pyclass(frozen, module = "tenure._core")]
+pub struct ShardPlug(Arc<ShardHostCalls>);
+
+impl ShardPlug {
+    /// Returns a host that puts its calls on this queue.
+    pub fn host(&self) -> Arc<PythonHost> {
+        Arc::new(PythonHost(self.0.clone()))
+    }
+}
+
+#[pymethods]
+impl ShardPlug {
+    #[new]
+    fn new() -> ShardPlug {
+        ShardPlug(Arc::default())
+    }
+
+    /// Waits for the next call. Returns its ID, the method, its arguments as JSON, and whether
+    /// another worker thread is needed. Returns `None` when this thread should exit.
+    fn take(
+        &self,
+        py: Python<'_>,
+        idle: f64,
+    ) -> PyResult<Option<(u64, &'static str, String, bool)>> {
+        let taken = self.0.take(py, idle)?;
+        Ok(taken.map(|(id, (method, arguments), needs_worker)| {
+            (id, method, arguments.to_string(), needs_worker)
+        }))
+    }
+
+    /// Completes a call that has no result.
+    fn done(&self, number: u64) {
+        self.0.respond(number, HostReply::Done);
+    }
+
+    /// Completes a `position` call with an epoch and an offset.
+    fn position(&self, number: u64, position: (u64, u64)) {
+        let position = LogPosition { epoch: position.0, offset: position.1 };
+        self.0.respond(number, HostReply::Position(ReplicaPosition::At(position)));
+    }
+
+    /// Completes a `position` call with a value of `NoPosition`.
+    fn no_position(&self, py: Python<'_>, number: u64, reason: &str) -> PyResult<()> {
+        let position = match reason {
+            "empty" => ReplicaPosition::Empty,
+            "resyncing" => ReplicaPosition::Resyncing,
+            "unknown" => ReplicaPosition::Unknown,
+            _ => return Err(invalid(py, "reason", "expected empty, resyncing or unknown")),
+        };
+        self.0.respond(number, HostReply::Position(position));
+        Ok(())
+    }
+
+    /// Completes a `copy_poll` call.
+    fn progress(&self, number: u64, copied: u64, total: u64, offset: Option<u64>, reachable: bool) {
+        let progress = CopyProgress { copied, total, offset, reachable };
+        self.0.respond(number, HostReply::Progress(progress));
+    }
+
+    /// Completes a `load` call. Each shard is given as its number, bytes and requests per second.
+    fn load(
+        &self,
+        number: u64,
+        cpu: Option<f32>,
+        p95_us: Option<u64>,
+        size: Option<u64>,
+        shards: Vec<(u32, u64, u64)>,
+    ) {
+        let shard = |(shard, bytes, requests)| ShardLoad { shard, bytes, requests };
+        let shards = shards.into_iter().map(shard).collect();
+        let load = NodeLoad { cpu, p95_us, bytes: size, shards };
+        self.0.respond(number, HostReply::Load(Some(load)));
+    }
+
+    /// Completes a `load` call when the load is unknown.
+    fn no_load(&self, number: u64) {
+        self.0.respond(number, HostReply::Load(None));
+    }
+
+    /// Completes a call with an error.
+    fn failed(&self, number: u64, code: i32, message: HostText) {
+        self.0.respond(number, HostReply::Failed(host_error(code, message.0)));
+    }
+
+    /// Fails all pending and future calls.
+    fn close(&self) {
+        self.0.close();
+    }
+}

@@ -1,0 +1,182 @@
+"""Replica groups for asyncio.
+
+It wraps :mod:`tenure.replica`, which defines the terms host, group, position and switchover.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Iterable
+
+from tenure import _permits
+from tenure._aio_catalog import as_blocking
+from tenure._aio_threads import to_thread, wait_for_event
+from tenure._core import Verdict
+from tenure._noncopyable import NonCopyable
+from tenure._threads import seconds
+from tenure._typing import Self
+from tenure.errors import Error
+from tenure.replica import GroupStatus, Position, ShardLocation
+from tenure.replica import Replica as _SyncReplica
+from tenure.types import Duration
+
+
+class Host:
+    """Adapts a host so that its coroutine methods run on the current event loop."""
+
+    def __init__(self, host: object, methods: Iterable[str]) -> None:
+        for name in methods:
+            if (method := getattr(host, name, None)) is not None:
+                setattr(self, name, as_blocking(method))
+
+
+class BasePermit(NonCopyable):
+    """A write that must end with ``finish_at`` or ``leave``."""
+
+    def __init__(self, permit: _permits.BasePermit) -> None:
+        self._sync = permit
+
+    @property
+    def epoch(self) -> int:
+        """The epoch to store with the write. It is 0 for an empty transaction."""
+        return self._sync.epoch
+
+    async def finish_at(
+        self, offset: int, *, timeout: Duration = _permits.FINISH_TIMEOUT_S
+    ) -> None:
+        """Ends the write, and waits until it may be acknowledged. The wait occupies no thread.
+
+        If the call is cancelled, the write must not be acknowledged. See
+        :meth:`tenure.replica.WritePermit.finish_at`.
+        """
+        loop, arrived = asyncio.get_running_loop(), asyncio.Event()
+        errors: list[Error] = []
+
+        def done(_claim: object, error: Error | None) -> None:
+            if error is not None:
+                errors.append(error)
+            # If the loop is closed, no task is waiting.
+            with contextlib.suppress(RuntimeError):
+                loop.call_soon_threadsafe(arrived.set)
+
+        if self._sync._submit(offset, timeout, done):
+            return
+        if not await wait_for_event(arrived, seconds(timeout)):
+            raise self._sync._timeout_error()
+        if errors:
+            raise errors.pop()
+
+    def leave(self) -> None:
+        """Releases the permit without a verdict. Use it if nothing was written."""
+        self._sync.leave()
+
+    def __enter__(self) -> Self:
+        self._sync.__enter__()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self._sync.__exit__(kind)
+
+    async def __aenter__(self) -> Self:
+        return self.__enter__()
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self.__exit__(kind)
+
+
+class WritePermit(BasePermit):
+    """Permission for one write to a replica group. Use it with ``with`` or ``async with``.
+
+    Call ``await permit.finish_at(offset)`` inside the block. See
+    :class:`tenure.replica.WritePermit`.
+    """
+
+    _sync: _permits.WritePermit
+
+    def precommit(self) -> Verdict:
+        """Returns whether the lease is still valid. Call it before the first irreversible step."""
+        return self._sync.precommit()
+
+    def finish_local(self) -> None:
+        """Ends the write without waiting for any replica, so a failover may lose it.
+
+        See :meth:`tenure.replica.WritePermit.finish_local`.
+        """
+        self._sync.finish_local()
+
+
+class CopyPermit(BasePermit):
+    """Permission to write one batch of copied data. See :class:`tenure.shards.CopyPermit`."""
+
+    _sync: _permits.CopyPermit
+
+    @property
+    def group(self) -> str:
+        """Name of the target group."""
+        return self._sync.group
+
+
+class Replica(NonCopyable):
+    """This node's replica of one group. An async context manager that starts and closes it.
+
+    Methods that may block are coroutines. The host's methods may be coroutine functions, which run
+    on the loop that opened the replica. See :class:`tenure.replica.Replica`.
+    """
+
+    def __init__(self, replica: _SyncReplica) -> None:
+        self._sync = replica
+
+    @property
+    def group(self) -> str:
+        """Name of the group."""
+        return self._sync.group
+
+    def start(self) -> None:
+        """Registers the node and starts calling the host. No callback runs before this."""
+        self._sync.start()
+
+    def write(self, *, empty: bool = False) -> WritePermit:
+        """Admits a client's write: ``with replica.write() as permit:``.
+
+        The block may contain ``await``. See :meth:`tenure.replica.Replica.write`.
+        """
+        return WritePermit(self._sync.write(empty=empty))
+
+    def check(self) -> bool:
+        """Returns whether a write would be admitted now. It takes no permit."""
+        return self._sync.check()
+
+    def confirmed(self, replica_id: int, position: Position) -> None:
+        """Records, on the primary of a ``sync`` group, that a replica has the log to ``position``.
+
+        See :meth:`tenure.replica.Replica.confirmed`.
+        """
+        self._sync.confirmed(replica_id, position)
+
+    def primary(self) -> ShardLocation | None:
+        """Returns the group's primary. See :meth:`tenure.replica.Replica.primary`."""
+        return self._sync.primary()
+
+    async def status(self) -> GroupStatus:
+        """Returns the group's status. See :meth:`tenure.replica.Replica.status`."""
+        return await to_thread(self._sync.status)
+
+    async def resign(self, to: str | None = None, *, timeout: Duration = 30.0) -> str:
+        """Switches over to ``to``, or to any in-sync replica. Returns the new primary's name.
+
+        Cancelling the call does not cancel the switchover. See
+        :meth:`tenure.replica.Replica.resign`.
+        """
+        return await to_thread(self._sync.resign, to, timeout=timeout)
+
+    async def close(self, *, timeout: Duration = 5.0) -> None:
+        """Leaves the group gracefully. See :meth:`tenure.replica.Replica.close`."""
+        await to_thread(self._sync.close, timeout=timeout)
+
+    async def __aenter__(self) -> Self:
+        self.start()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

@@ -1,0 +1,103 @@
+"""Runs the callbacks of a replica host or a shard host."""
+
+from __future__ import annotations
+
+import json
+import logging
+import math
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any
+
+from tenure import _core
+from tenure._deferred import check_function, check_result
+from tenure._log import log
+from tenure._runner import EXIT_TIMEOUT_S, CallRunner
+from tenure._settings import milliseconds, unique_fields
+from tenure.errors import Error, LockServiceError, OperationTimeout, UnavailableError
+from tenure.types import Duration
+
+OPTION_DURATIONS = frozenset(
+    (
+        "abort_after",
+        "balance",
+        "callback_timeout",
+        "lag",
+        "lease_ttl",
+        "pause",
+        "pause_max",
+        "replace_after",
+        "switchover_timeout",
+        "unreachable",
+    )
+)
+"""Options that the core takes in milliseconds, under names that end in ``_ms``."""
+
+
+def to_json(fields: Mapping[str, Any], durations: frozenset[str]) -> str:
+    """Encodes a command or options as JSON, with durations in milliseconds."""
+    pairs = (
+        (f"{name}_ms", milliseconds(name, value)) if name in durations else (name, value)
+        for name, value in fields.items()
+    )
+    return json.dumps(unique_fields(pairs))
+
+
+class HostRunner(CallRunner):
+    """Thread pool that calls a host. Subclasses convert the arguments and the results."""
+
+    # Any limit would let slow callbacks delay the others. The core limits the calls per group.
+    _max_threads = math.inf
+
+    def __init__(self, host: object, methods: Iterable[str]) -> None:
+        found = {name: getattr(host, name, None) for name in methods}
+        if missing := [name for name, method in found.items() if not callable(method)]:
+            raise TypeError(f"host: missing {', '.join(missing)}")
+        for method in found.values():
+            check_function("call", method)
+        self._host = host
+        self._logged: dict[str, str] = {}
+        self.plug = _core.ShardPlug()
+        super().__init__(self.plug, "tenure-host")
+
+    def _dispatch(self, number: int, method: str, arguments: list[Any]) -> None:
+        """Calls the host and passes its result to the core."""
+        raise NotImplementedError
+
+    def _call(self, method: str, *arguments: object) -> Any:
+        function = getattr(self._host, method)
+        result = function(*arguments)
+        check_result("call", function, result)
+        return result
+
+    def _serve(self, number: int, method: str, arguments: str) -> None:
+        try:
+            self._dispatch(number, method, json.loads(arguments))
+        except Error as error:
+            self.plug.failed(number, error.code, str(error))
+        except OSError as error:
+            self.plug.failed(number, UnavailableError.code, f"{type(error).__name__}: {error}")
+        except BaseException as error:
+            # This thread serves other calls too, so it must survive even sys.exit().
+            message = repr(error)
+            # Callbacks are retried several times a second, so log each traceback only once.
+            if self._logged.get(method) != message:
+                self._logged[method] = message
+                log(logging.ERROR, "the host failed in %s", method, error=error)
+            self.plug.failed(number, LockServiceError.code, message)
+
+    @contextmanager
+    def opening(self) -> Iterator[_core.ShardPlug]:
+        """Yields the plug, and stops the threads if the block raises."""
+        try:
+            yield self.plug
+        except BaseException:
+            self.close()
+            raise
+
+    def join(self, timeout: Duration) -> None:
+        """Rejects further calls, and raises ``OperationTimeout`` unless the running ones return."""
+        if not self.close(max(milliseconds("timeout", timeout) / 1e3, EXIT_TIMEOUT_S)):
+            raise OperationTimeout(
+                "cannot stop the host: a callback is still running; no further callback will start"
+            )

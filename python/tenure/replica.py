@@ -1,0 +1,375 @@
+"""Automatic failover for a database that replicates its own log.
+
+A replica *group* is a *primary* and its *replicas*. A *position* is a place in the database's own
+replication log, not in the Raft log. The *in-sync set* contains the replicas that keep up with the
+primary. The *host* is the application's :class:`ReplicaHost` object.
+
+The host reports its position, and Tenure elects the replica with the longest log, tells the others
+to follow it, and admits writes only on the primary::
+
+    with node.replica("orders", host, address="10.0.0.1:6379") as replica:
+        ...
+        with replica.write() as permit:
+            offset = log.append(record, permit.epoch)
+            permit.finish_at(offset)
+        acknowledge()
+
+An operator creates the group once its replicas are running: ``tenure group create``, or
+``node.shards().execute(group="orders", replicas=["a", "b", "c"], mode="async")``.
+
+A ``sync`` group loses no acknowledged write. An ``async`` group loses none in a *switchover* (a
+planned change of primary), and at most ``max_loss_ms`` of writes in a failover.
+"""
+
+from __future__ import annotations
+
+import enum
+import json
+from collections.abc import Mapping
+from typing import Any, Final, Literal, NamedTuple, Protocol, TypedDict
+
+from tenure import _core
+from tenure._grant import BaseNode, keep_open, mark_closed
+from tenure._host import OPTION_DURATIONS, HostRunner, to_json
+from tenure._noncopyable import NonCopyable
+from tenure._permits import WritePermit, enclosing_scopes
+from tenure._typing import Self, Unpack
+from tenure.types import Duration
+
+__all__ = [
+    "EMPTY",
+    "RESYNCING",
+    "UNKNOWN",
+    "CallbackError",
+    "GroupStatus",
+    "NoPosition",
+    "Position",
+    "PositionStatus",
+    "Replica",
+    "ReplicaHost",
+    "ReplicaOptions",
+    "ReplicaStatus",
+    "ShardLocation",
+    "Upstream",
+    "WritePermit",
+]
+
+
+class ReplicaOptions(TypedDict, total=False):
+    """Keyword arguments of :meth:`tenure.Node.replica`, which describes them."""
+
+    address: str
+    labels: Mapping[str, str]
+    lease_ttl: Duration
+    lag: Duration
+    callback_timeout: Duration
+    switchover_timeout: Duration
+    unreachable: Duration
+    replace_after: Duration
+
+
+class Position(NamedTuple):
+    """The end of a log. Positions are ordered by epoch, then by offset."""
+
+    epoch: int
+    """Epoch of the primary that wrote the last record; 0 if the record predates the group."""
+    offset: int
+    """Offset in the host's own unit, such as bytes or records. 0 is an ordinary offset."""
+
+
+class NoPosition(enum.Enum):
+    """Why a replica has no position. The members are also constants of this module."""
+
+    EMPTY = "empty"
+    """The replica has no data."""
+    RESYNCING = "resyncing"
+    """A full resynchronization has started to replace the data, and has not finished."""
+    UNKNOWN = "unknown"
+    """The replica has data, but cannot determine its offset."""
+
+
+EMPTY: Final = NoPosition.EMPTY
+RESYNCING: Final = NoPosition.RESYNCING
+UNKNOWN: Final = NoPosition.UNKNOWN
+
+
+class Upstream(NamedTuple):
+    """The primary that a replica is to follow."""
+
+    node: str
+    """Name of the primary's node."""
+    address: str
+    """The primary's address."""
+    replica_id: int
+    """Identifies this replica's process.
+
+    In a ``sync`` group, send it to the primary, which passes it to :meth:`Replica.confirmed`.
+    """
+
+
+class ShardLocation(NamedTuple):
+    """The primary that serves a group or a shard."""
+
+    group: str
+    """The group."""
+    node: str
+    """The group's primary."""
+    address: str
+    """Address at which the application's clients reach the primary."""
+    epoch: int
+    """The primary's epoch."""
+
+
+class PositionStatus(TypedDict):
+    """A :class:`Position` in a status. ``Position(**status)`` converts it."""
+
+    epoch: int
+    offset: int
+
+
+class CallbackError(TypedDict):
+    """The last error of one of a host's callbacks."""
+
+    callback: str
+    group: str
+    """The group for which it was called; empty if none."""
+    message: str
+    is_failing: bool
+    """``False`` if the callback has succeeded for that group since."""
+
+
+class ReplicaStatus(TypedDict):
+    """The state of one replica, in a :class:`GroupStatus`."""
+
+    node: str
+    address: str
+    alive: bool
+    """Whether the node has a session."""
+    unreachable: bool
+    """Whether gossip reports the node as unreachable."""
+    in_sync: bool
+    proven: bool
+    """``False`` after a restart, a resynchronization or a rollback, until it has caught up."""
+    data: Literal["known", "empty", "resyncing", "unknown", "unreported"]
+    """What the replica last reported. If it is ``known``, ``position`` is set."""
+    position: PositionStatus | None
+    lag_ms: int | None
+    """How long it has been behind the primary; ``None`` if unknown."""
+    lag_offset: int | None
+    """The difference between the primary's offset and its own; ``None`` if unknown."""
+    errors: list[CallbackError]
+
+
+class GroupStatus(TypedDict):
+    """The state of a group. Positions are as old as the last report, 250 ms by default."""
+
+    name: str
+    mode: Literal["sync", "async"]
+    primary: str | None
+    """The primary, if one has been promoted and holds the lease."""
+    epoch: int | None
+    floor: PositionStatus | None
+    """No replica behind this position is elected automatically."""
+    max_loss_ms: int
+    """Upper bound on the writes that are lost if the primary fails, as a time span."""
+    successor: str | None
+    """Target of the pending switchover."""
+    shards: int
+    """Number of shards that the group owns."""
+    size: int
+    """Target number of replicas."""
+    min_in_sync: int
+    """Minimum number of in-sync replicas required to acknowledge writes."""
+    durable: bool
+    """Whether replicas confirm and report only what they have persisted."""
+    unsafe_options: list[str]
+    rev: int
+    """Revision of the routing table at which the group last changed."""
+    replicas: list[ReplicaStatus]
+    """The replicas, including the primary."""
+    problems: list[str]
+    """What keeps the group from being healthy; empty if nothing does."""
+
+
+class ReplicaHost(Protocol):
+    """The callbacks of a database that replicates its own log.
+
+    **A process must start detached**: it neither serves nor accepts records until ``follow`` or
+    ``promote`` is called. A host with a single log can ignore the argument ``group``.
+
+    Callbacks run on Tenure's threads, between ``start()`` and ``close()``. For one group,
+    ``follow`` and ``promote`` never overlap. ``position`` may run concurrently with any callback.
+    Callbacks must be idempotent, because they are retried, and must not call ``close()``.
+
+    Raise ``tenure.errors.AgainError`` for "not yet": the callback is called again within
+    milliseconds. Any other exception is logged and shown in the group's status, and the call is
+    retried after a backoff. So is a callback that has not finished within ``callback_timeout``.
+    """
+
+    def position(self, group: str) -> Position | NoPosition:
+        """Returns the end of the local log, or ``EMPTY``, ``RESYNCING`` or ``UNKNOWN``.
+
+        Offsets must be comparable between the replicas. Store the epoch where clients cannot delete
+        it, and replicate it with the log. The position must cover every write that was acknowledged
+        or confirmed here. In a durable group, it must cover only what has been persisted.
+
+        It is called several times a second, so it must be cheap. Raise if the storage cannot serve:
+        a primary steps down after failing for one lease TTL.
+
+        A shard host that belongs to no group is called with an empty ``group``. It returns
+        ``EMPTY`` only if a group may replace its data.
+        """
+
+    def follow(self, group: str, primary: Upstream | None, epoch: int) -> None:
+        """Starts replicating from ``primary``, and discards the records that it does not have.
+
+        It need not wait for the connection. ``epoch`` is that primary's epoch.
+
+        With ``None``, *detaches*: stops accepting records and stops serving them. After that, the
+        position must not change, and the host must not confirm any record.
+        """
+
+    def promote(self, group: str, epoch: int) -> None:
+        """Becomes the primary. The group's gate opens afterwards.
+
+        Stop following, apply everything received, write a record in ``epoch`` without a permit, and
+        start serving replicas. From then on, ``position`` must return ``epoch``. Do not wait for
+        replicas: they are told to follow only after this has returned.
+
+        After any exception but ``AgainError``, this node steps down and another can be elected.
+        """
+
+
+REPLICA_METHODS = ("position", "follow", "promote")
+
+
+class ReplicaRunner(HostRunner):
+    """Thread pool that calls a :class:`ReplicaHost`."""
+
+    def _dispatch(self, number: int, method: str, arguments: list[Any]) -> None:
+        if method == "follow" and arguments[1] is not None:
+            arguments[1] = Upstream(*arguments[1])
+        result = self._call(method, *arguments)
+        if method != "position":
+            self.plug.done(number)
+        elif isinstance(result, NoPosition):
+            self.plug.no_position(number, result.value)
+        elif isinstance(result, tuple):
+            self.plug.position(number, result)
+        else:
+            raise TypeError(
+                f"position: expected a Position, EMPTY, RESYNCING or UNKNOWN, not {result!r}"
+            )
+
+
+class Replica(NonCopyable):
+    """This node's replica of one group, from ``node.replica()``. It is thread-safe.
+
+    As a context manager, it calls :meth:`start` on entry and :meth:`close` on exit.
+    """
+
+    def __init__(self, node: BaseNode, core: _core.Replica, runner: HostRunner) -> None:
+        self._node = node
+        self._core = core
+        self._shards = core.shards
+        self._runner = runner
+        keep_open(node, self)
+
+    @property
+    def group(self) -> str:
+        """Name of the group."""
+        return self._core.group
+
+    def start(self) -> None:
+        """Registers the node and starts calling the host. No callback runs before this."""
+        self._shards.start()
+
+    def write(self, *, empty: bool = False) -> WritePermit:
+        """Admits a client's write: ``with replica.write() as permit:``. It never blocks.
+
+        Store ``permit.epoch`` with the write, and call ``permit.finish_at(offset)`` inside the
+        block. Raises ``DeniedError`` unless this node is the primary; see :meth:`primary`.
+
+        Pass ``empty=True`` for a transaction that writes nothing. It is admitted on any replica,
+        and finishing it is optional and never waits.
+        """
+        if empty:
+            return WritePermit(self._shards, None)
+        for scope in enclosing_scopes(self._shards):
+            if nested := scope._nest():
+                return nested
+        return WritePermit(self._shards, self._core.enter(), covered=set())
+
+    def check(self) -> bool:
+        """Returns whether a write would be admitted now. It takes no permit."""
+        return self._core.is_open()
+
+    def confirmed(self, replica_id: int, position: Position) -> None:
+        """Records, on the primary of a ``sync`` group, that a replica has the log to ``position``.
+
+        ``replica_id`` comes from the replica's :class:`Upstream`. Call this for every
+        acknowledgement, and once when a replica connects and its log has been verified as a prefix
+        of this one. It completes the ``finish_at`` calls that were waiting for it.
+        """
+        self._shards.confirmed(self.group, replica_id, position)
+
+    def primary(self) -> ShardLocation | None:
+        """Returns the group's primary, which may be this node, or ``None`` if none is known.
+
+        The result may be stale, so use it only to redirect clients. It never blocks.
+        """
+        fields = self._core.primary()
+        return None if fields is None else ShardLocation(*fields)
+
+    def status(self) -> GroupStatus:
+        """Returns the group's status, with each replica's position, lag and callback errors.
+
+        Raises ``NotFoundError`` if the group has not been created.
+        """
+        status: GroupStatus = json.loads(self._core.status())
+        return status
+
+    def resign(self, to: str | None = None, *, timeout: Duration = 30.0) -> str:
+        """Switches over to ``to``, or to any in-sync replica. Returns the new primary's name.
+
+        No acknowledged write is lost. Raises ``NotHolderError`` if this node is not the primary,
+        and ``UnsafeError`` if the successor is not in sync. Raises ``CancelledError``, and keeps
+        the lease, if the successor does not catch up within ``switchover_timeout``. Raises
+        ``OperationTimeout`` if the switchover is still in progress after ``timeout``.
+        """
+        return self._shards.resign(self.group, to, timeout)
+
+    def close(self, *, timeout: Duration = 5.0) -> None:
+        """Leaves the group gracefully. No callback runs after this returns.
+
+        A primary first switches over, so keep serving replicas during the call. If no replica
+        catches up within ``timeout``, none is elected without the primary's last writes.
+
+        Raises ``OperationTimeout`` if a callback is still running after a further ``timeout``.
+        """
+        self._shards.close(timeout)
+        mark_closed(self._node, self)
+        self._join_callbacks(timeout)
+
+    def _join_callbacks(self, timeout: Duration) -> None:
+        self._runner.join(timeout)
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def __repr__(self) -> str:
+        return f"<tenure.replica.Replica {self.group!r}>"
+
+
+def open_replica(
+    node: BaseNode, group: str, host: object, **options: Unpack[ReplicaOptions]
+) -> Replica:
+    """Implements ``Node.replica``."""
+    runner = ReplicaRunner(host, REPLICA_METHODS)
+    with runner.opening() as plug:
+        core = node._open.replica(group, plug, to_json(options, OPTION_DURATIONS))
+    return Replica(node, core, runner)

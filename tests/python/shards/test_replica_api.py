@@ -1,0 +1,217 @@
+"""The replica API: the lifetime of callbacks, permits, and asyncio."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+
+import pytest
+
+import tenure
+import tenure.aio
+from dictdb import NODE_SETTINGS, PATIENT, wait_registered
+from tenure.replica import EMPTY, Position
+from waiting import LIMIT, wait_until, wait_until_async
+
+# The tests confirm writes by hand, so the replica must stay in the in-sync set without doing so.
+PAIR = {"group": "g", "replicas": ["a", "b"], "min_in_sync": 2}
+
+
+class Host:
+    """Host whose log has only the record that ``promote`` writes."""
+
+    def __init__(self):
+        self.end, self.upstream, self.reads = EMPTY, None, 0
+
+    def position(self, group):
+        self.reads += 1
+        return self.end
+
+    def follow(self, group, primary, epoch):
+        self.upstream = primary
+
+    def promote(self, group, epoch):
+        self.end = Position(epoch, 0)
+
+
+class AsyncHost(Host):
+    async def position(self, group):
+        return super().position(group)
+
+    async def follow(self, group, primary, epoch):
+        await asyncio.sleep(0)
+        super().follow(group, primary, epoch)
+
+    async def promote(self, group, epoch):
+        await asyncio.sleep(0)
+        super().promote(group, epoch)
+
+
+def elected(replicas, hosts):
+    """Returns the primary, its host and the other host, once that follows it."""
+    for replica, host, other in zip(replicas, hosts, reversed(hosts), strict=True):
+        if replica.check() and other.upstream:
+            return replica, host, other
+    return None
+
+
+@pytest.fixture
+def solo():
+    with tenure.Node(node_id="a", **NODE_SETTINGS) as node:
+        yield node
+
+
+@pytest.fixture
+def pair(member):
+    """The primary of a ``sync`` group, and a function that confirms an offset for its replica."""
+    hosts = {"a": Host(), "b": Host()}
+    with contextlib.ExitStack() as stack:
+        replicas = []
+        for name, host in hosts.items():
+            node = stack.enter_context(tenure.connect(member[1], node_id=name, **NODE_SETTINGS))
+            replicas.append(node.replica("g", host, address=f"{name}:1", **PATIENT))
+            stack.callback(replicas[-1].close, timeout=0)
+            replicas[-1].start()
+        shards = member[0].shards()
+        wait_registered(shards, *hosts)
+        shards.execute(**PAIR)
+        primary, host, other = wait_until(lambda: elected(replicas, list(hosts.values())))
+
+        def confirm(offset):
+            primary.confirmed(other.upstream.replica_id, Position(host.end.epoch, offset))
+
+        yield primary, confirm
+
+
+def test_no_callback_runs_before_start_or_after_close(solo):
+    host, shards = Host(), solo.shards()
+    replica = solo.replica("g", host, **PATIENT)
+    shards.define(1)
+    assert (host.reads, shards.nodes(), replica.primary()) == (0, [], None)
+    with pytest.raises(tenure.errors.NotFoundError):
+        replica.status()
+    with replica:
+        wait_registered(shards, "a")
+        shards.execute(group="g", replicas=["a"])
+        wait_until(replica.check)
+        assert replica.primary().node == replica.status()["primary"] == "a"
+    assert not replica._runner._running
+    with pytest.raises(tenure.ClosedError):
+        replica.start()
+
+
+@pytest.mark.parametrize("owner", ["replica", "node"])
+def test_close_does_not_return_while_a_callback_runs(solo, owner):
+    entered, release = threading.Event(), threading.Event()
+
+    class StuckHost(Host):
+        def position(self, group):
+            entered.set()
+            release.wait(LIMIT)
+            return EMPTY
+
+    replica = solo.replica("g", StuckHost(), **PATIENT)
+    replica.start()
+    assert entered.wait(LIMIT)
+    with pytest.raises(tenure.OperationTimeout, match="a callback is still running"):
+        (replica if owner == "replica" else solo).close(timeout=0.1)
+    release.set()
+    replica.close(timeout=LIMIT)
+
+
+def test_blocking_api_rejects_coroutine_callbacks(solo):
+    """Otherwise ``follow`` would appear to succeed without having run."""
+    with pytest.raises(TypeError, match=r"tenure\.aio"):
+        solo.replica("g", AsyncHost())
+
+
+def test_position_of_the_wrong_type_is_reported(solo):
+    host, shards = Host(), solo.shards()
+    with solo.replica("g", host, **PATIENT) as replica:
+        wait_registered(shards, "a")
+        host.end = 0
+        shards.execute(group="g", replicas=["a"])
+        wait_until(lambda: shards.explain("a") and replica.primary() is None)
+        assert "expected a Position" in shards.explain("a")[0]["reason"]
+
+
+@pytest.mark.suite("integration")
+def test_write_is_acknowledged_only_after_its_confirmation(pair):
+    replica, confirm = pair
+    with pytest.raises(tenure.UncertainError), replica.write() as permit:
+        permit.finish_at(1, timeout=0.01)
+    with pytest.raises(tenure.MisuseError, match="finish_at"), replica.write():
+        pass
+    with pytest.raises(KeyError), replica.write():
+        raise KeyError
+    with replica.write(empty=True) as permit:
+        assert permit.epoch == 0
+
+    # The confirmation comes from a Python thread, which needs the GIL.
+    confirmation = threading.Timer(0.05, confirm, [1])
+    with replica.write() as permit:
+        confirmation.start()
+        permit.finish_at(1, timeout=LIMIT)
+        with pytest.raises(tenure.MisuseError, match="already finished"):
+            permit.finish_at(1)
+    confirmation.join()
+
+    # The outer permit waits for the offset of a nested write.
+    with pytest.raises(tenure.UncertainError), replica.write() as outer:
+        with replica.write() as nested:
+            nested.finish_at(2)
+        outer.finish_at(1, timeout=0.01)
+
+    # The nested write did not wait, so the outer one must not skip the wait.
+    with pytest.raises(tenure.MisuseError, match="nested write"), replica.write() as outer:
+        with replica.write() as nested:
+            nested.finish_at(2)
+        outer.leave()
+
+
+@pytest.mark.suite("integration")
+async def test_asyncio_replica_host(member):
+    hosts = {"a": AsyncHost(), "b": AsyncHost()}
+    async with contextlib.AsyncExitStack() as stack:
+        replicas = []
+        for name, host in hosts.items():
+            node = tenure.aio.connect(member[1], node_id=name, **NODE_SETTINGS)
+            await stack.enter_async_context(node)
+            replica = await node.replica("g", host, address=f"{name}:1", **PATIENT)
+            stack.push_async_callback(replica.close, timeout=0)
+            replica.start()
+            replicas.append(replica)
+        shards = member[0].shards()
+        await wait_until_async(lambda: len(shards.nodes()) == 2)
+        shards.execute(**PAIR)
+        primary, host, other = await wait_until_async(
+            lambda: elected(replicas, list(hosts.values()))
+        )
+        upstream, epoch = other.upstream, host.end.epoch
+
+        async def write(offset, limit=LIMIT):
+            async with primary.write() as permit:
+                await permit.finish_at(offset, timeout=limit)
+
+        # These tasks inherit the block's context, but must each wait for the replica. There are
+        # more of them than the package has worker threads.
+        with primary.write() as outer:
+            writes = [asyncio.create_task(write(offset)) for offset in range(1, 201)]
+            await asyncio.sleep(0)
+            outer.leave()
+        assert (await primary.status())["primary"] == upstream.node
+        assert not any(task.done() for task in writes)
+        writes.pop().cancel()
+        primary.confirmed(upstream.replica_id, Position(epoch, 200))
+        await asyncio.gather(*writes)
+        await write(200)
+        with pytest.raises(tenure.UncertainError):
+            await write(201, 0)
+
+        host.end = other.end = Position(epoch, 201)
+        primary.confirmed(upstream.replica_id, other.end)
+        assert hosts[await primary.resign(timeout=LIMIT)] is other
+        await wait_until_async(lambda: host.upstream)
+        with pytest.raises(tenure.DeniedError):
+            primary.write()
