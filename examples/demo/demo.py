@@ -1,16 +1,17 @@
 """Demonstrates split brain on real servers, with and without the write gate.
 
 The first two parts use two RocksDB servers and a controller that grants the primary's lease by
-heartbeats. The third uses three servers that each embed a cluster member and elect the primary
-themselves.
+heartbeats. The last two use a replica group of three servers, whose primary Tenure elects by log
+position: first with synchronous replication, then with asynchronous replication.
 
-Exits with status 0 only if the gate prevented split brain and data loss, and split brain did occur
-without it.
+Exits with status 0 only if the gate prevented split brain, split brain did occur without it, and
+each replica group lost no more than its mode allows.
 """
 
 from __future__ import annotations
 
 import argparse
+import logging
 import shutil
 import sys
 import tempfile
@@ -21,6 +22,7 @@ from pathlib import Path
 from typing import Any
 
 import redis
+from asynchronous import AsynchronousGroup
 from kvgate import BINARY, BLOCKED, Granter, Server, parse_heartbeat_reply, wait_until
 from load import Load, Write, overlap
 from output import Checks, conclude, echo
@@ -271,6 +273,8 @@ def main() -> int:
     if not BINARY.exists():
         echo(f"{BINARY} is missing: `make demo` builds it")
         return 2
+    # Suppress the expected warnings about the processes that the demo kills.
+    logging.getLogger("tenure").setLevel(logging.ERROR)
     started = time.monotonic()
     directory = Path(tempfile.mkdtemp(prefix="tenure-demo-"))
     echo(
@@ -287,10 +291,16 @@ def main() -> int:
         open_ = Demo(directory / "open", "disabled").run()
         echo()
         echo(
-            "Part 3: three servers with embedded Raft members and no controller. A write is "
-            "acknowledged once a replica has it."
+            "Part 3: a synchronous replica group of three servers, with embedded Raft members and "
+            "no controller. A write is acknowledged once all in-sync replicas have it."
         )
-        three = ThreeServers(directory / "three").run()
+        three = ThreeServers(directory / "sync").run()
+        echo()
+        echo(
+            "Part 4: an asynchronous replica group. A write is acknowledged at once, so a failover "
+            "may lose the latest writes. A switchover must lose none."
+        )
+        lagging = AsynchronousGroup(directory / "async").run()
     finally:
         if keep:
             echo()
@@ -305,10 +315,15 @@ def main() -> int:
             f"primary, {totals.conflicts} conflicting keys"
         )
     echo(
-        f"  three servers: {three.acknowledged} writes acknowledged, {three.split_brain} by a "
+        f"  synchronous group: {three.acknowledged} writes acknowledged, {three.split_brain} by a "
         f"deposed primary, {three.lost} lost"
     )
-    failed = gated.failed + open_.failed + three.failed
+    echo(
+        f"  asynchronous group: {lagging.acknowledged} writes acknowledged, "
+        f"{lagging.lost_in_switchover} lost in the switchover, {lagging.lost_in_failover} in the "
+        "failover"
+    )
+    failed = gated.failed + open_.failed + three.failed + lagging.failed
     return conclude(failed == 0 and gated.late == 0 and open_.conflicts > 0)
 
 

@@ -18,11 +18,12 @@ from pathlib import Path
 from typing import Any
 
 import redis
-from kvgate import Server, wait_until
+from kvgate import Server, start_all, wait_until
 from redis.cluster import ClusterNode
 from typing_extensions import Self
 
 import tenure
+from tenure.replica import GroupStatus
 
 SLOTS = 16_384
 
@@ -69,11 +70,7 @@ class ElasticCluster:
         for name in names:
             options = [f"node_id={name}", f"connect={self.ledger}", *self.tenure_settings]
             self.servers[name] = Server(self.directory / name, name, options, **self.settings)
-        threads = [threading.Thread(target=self.servers[name].start) for name in names]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join(60)
+        start_all(self.servers[name] for name in names)
 
         def registered() -> set[str]:
             return {node["name"] for node in self.shards.nodes() if node["alive"]}
@@ -83,14 +80,16 @@ class ElasticCluster:
     def running(self) -> list[Server]:
         return [server for server in self.servers.values() if server.process is not None]
 
-    def add_group(self, name: str, replicas: Sequence[str], slots: str = "") -> None:
+    def add_group(
+        self, name: str, replicas: Sequence[str], slots: str = "", mode: str = "sync"
+    ) -> None:
         """Starts the servers of a new group and waits until it has a primary."""
         self.start(*replicas)
-        command: dict[str, Any] = {"group": name, "replicas": list(replicas), "min_in_sync": 1}
-        self.shards.execute(**command, **({"shards": slots} if slots else {}))
+        command: dict[str, Any] = {"group": name, "replicas": list(replicas), "mode": mode}
+        self.shards.execute(**command, min_in_sync=1, **({"shards": slots} if slots else {}))
         self.wait_primary(name)
 
-    def group(self, name: str) -> dict[str, Any]:
+    def group(self, name: str) -> GroupStatus:
         return next(group for group in self.shards.groups() if group["name"] == name)
 
     def wait_primary(self, group: str, other_than: str = "") -> Server:
@@ -99,7 +98,7 @@ class ElasticCluster:
         def serving() -> Server | None:
             name = self.group(group)["primary"]
             # A killed server remains listed as the primary until its lease expires.
-            found = self.servers.get(name)
+            found = self.servers.get(name or "")
             if found is None or name == other_than:
                 return None
             with contextlib.suppress(redis.RedisError, OSError):
@@ -115,8 +114,9 @@ class ElasticCluster:
         return [self.servers[name] for name in names if name != other_than]
 
     def in_sync(self, group: str) -> set[str]:
-        """Returns the replicas that have every acknowledged write of the group."""
-        return {replica["node"] for replica in self.group(group)["replicas"] if replica["in_sync"]}
+        """Returns the in-sync replicas, except those that are unproven after a restart."""
+        replicas = self.group(group)["replicas"]
+        return {replica["node"] for replica in replicas if replica["in_sync"] and replica["proven"]}
 
     def wait_in_sync(self, group: str) -> None:
         """Waits until all replicas of a group are in sync."""
@@ -187,9 +187,9 @@ class ElasticCluster:
     def held_in(self, step: str, slots: str) -> Iterator[int]:
         """Migrates slots to another group, and holds the migration in ``step`` during the block.
 
-        It does so by stalling the write-ahead log of the target's primary or, for the cleanup step,
-        the source's primary. To hold the fence step, it also increments a counter in the first
-        slot, so that something remains to be copied.
+        It does so by stalling the writes of the target's primary or, for the cleanup step, the
+        source's primary. To hold the fence step, it also increments a counter in the first slot,
+        so that something remains to be copied.
         """
         if step == "cleanup":
             with contextlib.ExitStack() as stalls:
@@ -202,26 +202,23 @@ class ElasticCluster:
             return
         first = int(slots.partition("-")[0])
         key = next(f"{{{n}}}" for n in itertools.count() if tenure.shards.key_slot(f"{n}") == first)
-        for _ in range(20):
-            source = self.owner(first)
-            target = next(g["name"] for g in self.shards.groups() if g["name"] != source)
-            source_primary, target_primary = self.wait_primary(source), self.wait_primary(target)
-            with contextlib.ExitStack() as stalls:
-                if step == "copy":
-                    stalls.enter_context(stalled(target_primary))
-                migration = self.migrate(slots, target, pause=50.0)
-                if step == "fence":
-                    wait_until(
-                        lambda s=source_primary: has_sent_keys(s), 120, "the keys to be copied"
-                    )
-                    stalls.enter_context(stalled(target_primary))
-                    stalls.enter_context(send_nowait(source_primary, "INCR", key))
-                    wait_until(lambda m=migration: self.step(m) != "copy", 120, "the fence")
-                if self.step(migration) == step:
-                    yield migration
-                    return
-            self.finish(migration)  # the step passed before the stall took effect; retry
-        raise TimeoutError(f"cannot hold a migration in step {step}")
+        source = self.owner(first)
+        target = next(g["name"] for g in self.shards.groups() if g["name"] != source)
+        sender, receiver = self.wait_primary(source), self.wait_primary(target)
+        with contextlib.ExitStack() as stack, contextlib.ExitStack() as target_stall:
+            target_stall.enter_context(stalled(receiver))
+            migration = self.migrate(slots, target, pause=50.0)
+            if step == "fence":
+                wait_until(lambda: sender.info("shards")["copies_out"], 120, "the copy")
+                # The fence waits for this write, until the target has been stalled again.
+                with stalled(sender):
+                    stack.enter_context(send_nowait(sender, "INCR", key))
+                    wait_until(lambda: sender.info("stats")["stalled_writes"], 120, "the write")
+                    target_stall.close()
+                    wait_until(lambda: self.step(migration) == "fence", 120, "the fence")
+                    target_stall.enter_context(stalled(receiver))
+                wait_until(lambda: not sender.info("stats")["stalled_writes"], 120, "the write")
+            yield migration
 
     def client(self, **options: Any) -> redis.RedisCluster:
         """Returns a standard redis-py cluster client."""
@@ -244,12 +241,6 @@ def stalled(server: Server, seconds: float = 3_600.0) -> Iterator[None]:
     with send_nowait(server, "DEBUG", "STALL", int(1_000 * seconds)):
         wait_until(lambda: server.info("stats")["write_stalled"], 120, "the stall")
         yield
-
-
-def has_sent_keys(source: Server) -> bool:
-    """Returns whether the source has nearly finished copying. Assumes a single migration."""
-    info = source.info("shards")
-    return bool(not info["copies_out"] or info["copies_out_missing_bytes"] < 1 << 20)
 
 
 class Counters:

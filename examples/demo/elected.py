@@ -1,7 +1,15 @@
-"""Three kvgate servers with embedded cluster members, which elect their primary themselves."""
+"""A replica group of three kvgate servers, each of which embeds a Tenure cluster member.
+
+with Trio(directory, mode="async") as trio:
+    trio.servers[trio.wait_primary(NAMES)].kill()
+"""
 
 from __future__ import annotations
 
+import contextlib
+import json
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Sequence
@@ -10,62 +18,107 @@ from typing import Any
 
 import redis
 from history import Write
-from kvgate import Server, free_port, wait_until
+from kvgate import Server, free_port, start_all, wait_until
 from typing_extensions import Self
 
+import tenure
+from tenure.replica import GroupStatus
+
 NAMES = ("n1", "n2", "n3")
-LEASE_KEY = "primary/kv"
+GROUP = "kv"
+# Tenure's default for a primary's lease.
+LEASE_TTL_MS = 2_000
 
 
 class Trio:
-    """The servers n1, n2 and n3. A write is acknowledged once a replica has it."""
+    """The servers n1, n2 and n3, and an operator's connection to their cluster.
+
+    ``mode`` is the group's replication mode, ``sync`` or ``async``. ``settings`` are kvgate's.
+    """
 
     def __init__(
         self,
         directory: Path,
-        ttl_ms: int = 2_000,
-        mode: str = "block-write",
+        ttl_ms: int = LEASE_TTL_MS,
+        mode: str = "sync",
         names: Sequence[str] = NAMES,
+        tenure_settings: Sequence[str] = (),
+        **settings: str,
     ) -> None:
-        serve = {name: free_port() for name in names}
-        listen = {name: free_port() for name in names}
         self.ttl_ms = ttl_ms
-        elects = ",".join(f"{name}=127.0.0.1:{port}" for name, port in serve.items())
-        peers = ",".join(f"{name}=127.0.0.1:{port}" for name, port in listen.items())
+        self.mode = mode
+        self.addresses = {name: f"127.0.0.1:{free_port()}" for name in names}
+        peers = ",".join(f"{name}={address}" for name, address in self.addresses.items())
+        settings = {
+            "replica_group": GROUP,
+            "replica_options": json.dumps({"lease_ttl_ms": ttl_ms}),
+            "workers": "4",
+            **settings,
+        }
         self.servers = {}
-        for name in names:
-            member = [
-                f"node_id={name}",
-                f"listen=127.0.0.1:{listen[name]}",
-                f"peers={peers}",
-                "session_ttl_ms=" + str(ttl_ms),
-                "gate.refresh_window_ms=10000",
-            ]
-            server = Server(
-                directory / name,
-                name,
-                tenure=member,
-                election_peers=elects,
-                master_lease_mode=mode,
-                master_lease_key=LEASE_KEY,
-                master_lease_ttl_ms=str(ttl_ms),
-                min_replicas_ack="1",
-                workers="4",
-            )
-            server.port = serve[name]
-            self.servers[name] = server
+        for name, address in self.addresses.items():
+            member = [f"node_id={name}", f"listen={address}", f"peers={peers}", *tenure_settings]
+            self.servers[name] = Server(directory / name, name, member, **settings)
+        self._cleanup = contextlib.ExitStack()
 
     def __enter__(self) -> Self:
-        threads = [threading.Thread(target=server.start) for server in self.servers.values()]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join(60)
+        """Starts the servers and creates their group."""
+        with contextlib.ExitStack() as cleanup:
+            for server in self.servers.values():
+                cleanup.callback(server.kill)
+            start_all(self.servers.values())
+            # Use a long timeout: the outcome of a command that times out is unknown.
+            self.operator = tenure.connect(list(self.addresses.values()), request_timeout=30.0)
+            cleanup.callback(self._disconnect)
+            self.operator.wait_ready(timeout=60)
+            self.shards = self.operator.shards()
+            wait_until(self._registered, 60, "the servers to register")
+            self.shards.execute(group=GROUP, replicas=list(self.servers), mode=self.mode)
+            self._cleanup = cleanup.pop_all()
         return self
 
     def __exit__(self, *_: object) -> None:
-        for server in self.servers.values():
-            server.kill()
+        self._cleanup.close()
+
+    def _disconnect(self) -> None:
+        # The cluster may have lost its quorum.
+        with contextlib.suppress(tenure.Error):
+            self.operator.close(timeout=1)
+
+    def _registered(self) -> bool:
+        return set(self.servers) <= {node["name"] for node in self.shards.nodes() if node["alive"]}
+
+    def group(self) -> GroupStatus:
+        """Returns the group's status, with each replica's position and lag."""
+        (group,) = self.shards.groups()
+        return group
+
+    def in_sync(self) -> set[str]:
+        """Returns the in-sync replicas, except those that are unproven after a restart."""
+        return {r["node"] for r in self.group()["replicas"] if r["in_sync"] and r["proven"]}
+
+    def wait_in_sync(self) -> None:
+        """Waits until all replicas are in sync."""
+        wait_until(lambda: self.in_sync() == set(self.servers), 120, "all replicas to be in sync")
+
+    def event(self, kind: str) -> dict[str, Any]:
+        """Returns the latest event of a kind, such as ``failover``, from ``tenure events``."""
+        command = [sys.executable, "-m", "tenure", "events", "--json", "--limit", "1000"]
+        command += ["--connect", ",".join(self.addresses.values())]
+        output = subprocess.run(command, stdout=subprocess.PIPE, check=True, timeout=60).stdout
+        return [
+            event for event in map(json.loads, output.splitlines()) if event.get("kind") == kind
+        ][-1]
+
+    def keys_on(self, name: str, writes: Sequence[Write]) -> set[str]:
+        """Returns the keys of ``writes`` that a server has."""
+        with self.servers[name].client() as client:
+            pipeline = client.pipeline(transaction=False)
+            pipeline.readonly()
+            for write in writes:
+                pipeline.get(write.key)
+            _, *values = pipeline.execute()
+        return {write.key for write, value in zip(writes, values, strict=True) if value is not None}
 
     def member(self, name: str) -> dict[str, Any]:
         with self.servers[name].client(socket_timeout=2) as client:

@@ -11,10 +11,11 @@ import socket
 import subprocess
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import redis
 from typing_extensions import Self
@@ -58,6 +59,12 @@ def free_port() -> int:
             return port
 
 
+def start_all(servers: Iterable[Server]) -> None:
+    """Starts servers concurrently, because an embedded cluster member may wait for its peers."""
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(Server.start, servers))
+
+
 def wait_until(condition: Callable[[], Any], seconds: float = 60.0, what: str = "") -> Any:
     """Polls until ``condition`` returns a true value. Returns that value."""
     deadline = time.monotonic() + seconds
@@ -68,6 +75,16 @@ def wait_until(condition: Callable[[], Any], seconds: float = 60.0, what: str = 
         if time.monotonic() > deadline:
             raise TimeoutError(f"timed out after {seconds} s waiting for {what or condition}")
         time.sleep(0.005)
+
+
+class Position(NamedTuple):
+    """The end of a server's log. The offset is a RocksDB sequence number."""
+
+    epoch: int
+    offset: int
+
+    def __str__(self) -> str:
+        return f"{self.epoch}:{self.offset}"
 
 
 @dataclass
@@ -88,6 +105,7 @@ class Server:
         self, directory: Path, name: str = "a", tenure: Sequence[str] = (), **settings: str
     ) -> None:
         self.directory = directory
+        self.database = directory / "data/db"
         self.name = name
         self.id = node_id(name)
         self.settings = {"cluster-enabled": "yes", "master-lease-mode": "block-write"}
@@ -122,7 +140,7 @@ class Server:
         if (
             self.settings["cluster-enabled"] == "yes"
             and self.starts == 1
-            and "election-peers" not in self.settings
+            and "replica-group" not in self.settings
         ):
             self.command("CLUSTERX", "SETNODEID", self.id)
             self.set_nodes(1, (self, "master"))
@@ -167,6 +185,9 @@ class Server:
 
     def sequence(self) -> int:
         return int(self.info("keyspace")["sequence"])
+
+    def position(self) -> Position:
+        return Position(*map(int, self.command("LOGPOSITION")))
 
     def nonce(self) -> int:
         return int(self.command("CLUSTERX", "NONCE"))

@@ -26,7 +26,7 @@ from output import Checks, conclude, echo
 
 GROUPS = {"g1": ["a", "b"], "g2": ["c", "d"], "g3": ["e", "f"]}
 SETTINGS = {
-    "shards_options": '{"lease_ttl_ms":3000}',
+    "replica_options": '{"lease_ttl_ms":3000}',
     "replica_ack_timeout_ms": "6000",
     "shards_wait_ms": "30000",
 }

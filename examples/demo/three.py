@@ -1,19 +1,19 @@
-"""Failover among three servers with embedded members: a leader crash and a primary pause."""
+"""Failover in a synchronous replica group: a crash of the Raft leader, and a paused primary."""
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 import redis
-from elected import NAMES, Client, Trio
+from elected import LEASE_TTL_MS, NAMES, Client, Trio
 from history import Write, check
-from kvgate import BLOCKED, wait_until
+from kvgate import wait_until
 from output import Checks, echo
 
-TTL_MS = 2_000
 # Failover time limit: lease expiry, Raft election and log comparison, plus slack for a slow
 # machine.
 BOUND_S = 6.0
@@ -32,13 +32,14 @@ class ThreeServers:
     """Runs the failover scenarios, without a controller."""
 
     def __init__(self, directory: Path) -> None:
-        self.trio = Trio(directory, TTL_MS)
+        self.trio = Trio(directory)
         self.clients = [Client(self.trio, number) for number in range(3)]
         self.result = Result()
 
     def run(self) -> Result:
         with self.trio:
             primary = self.trio.wait_primary(NAMES)
+            self.trio.wait_in_sync()
             for client in self.clients:
                 client.thread.start()
             self.work()
@@ -98,23 +99,20 @@ class ThreeServers:
         )
         self.result.expect(
             gap < BOUND_S,
-            f"writes resumed within {BOUND_S:.0f} s (lease TTL {TTL_MS / 1000:.0f} s)",
+            f"writes resumed within {BOUND_S:.0f} s (lease TTL {LEASE_TTL_MS / 1000:.0f} s)",
         )
         self.work()
         self.trio.servers[leader].start()
-        wait_until(lambda: self.caught_up(leader, rest), 120, "the killed server to catch up")
+        self.wait_for_rejoin(leader, rest)
         info = self.trio.servers[leader].replication()
         echo(f"    {leader} restarted as a replica of {primary} and caught up.")
         self.result.expect(info["role"] == "slave", "the killed server rejoined as a replica")
 
-    def caught_up(self, name: str, others: Sequence[str]) -> bool:
-        sequence = self.trio.servers[self.trio.wait_primary(others)].sequence()
-        info = self.trio.servers[name].replication()
-        return (
-            info["role"] == "slave"
-            and info["master_link_status"] == "up"
-            and info["slave_repl_offset"] >= sequence
-        )
+    def wait_for_rejoin(self, name: str, others: Sequence[str]) -> None:
+        """Waits until a server has caught up with the primary and is in the in-sync set."""
+        end = self.trio.servers[self.trio.wait_primary(others)].position()
+        wait_until(lambda: self.trio.servers[name].position() >= end, 120, f"{name} to catch up")
+        self.trio.wait_in_sync()
 
     def pause_primary(self) -> None:
         old = self.trio.wait_primary(NAMES)
@@ -133,25 +131,24 @@ class ThreeServers:
         self.work()
         thawed = time.monotonic()
         server.thaw()
-        accepted = rejected = redirected = 0
+        accepted = 0
         for client in waiting:
-            try:
+            with contextlib.suppress(redis.ResponseError):
                 client.connection.read_response()
                 accepted += 1
-            except redis.ResponseError as error:
-                rejected += BLOCKED in str(error)
-                redirected += BLOCKED not in str(error)
             client.close()
-        wait_until(lambda: self.caught_up(old, rest), 120, "the stopped server to catch up")
+        self.wait_for_rejoin(old, rest)
+        event = self.trio.event("failover")
         after = [w for w in self.history() if w.server == old and w.sent > thawed]
         echo(
             f"    {primary} acknowledged a write {gap * 1000:.0f} ms after {old} was paused. {old} "
-            f"resumed with 20 writes in its sockets: {accepted} acknowledged, {rejected} rejected "
-            f"by the gate, {redirected} redirected to the new primary."
+            f"resumed with 20 writes in its sockets: {accepted} acknowledged, "
+            f"{20 - accepted} rejected or redirected to the new primary."
         )
+        echo(f"    Event: {event['text']}")
         self.result.expect(
             gap < BOUND_S,
-            f"writes resumed within {BOUND_S:.0f} s (lease TTL {TTL_MS / 1000:.0f} s)",
+            f"writes resumed within {BOUND_S:.0f} s (lease TTL {LEASE_TTL_MS / 1000:.0f} s)",
         )
         self.result.expect(
             accepted == 0 and not after, f"{old} acknowledged no writes after the failover"
@@ -160,8 +157,7 @@ class ThreeServers:
     def verify(self) -> None:
         history = self.history()
         primary = self.trio.wait_primary(NAMES)
-        with self.trio.servers[primary].client() as reader:
-            survived = {w.key for w in history if reader.get(w.key) is not None}
+        survived = self.trio.keys_on(primary, history)
         verdict = check(history, survived)
         self.result.acknowledged = len(history)
         self.result.split_brain, self.result.lost = len(verdict.split_brain), len(verdict.lost)
