@@ -106,6 +106,7 @@ SUITES = {
         "routed": Benchmark("routed", (rounds(301),)),
         "plan": Benchmark("tenure-bench", ("plan",)),
         "migration": Benchmark("shards/migration.py", (rounds(11),), ("kvgate", "extension")),
+        "failover": Benchmark("shards/failover.py", (rounds(21),), ("kvgate", "extension")),
     },
     "membership": {
         "all": Benchmark(

@@ -36,7 +36,7 @@ class Host final : public tenure::CatalogHost {
 // Measures a transaction's catalog lease: open, get one object, finish.
 void leases(int rounds) {
   constexpr int kLeasesPerRound = 1'000;
-  Host host;
+  const auto host = std::make_shared<Host>();
   const tenure::Node node = tenure::Node::open().value();
   tenure::Catalog catalog = tenure::Catalog::open(node, host, "collection").value();
   tenure::Catalog::Change change = catalog.change().value();
@@ -96,7 +96,7 @@ void commits(int rounds, const std::string &directory) {
     const pid_t child = fork();
     if (child == 0) {
       prctl(PR_SET_PDEATHSIG, SIGKILL);
-      Host host;
+      const auto host = std::make_shared<Host>();
       const tenure::Node node = member(index, directory);
       const tenure::Catalog catalog = tenure::Catalog::open(node, host, "collection").value();
       for (;;) pause();
@@ -104,7 +104,7 @@ void commits(int rounds, const std::string &directory) {
     children.push_back(child);
   }
   {
-    Host host;
+    const auto host = std::make_shared<Host>();
     tenure::Node node = member(0, directory);
     tenure::Catalog catalog = tenure::Catalog::open(node, host, "collection").value();
     tenure::Session session = node.session().value();
@@ -157,7 +157,7 @@ double resident_mb() {
 void objects() {
   constexpr int kObjects = 100'000;
   constexpr int kBatch = 400;
-  Host host;
+  const auto host = std::make_shared<Host>();
   const double before = resident_mb();
   const tenure::Settings config = {{"request_timeout_ms", "60000"}};
   const tenure::Node node = tenure::Node::open(config).value();

@@ -19,12 +19,11 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-import redis
 from elastic import ElasticCluster
 from kvgate import wait_until
 from ledger import Ledger
 from report import report
-from typing_extensions import Self
+from writer import Writer
 
 import tenure
 
@@ -33,46 +32,8 @@ SECONDS = 4  # Approximate duration of one load run.
 SIZE = 512
 # The migrated slot range. The background load writes to other slots.
 FIRST, LAST = 4_000, 4_999
-FAILOVERS = 3
 # Throttle copying, to leave most of the disk bandwidth to clients.
 SETTINGS = {"shards_wait_ms": "60000", "copy_mb_s": "2"}
-
-
-class Writer:
-    """A client that writes to one slot continuously and follows redirects."""
-
-    def __init__(self, cluster: ElasticCluster, key: str) -> None:
-        self.key = key
-        self.clients = {server.port: server.client() for server in cluster.running()}
-        self.acknowledged: list[float] = []
-        self._stop = threading.Event()
-        self._thread = threading.Thread(target=self._run, daemon=True)
-
-    def _run(self) -> None:
-        port = next(iter(self.clients))
-        while not self._stop.is_set():
-            try:
-                self.clients[port].incr(self.key)
-            except redis.exceptions.MovedError as moved:
-                port = moved.port
-                continue
-            self.acknowledged.append(time.monotonic())
-
-    def longest_gap(self, start: float, end: float) -> float:
-        """Returns the longest time without an acknowledged write, in milliseconds."""
-        times = [start, *(t for t in self.acknowledged if start < t < end), end]
-        return 1e3 * max(after - before for before, after in itertools.pairwise(times))
-
-    def __enter__(self) -> Self:
-        self._thread.start()
-        wait_until(lambda: self.acknowledged, 60, "the first write")
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._stop.set()
-        self._thread.join(60)
-        for client in self.clients.values():
-            client.close()
 
 
 def key_in(slot: int) -> str:
@@ -133,7 +94,7 @@ def percentile(values: list[float], quantile: float) -> float:
 
 def report_pauses(cluster: ElasticCluster, rounds: int) -> None:
     pauses, gaps, baseline, writes = [], [], [], []
-    with Writer(cluster, key_in(FIRST)) as writer:
+    with Writer(cluster.running(), key_in(FIRST)) as writer:
         for _ in range(rounds):
             start = time.monotonic()
             pauses.append(migrate(cluster))
@@ -166,30 +127,6 @@ def report_load(cluster: ElasticCluster, rounds: int) -> None:
         report(name, unit, ours, "no migration", ref, n=rounds)
 
 
-def try_write(client: redis.Redis) -> bool:
-    """Returns whether the server accepted a write. Blocks while the group has no primary."""
-    # The server redirects to the dead primary until it detects the failure.
-    with contextlib.suppress(redis.exceptions.MovedError):
-        client.incr(key_in(0))
-        return True
-    return False
-
-
-def report_failovers(cluster: ElasticCluster) -> None:
-    gaps = []
-    for _ in range(FAILOVERS):
-        primary = cluster.wait_primary("g1")
-        (successor,) = cluster.replicas("g1", other_than=primary.name)
-        with successor.client() as client:
-            primary.kill()
-            killed_at = time.monotonic()
-            wait_until(lambda c=client: try_write(c), 60, "the next primary")
-            gaps.append(1e3 * (time.monotonic() - killed_at))
-        cluster.recover()
-    label = "shards: write downtime after a primary crash"
-    report(label, "ms", statistics.median(gaps), "lease TTL", 2_000.0, n=FAILOVERS)
-
-
 def main() -> None:
     rounds = int(sys.argv[1])
     with tempfile.TemporaryDirectory(prefix="kvgate-bench-") as name:
@@ -204,7 +141,6 @@ def main() -> None:
             fill(cluster)
             report_pauses(cluster, rounds)
             report_load(cluster, max(1, rounds // 3))
-            report_failovers(cluster)
 
 
 if __name__ == "__main__":

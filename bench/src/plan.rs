@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use tenure::base::{SessionId, Token};
 use tenure::ledger::routes::{
-    GroupReplica, GroupRow, NodeRow, RouteRow, RouteSettings, RouteTable, ShardRange,
+    GroupReplica, GroupRow, NodeRow, NodeSpec, RouteRow, RouteSettings, RouteTable, ShardRange,
 };
 use tenure::shards::{Balancer, GroupPrimary, LoadReport, ShardLoad, ShardOptions};
 use tenure_bench::report::{median, report, target};
@@ -27,7 +27,7 @@ pub fn run() {
         table.put(RouteRow::Node(NodeRow {
             name: format!("n{node}"),
             session: SessionId(u64::from(node) + 1),
-            weight: 1_000,
+            spec: NodeSpec { weight: 1_000, ..NodeSpec::default() },
             ..NodeRow::default()
         }));
     }
@@ -39,6 +39,7 @@ pub fn run() {
                 node: format!("n{node}"),
                 session: SessionId(u64::from(node) + 1),
                 in_sync: true,
+                unproven_rev: 0,
             }
         };
         table.put(RouteRow::Group(GroupRow {
