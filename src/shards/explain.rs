@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::context::GroupPrimary;
 use crate::ledger::routes::{
-    ElectionBlocker, GroupPhase, GroupProgress, GroupReplica, GroupRow, Migration, MigrationKind,
-    MigrationStep, NodeState, Placement, RouteTable,
+    ElectionBasis, ElectionBlocker, GroupPhase, GroupProgress, GroupReplica, GroupRow, Migration,
+    MigrationKind, MigrationStep, NodeState, Placement, RouteTable,
 };
 
 /// Returns (subject, explanation) pairs for the group or node `name` and for the migration `id`.
@@ -106,7 +106,7 @@ pub fn explain_group(
     for replica in group.replicas.iter().filter(|_| has_primary) {
         let cause = match (replica.session.0, progress.position(&replica.node)) {
             (0, _) => "it is down".to_owned(),
-            (_, Some(position)) => format!("it is catching up (position: {position})"),
+            (_, Some(position)) => format!("it is behind the primary (position: {position})"),
             (_, None) => "it has not reported its position".to_owned(),
         };
         if !replica.in_sync {
@@ -146,6 +146,10 @@ fn explain_election(table: &RouteTable, group: &GroupRow, progress: &GroupProgre
     };
     let positions = group.replicas.iter().map(describe).collect::<Vec<_>>().join(", ");
     let remedy = match blocker {
+        _ if matches!(group.basis, ElectionBasis::AcceptedLoss(_)) => {
+            ", for which a loss has been accepted; it is elected unless the replicas that have the \
+             data return first"
+        }
         ElectionBlocker::MissingReports(_) | ElectionBlocker::BehindFloor(_) => {
             "; restore a replica that has the data, or accept the loss"
         }

@@ -213,7 +213,9 @@ impl<'a> ElectionReports<'a> {
                     _ => ElectionBlocker::EmptyFirstPrimary(node.clone()),
                 })
             }
-            ElectionBasis::AcceptedLoss(node) => self.named(node),
+            ElectionBasis::AcceptedLoss(node) => {
+                self.avoid_accepted_loss().map_or_else(|| self.named(node), Ok)
+            }
             ElectionBasis::Positions | ElectionBasis::Unclean => {
                 self.count_positions(allows_unsafe).or_else(|blocker| {
                     let (replica, position) = self
@@ -224,6 +226,16 @@ impl<'a> ElectionReports<'a> {
                 })
             }
         }
+    }
+
+    /// Returns the winner of a regular election if an operator has accepted a loss that has become
+    /// unnecessary, because the missing replicas have returned. Once a replica has been elected,
+    /// its log may be in a later epoch and would win by position, so the decision then stands.
+    fn avoid_accepted_loss(&self) -> Option<ElectionWinner<'a>> {
+        let is_revocable = matches!(self.group.basis, ElectionBasis::AcceptedLoss(_))
+            && self.group.epoch.0 != 0
+            && self.progress.winners.is_empty();
+        is_revocable.then(|| self.count_positions(false).ok()).flatten()
     }
 
     /// Elects the replica that an operator has named, once it has detached.
@@ -365,6 +377,8 @@ impl RouteChange<'_> {
             // writing the first record of its epoch, it wins a later election by position, and the
             // data loss must still be reported then.
             group.basis = ElectionBasis::Unclean;
+        } else if reports.avoid_accepted_loss().is_some() {
+            group.basis = ElectionBasis::Positions;
         } else if group.basis == ElectionBasis::AllEmpty {
             // Every replica has all of the group's data, because there is none.
             group.basis = ElectionBasis::Positions;
@@ -454,7 +468,10 @@ impl RouteChange<'_> {
                 HistoryKind::Failover { max_loss_ms: max_loss_ms.filter(|_| !is_unbounded) }
             }
         };
-        let mut note = format!("{} is at position {}", elect.node, elect.position);
+        let mut note = match elect.position {
+            ReplicaPosition::At(log) => format!("{} is at position {log}", elect.node),
+            other => format!("{} reported \"{other}\"", elect.node),
+        };
         if let Some(last) = self.progress(group.number).primary_position() {
             note += &format!("; {} last reported {last}", group.primary);
         }
@@ -474,7 +491,8 @@ impl RouteChange<'_> {
         self.effects.events.extend(group_lock_key(&group.name).map(event));
     }
 
-    /// Makes the election choose `node` regardless of its position.
+    /// Makes the election choose `node` regardless of its position, unless a regular election
+    /// becomes possible first.
     pub(super) fn accept_loss(&mut self, group: &str, node: &str) -> RouteOpResult {
         let mut row = self.find_group(group)?;
         let replica = row.replica(node).ok_or(RouteRejection::NoReplica)?;

@@ -197,6 +197,18 @@ fn replicas_behind_the_floor_are_elected_only_if_the_loss_is_accepted() {
 }
 
 #[test]
+fn accepted_loss_is_cancelled_once_a_regular_election_is_possible() {
+    let mut c = serving(Async, 3);
+    c.report_offsets(&[("n1", 9), ("n2", 3), ("n3", 3)]);
+    c.lose_primary();
+    c.execute(RouteCommand::AcceptLoss { group: "g1".into(), node: "n2".into() }).unwrap();
+    assert_eq!(c.blocker(), missing(&["n2"]));
+    c.start("n1");
+    c.report_offsets(&[("n1", 9), ("n3", 3), ("n2", 3)]);
+    assert_eq!((c.reported_loss_ms(), c.primary(1)), (Some(MAX_LOSS_MS), "n1"));
+}
+
+#[test]
 fn closing_primary_protects_its_last_writes() {
     let mut c = serving(Async, 2);
     c.propose(1, PrimaryOp::RaiseFloor { position: c.at(9), is_final: true }).unwrap();
