@@ -386,8 +386,10 @@ fn hot_shard_aborts_with_pause_exceeded() {
     c.run_until("migrations finished", 60_000_000, |c| c.table.migrations.is_empty());
     let finished = finished_migration(&c, id);
     assert_eq!((finished.end, finished.row.attempt), (aborted(AbortReason::PauseExceeded), 12));
-    // Writes that outpace the copy. A write pause is attempted only if it could be long enough.
-    for (copy_lag_us, attempts) in [(1_000_000, 1), (5_000_000, 0)] {
+    // Writes that outpace the copy. A write pause is attempted only if it could be long enough, and
+    // only after the lag has stopped improving for 3 s.
+    for (copy_lag_us, attempts, wait_us) in [(1_000_000, 1, 3_000_000), (5_000_000, 0, 50_000_000)]
+    {
         let mut c = two_groups(ShardOptions { abort_after_ms: 50_000, ..ShardOptions::default() });
         (c.host_params.batch_us, c.host_params.copy_lag_us) = (200_000, copy_lag_us);
         // Frequent enough that the source's log is never idle for as long as the lag.
@@ -396,7 +398,7 @@ fn hot_shard_aborts_with_pause_exceeded() {
         let elapsed_us = c.run_until("an attempt or the abort", 900_000_000, |c| {
             c.table.migrations.get(&id).is_none_or(|row| row.attempt == 1)
         });
-        assert!(elapsed_us >= 30_000_000);
+        assert!(elapsed_us >= wait_us, "{elapsed_us}");
         let row = c.table.migrations.get(&id).unwrap_or_else(|| &finished_migration(&c, id).row);
         assert_eq!(row.attempt, attempts);
         assert!(row.note.contains("the target lags by"), "{}", row.note);
