@@ -234,7 +234,7 @@ class ReplicaHost(Protocol):
 
         Stop following, apply everything received, write a record in ``epoch`` without a permit, and
         start serving replicas. From then on, ``position`` must return ``epoch``. Do not wait for
-        replicas: they are told to follow only after this has returned.
+        replicas: their ``follow`` is called only after this has returned.
 
         After any exception but ``AgainError``, this node steps down and another can be elected.
         """
