@@ -447,7 +447,7 @@ impl ShardDriver {
                 context.call_host(&mut self.load_pacer, (), HostCall::Load);
             }
         }
-        // A finished machine is discarded by the next poll, which other machines may be waiting for.
+        // A finished machine is discarded by the next poll, which others may be waiting for.
         if self.groups.values().any(|m| m.is_done) || self.migrations.values().any(|m| m.is_done())
         {
             context.wake_at(now_us);

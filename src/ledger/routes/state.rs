@@ -180,8 +180,8 @@ impl RouteChange<'_> {
         self.routes.table.put(RouteRow::Group(GroupRow { rev: self.rev, ..row }));
     }
 
-    /// Records that a migration may write `ranges` to a group. This keeps the row's own revision, so
-    /// that the other commands of a rebalancer plan remain valid.
+    /// Records that a migration may write `ranges` to a group. This keeps the row's own revision,
+    /// so that the other commands of a rebalancer plan remain valid.
     pub(super) fn record_import(&mut self, mut group: GroupRow, ranges: &[ShardRange]) {
         let span = |a: ShardRange, b: ShardRange| ShardRange {
             first: a.first.min(b.first),

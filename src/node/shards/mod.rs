@@ -29,6 +29,8 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use serde_json::json;
+
 pub use self::command::{ShardCommand, ShardPlan};
 pub(crate) use self::command::{format_ranges, parse_ranges};
 pub use self::groups::{GroupStatus, ReplicaStatus};
@@ -351,10 +353,10 @@ impl Shards {
                 let command = (!name.is_empty()).then(|| ShardCommand::from_json(name));
                 self.plan(command.transpose()?)?.to_json()
             }
-            "groups" => serde_json::json!(self.groups()?),
+            "groups" => json!(self.groups()?),
             "explain" => {
-                let to_json = |(subject, reason): (String, String)| serde_json::json!({"subject": subject, "reason": reason});
-                self.explain(name, number)?.into_iter().map(to_json).collect()
+                let reasons = self.explain(name, number)?.into_iter();
+                reasons.map(|(subject, why)| json!({"subject": subject, "reason": why})).collect()
             }
             _ => self.0.core.with_state(|state| state.view().query(kind, number))??,
         };

@@ -168,7 +168,8 @@ const login = () => html`<main><form class="card login" @submit=${unlock}>
 /** Renders a status. `failure` replaces the summary while the server is unreachable. */
 const page = (s, failure) => html`<main class=${failure ? "stale" : ""}>
   ${summary(failure ?? s.health, s.counts)}${failure ? nothing : alerts(s.alerts, s.now_ms)}
-  ${groups(s, failure)}${gates(s.gates)}<div class="pair">${members(s.members)}${events(s.events, s.now_ms)}</div>
+  ${groups(s, failure)}${gates(s.gates)}
+  <div class="pair">${members(s.members)}${events(s.events, s.now_ms)}</div>
   ${locks(s.locks, s.found, s.counts?.locks)}${schedules(s.schedules, s.now_ms)}
   ${shards(s.shards, s.migrations, s.members)}
   <footer><span>Tenure ${s.version}</span>${token.value ? nothing

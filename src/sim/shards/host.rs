@@ -299,7 +299,7 @@ impl Cluster {
     fn follow(&mut self, pid: Pid, group: String, primary: Option<Upstream>, epoch: Token) {
         let Some(primary) = primary else { return self.set_role(pid, &group, HostRole::Detached) };
         let is_promoted = self.checks.promotions.contains(&epoch);
-        assert!(is_promoted, "told to follow {primary:?} before its promotion in epoch {epoch}");
+        assert!(is_promoted, "followed {primary:?} before its promotion in epoch {epoch}");
         let (machine, replica_id) = (primary.address.parse().unwrap(), primary.replica_id);
         let connection = Connection { machine, epoch, replica_id: SessionId(replica_id) };
         self.set_role(pid, &group, HostRole::Replica(connection));
