@@ -53,8 +53,9 @@ impl ShardCleanup {
         ShardCleanup {
             epoch: group.epoch,
             imports: BTreeMap::new(),
-            // An import under a previous primary may have been aborted.
-            leftovers: Vec::from_iter(group.imported),
+            // An import under a previous primary may have been aborted. A deletion is not
+            // confirmed by the replicas, so the failover may also have undone one.
+            leftovers: Vec::from_iter(group.migrated),
             drop_pacer: CallPacer::default(),
             dropping: Vec::new(),
             grace_pacer: CallPacer::default(),

@@ -370,7 +370,8 @@ impl RouteChange<'_> {
         }
         let kind = MigrationKind::Shards { ranges: ranges.to_vec(), from, to: to.number };
         let outcome = self.start_migration(kind, MigrationStep::Copy, next_id(), budget_ms)?;
-        self.record_import(to, ranges);
+        self.record_migrated(to.number, ranges);
+        self.record_migrated(from, ranges);
         Ok(outcome)
     }
 

@@ -275,9 +275,10 @@ pub struct GroupRow {
     pub max_loss_ms: u64,
     /// In `async` mode, the replicas before the membership change in progress; empty if none is.
     pub previous_members: Vec<String>,
-    /// The smallest range that covers the shards of all migrations into the group. Outside this
-    /// range, any local data of another group's shards predates this group and is never deleted.
-    pub imported: Option<ShardRange>,
+    /// The smallest range that covers the shards of all migrations into or out of the group.
+    /// Outside this range, any local data of another group's shards predates this group and is
+    /// never deleted.
+    pub migrated: Option<ShardRange>,
     /// Target node of a pending switchover; empty if none.
     pub successor: String,
     /// Why the last switchover failed; empty if it did not.

@@ -180,15 +180,16 @@ impl RouteChange<'_> {
         self.routes.table.put(RouteRow::Group(GroupRow { rev: self.rev, ..row }));
     }
 
-    /// Records that a migration may write `ranges` to a group. This keeps the row's own revision,
-    /// so that the other commands of a rebalancer plan remain valid.
-    pub(super) fn record_import(&mut self, mut group: GroupRow, ranges: &[ShardRange]) {
+    /// Records that a migration moves `ranges` into or out of a group. This keeps the row's own
+    /// revision, so that the other commands of a rebalancer plan remain valid.
+    pub(super) fn record_migrated(&mut self, number: u32, ranges: &[ShardRange]) {
+        let Some(mut group) = self.table().groups.get(&number).cloned() else { return };
         let span = |a: ShardRange, b: ShardRange| ShardRange {
             first: a.first.min(b.first),
             last: a.last.max(b.last),
         };
-        let imported = ranges.iter().copied().chain(group.imported).reduce(span);
-        if std::mem::replace(&mut group.imported, imported) != imported {
+        let migrated = ranges.iter().copied().chain(group.migrated).reduce(span);
+        if std::mem::replace(&mut group.migrated, migrated) != migrated {
             self.log_change(RouteKey::Group(group.number));
             self.routes.table.put(RouteRow::Group(group));
         }

@@ -40,6 +40,18 @@ fn migrated_data_survives_a_failover_of_the_target_in_every_mode() {
 }
 
 #[test]
+fn deletion_that_a_failover_undid_is_repeated() {
+    let mut c = source_and_target(Async, Async);
+    c.machines[1].replication_lag_us = 1_000_000;
+    let id = c.execute(migrate("g2", 0, 0)).unwrap();
+    c.run_until("the cleanup", 20_000_000, |c| c.data(0, "g1")[0] == 0 && step_of(c, id).is_none());
+    c.kill(0);
+    c.machines[1].host_partition_until_us = c.now_us + 1_500_000;
+    c.run_until("a failover", 5_000_000, |c| c.primary_of("g1") == Some(1));
+    c.run_until("the deletion", 5_000_000, |c| c.data(1, "g1")[0] == 0);
+}
+
+#[test]
 fn cutover_waits_for_a_write_that_predates_the_fence() {
     let mut c = source_and_target(Sync, Sync);
     let id = c.execute(migrate("g2", 0, 0)).unwrap();
