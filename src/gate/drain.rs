@@ -49,7 +49,7 @@ impl GateRef {
     /// Issues a full memory barrier on every writer thread. Afterwards, their earlier counter
     /// updates are visible here, and this thread's earlier stores are visible to later writes.
     pub(super) fn writer_barrier(self) -> Result<()> {
-        if self.shared().fenced.load(Relaxed) != 0 {
+        if self.fields().fenced.load(Relaxed) != 0 {
             // Writers issue their own fences, which pair with this one.
             fence(SeqCst);
             return Ok(());
@@ -73,7 +73,7 @@ impl GateRef {
     /// Call this after [`super::Publisher::begin_drain`]. Do not hold the publisher's lock: lease
     /// renewal must continue so that in-flight writes can still be acknowledged.
     pub fn wait_idle(self, expired: impl FnMut() -> bool) -> bool {
-        let cell = self.shared();
+        let cell = self.fields();
         // Read the sequence number before waiting, so the result is not credited to a later drain.
         let drain = cell.drain.load(Acquire);
         let idle = wait_until(|| self.in_flight() == 0, expired);
@@ -98,14 +98,14 @@ impl GateRef {
             }
             Err(Error::new(Status::Timeout, "earlier writes are still in flight"))
         };
-        protocol::grace(self.shared(), || self.writer_barrier(), wait_idle)?;
+        protocol::grace(self.fields(), || self.writer_barrier(), wait_idle)?;
         // The mode may have changed during the wait.
         self.check_writes_tracked()
     }
 
     /// Fails if the current mode admits untracked writes.
     fn check_writes_tracked(self) -> Result<()> {
-        match self.shared().mode.load(SeqCst) {
+        match self.fields().mode.load(SeqCst) {
             mode::DISABLED | mode::LOG_ONLY => Err(Error::new(
                 Status::Unsafe,
                 "cannot wait for in-flight writes: the gate's mode does not track them; set the \

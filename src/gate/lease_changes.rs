@@ -193,7 +193,7 @@ impl Publisher {
             self.drop_lease(DenialReason::Superseded, events);
         }
         self.epoch_seen = epoch;
-        self.cell.shared().epoch_seen.store(epoch, Release);
+        self.cell.fields().epoch_seen.store(epoch, Release);
         self.other_holder = Some(holder.to_owned());
         Ok(())
     }
@@ -274,7 +274,7 @@ impl Publisher {
     }
 
     fn drop_lease(&mut self, reason: DenialReason, events: &mut Vec<GateEvent>) {
-        protocol::retract(self.cell.shared());
+        protocol::retract(self.cell.fields());
         let open = self.open || self.draining.is_some();
         let epoch = self.lease.take().map(|lease| lease.epoch);
         self.clear_start_open();
@@ -305,7 +305,7 @@ impl Publisher {
         if self.draining.is_none() {
             // Give this drain a new sequence number. Skip 0 on wraparound: `idle` starts at 0, so a
             // drain with that number could look complete from the start.
-            let drain = &self.cell.shared().drain;
+            let drain = &self.cell.fields().drain;
             drain.store(drain.load(Relaxed).wrapping_add(1).max(1), Release);
             self.draining = Some((now, self.lease.map_or(0, |lease| lease.epoch)));
             if let Some(lease) = self.lease.filter(|_| self.open) {
@@ -315,7 +315,7 @@ impl Publisher {
         self.open = false;
         self.set_reason(Some(DenialReason::Draining));
         let barrier_error =
-            protocol::begin_drain(self.cell.shared(), || self.cell.writer_barrier().err());
+            protocol::begin_drain(self.cell.fields(), || self.cell.writer_barrier().err());
         self.clear_start_open();
         barrier_error.map_or(Ok(()), Err)
     }
@@ -330,7 +330,7 @@ impl Publisher {
         let Some((since, epoch)) = self.draining else {
             return Err(Error::new(Status::Misuse, "no drain is in progress"));
         };
-        let cell = self.cell.shared();
+        let cell = self.cell.fields();
         // No permits are issued during a drain, so the drain is complete once `wait_idle` has seen
         // zero permits in flight. The count can still be nonzero here, because a writer increments
         // it briefly before being rejected.
@@ -342,7 +342,7 @@ impl Publisher {
                 format!("{in_flight} writes are still in flight"),
             ));
         }
-        protocol::retract(self.cell.shared());
+        protocol::retract(self.cell.fields());
         self.draining = None;
         self.lease = None;
         self.retired_epoch = self.retired_epoch.max(epoch);
@@ -381,7 +381,7 @@ impl Publisher {
             mode: self.mode,
             phase: self.phase(),
             reason: (!self.open).then_some(self.reason),
-            epoch: self.lease.map_or(self.cell.shared().epoch.load(Relaxed), |lease| lease.epoch),
+            epoch: self.lease.map_or(self.cell.fields().epoch.load(Relaxed), |lease| lease.epoch),
             epoch_seen: self.epoch_seen,
             holder_hint: self.other_holder.clone(),
             remaining_ms: self.remaining_ns(now) / 1_000_000,

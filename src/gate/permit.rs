@@ -41,7 +41,7 @@ impl GateRef {
     }
 
     #[inline(always)]
-    pub(super) fn shared(self) -> &'static GateCell {
+    pub(super) fn fields(self) -> &'static GateCell {
         // SAFETY: the cell is initialised before any `GateRef` exists and is never unmapped. In a
         // forked child it is zeroed, which is valid for atomics.
         unsafe { &*self.0.as_ptr() }
@@ -93,7 +93,7 @@ impl GateRef {
     /// # Errors
     /// The highest epoch seen, if `epoch` is lower.
     pub fn check_epoch(self, epoch: u64) -> Result<(), u64> {
-        let seen = self.shared().epoch_seen.load(Acquire);
+        let seen = self.fields().epoch_seen.load(Acquire);
         if epoch >= seen { Ok(()) } else { Err(seen) }
     }
 }

@@ -127,14 +127,14 @@ impl Publisher {
         let epoch_seen = setup.epochs.load(&setup.name)?.unwrap_or(0);
         let cell = region::map()?;
         let needs_memory_fence = !platform::register_barrier();
-        let shared = cell.shared();
-        shared.clock.store(region::vdso_clock(), Relaxed);
-        shared.fenced.store(u32::from(needs_memory_fence), Relaxed);
-        shared.epoch_seen.store(epoch_seen, Relaxed);
-        shared.boottime.limit.store(setup.options.refresh_window_ns.saturating_add(MS), Relaxed);
+        let fields = cell.fields();
+        fields.clock.store(region::vdso_clock(), Relaxed);
+        fields.fenced.store(u32::from(needs_memory_fence), Relaxed);
+        fields.epoch_seen.store(epoch_seen, Relaxed);
+        fields.boottime.limit.store(setup.options.refresh_window_ns.saturating_add(MS), Relaxed);
         let injected = setup.injected.is_some();
         if let Some(clock) = setup.injected {
-            shared.injected.store(region::pin_clock(clock), Relaxed);
+            fields.injected.store(region::pin_clock(clock), Relaxed);
         }
         let mut calibration = TscCalibration::default();
         if injected || !setup.kernel_uses_tsc || !tsc_is_invariant() {
@@ -235,9 +235,9 @@ impl Publisher {
         let was_open = self.open && held.is_some();
         self.counters.renewals += u64::from(was_open);
         self.counters.grants += u64::from(!was_open);
-        if self.cell.shared().epoch.load(Relaxed) != epoch {
+        if self.cell.fields().epoch.load(Relaxed) != epoch {
             // This only clears the old deadlines and stores the epoch. `refresh` sets the new ones.
-            protocol::publish(self.cell.shared(), epoch, || {});
+            protocol::publish(self.cell.fields(), epoch, || {});
         }
         self.clear_start_open();
         self.refresh(now, events);
@@ -315,7 +315,7 @@ impl Publisher {
             self.set_reason(Some(DenialReason::Expired));
         }
         if remaining == 0 {
-            protocol::retract(self.cell.shared());
+            protocol::retract(self.cell.fields());
             self.lease = None;
             self.report_overrun(lease.epoch, events);
             return;
@@ -336,7 +336,7 @@ impl Publisher {
         // too, so that an ordinary expiry is still reported as `expired`.
         let lease_end =
             now.moment.boottime_ns.saturating_add(admit_ns.saturating_sub(admit_ns / 256 + MS));
-        self.cell.shared().lease_end.store(lease_end, Relaxed);
+        self.cell.fields().lease_end.store(lease_end, Relaxed);
         let admit_ns = if self.open { capped(admit_ns) } else { 0 };
         self.publish_windows(now.moment, admit_ns, capped(confirm_ns), tsc);
     }
@@ -344,7 +344,7 @@ impl Publisher {
     /// Publishes deadlines that admit writes for `admit_ns` and confirm them for `confirm_ns` from
     /// `now`.
     fn publish_windows(&mut self, now: Moment, admit_ns: u64, confirm_ns: u64, tsc: Option<u64>) {
-        let shared = self.cell.shared();
+        let fields = self.cell.fields();
         let until =
             |from: u64, span: u64| if span == 0 { NEVER } else { from.saturating_add(span - 1) };
         let fast_path_ns = confirm_ns - confirm_ns / SLOW_PATH_DIVISOR;
@@ -352,18 +352,18 @@ impl Publisher {
             [admit_ns, fast_path_ns, confirm_ns].map(|span| until(from, unit(span)))
         };
         let [soft_at, hard_at, last_at] = deadlines(now.boottime_ns, &|ns| ns);
-        protocol::extend(&shared.boottime, soft_at, hard_at, last_at);
+        protocol::extend(&fields.boottime, soft_at, hard_at, last_at);
         if let Some(ticks) = tsc {
             let limit = self.calibration.ticks(self.options.refresh_window_ns.saturating_add(MS));
-            shared.tsc.limit.store(limit, Release);
+            fields.tsc.limit.store(limit, Release);
             let [soft_at, hard_at, last_at] =
                 deadlines(ticks, &|ns| self.calibration.ticks_within(ns));
-            protocol::extend(&shared.tsc, soft_at, hard_at, last_at);
+            protocol::extend(&fields.tsc, soft_at, hard_at, last_at);
         }
         // Without a new TSC sample, keep the previous TSC deadlines. If those are cleared, use
         // BOOTTIME until the next sample.
         let live = !self.calibration.failed()
-            && (tsc.is_some() || (self.tsc_live && shared.tsc.last.load(Relaxed) != NEVER));
+            && (tsc.is_some() || (self.tsc_live && fields.tsc.last.load(Relaxed) != NEVER));
         if live != self.tsc_live {
             self.tsc_live = live;
             self.publish_mode();
@@ -382,8 +382,8 @@ impl Publisher {
     }
 
     fn fall_back(&mut self, events: &mut Vec<GateEvent>) {
-        let shared = self.cell.shared();
-        protocol::extend(&shared.tsc, NEVER, NEVER, NEVER);
+        let fields = self.cell.fields();
+        protocol::extend(&fields.tsc, NEVER, NEVER, NEVER);
         self.counters.clock_fallbacks += 1;
         self.tsc_live = false;
         self.publish_mode();
@@ -391,13 +391,13 @@ impl Publisher {
     }
 
     pub(super) fn publish_mode(&self) {
-        let shared = self.cell.shared();
+        let fields = self.cell.fields();
         let clock = match (self.injected, self.tsc_live) {
             (true, _) => kind::INJECTED,
             (_, true) => kind::TSC,
             _ => kind::BOOTTIME,
         };
-        shared.kind.store(clock, Release);
+        fields.kind.store(clock, Release);
         let cell_mode = match (self.shut_reason, self.mode) {
             (Some(_), _) => mode::SHUT,
             (_, GateMode::Disabled) => mode::DISABLED,
@@ -409,14 +409,14 @@ impl Publisher {
             _ if self.tsc_live => mode::TSC,
             _ => mode::BOOTTIME,
         };
-        shared.mode.store(cell_mode, std::sync::atomic::Ordering::SeqCst);
+        fields.mode.store(cell_mode, std::sync::atomic::Ordering::SeqCst);
     }
 
     pub(super) fn set_reason(&mut self, reason: Option<DenialReason>) {
         if let Some(reason) = reason {
             self.reason = reason;
         }
-        self.cell.shared().reason.store(reason.map_or(0, |r| r as u32), Release);
+        self.cell.fields().reason.store(reason.map_or(0, |r| r as u32), Release);
     }
 
     /// Emits [`GateEvent::Overrun`] if writes are still in flight.
@@ -506,7 +506,7 @@ impl Publisher {
             }
             self.epoch_seen = epoch;
             self.other_holder = None;
-            self.cell.shared().epoch_seen.store(epoch, Release);
+            self.cell.fields().epoch_seen.store(epoch, Release);
         }
         Ok(())
     }

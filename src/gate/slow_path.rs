@@ -47,23 +47,23 @@ fn active_clock(cell: &GateCell) -> (&DeadlineWindow, impl Fn() -> u64 + '_, u32
 /// The reason the write was rejected.
 #[inline]
 pub fn enter_slow(cell: GateRef, class: WriteClass) -> Result<RawPermit, DenialReason> {
-    let shared = cell.shared();
-    let cell_mode = shared.mode.load(Relaxed);
+    let fields = cell.fields();
+    let cell_mode = fields.mode.load(Relaxed);
     match cell_mode {
         mode::WIPED => return Err(DenialReason::Forked),
-        mode::SHUT => return Err(reject(shared, class, denial_reason(shared))),
+        mode::SHUT => return Err(reject(fields, class, denial_reason(fields))),
         mode::DISABLED => return Ok(RawPermit::uncounted(cell, mode::DISABLED)),
         _ => {}
     }
     if matches!(class, WriteClass::Replication | WriteClass::Bootstrap) {
         return enter_exempt(cell, class, cell_mode);
     }
-    let offset = region::offset_of(threads::thread_index()) + shared.phase.load(Relaxed);
-    let needs_memory_fence = shared.fenced.load(Relaxed) != 0;
+    let offset = region::offset_of(threads::thread_index()) + fields.phase.load(Relaxed);
+    let needs_memory_fence = fields.fenced.load(Relaxed) != 0;
     loop {
-        let (window, clock, kind) = active_clock(shared);
+        let (window, clock, kind) = active_clock(fields);
         if let Some(epoch) = protocol::admit(
-            shared,
+            fields,
             window,
             slot_access(cell, offset, true),
             needs_memory_fence,
@@ -75,15 +75,15 @@ pub fn enter_slow(cell: GateRef, class: WriteClass) -> Result<RawPermit, DenialR
             return Ok(RawPermit::counted(cell, epoch, offset, mode));
         }
         // Retry if the publisher switched clocks during the check.
-        if shared.kind.load(Acquire) == kind {
+        if fields.kind.load(Acquire) == kind {
             break;
         }
     }
     if cell_mode == mode::LOG_ONLY {
-        shared.passed.fetch_add(1, Relaxed);
+        fields.passed.fetch_add(1, Relaxed);
         return Ok(RawPermit::uncounted(cell, mode::LOG_ONLY));
     }
-    Err(reject(shared, class, denial_reason(shared)))
+    Err(reject(fields, class, denial_reason(fields)))
 }
 
 fn enter_exempt(
@@ -91,37 +91,37 @@ fn enter_exempt(
     class: WriteClass,
     cell_mode: u32,
 ) -> Result<RawPermit, DenialReason> {
-    let shared = cell.shared();
-    let (window, clock, _) = active_clock(shared);
-    let holds_lease = protocol::peek(shared, window, clock).is_some_and(|epoch| epoch != 0);
+    let fields = cell.fields();
+    let (window, clock, _) = active_clock(fields);
+    let holds_lease = protocol::peek(fields, window, clock).is_some_and(|epoch| epoch != 0);
     if !holds_lease {
         return Ok(RawPermit::uncounted(cell, mode::EXEMPT));
     }
     if cell_mode == mode::LOG_ONLY {
-        shared.passed.fetch_add(1, Relaxed);
+        fields.passed.fetch_add(1, Relaxed);
         return Ok(RawPermit::uncounted(cell, mode::EXEMPT));
     }
-    Err(reject(shared, class, DenialReason::Superseded))
+    Err(reject(fields, class, DenialReason::Superseded))
 }
 
-fn reject(shared: &GateCell, class: WriteClass, reason: DenialReason) -> DenialReason {
+fn reject(fields: &GateCell, class: WriteClass, reason: DenialReason) -> DenialReason {
     if class != WriteClass::Deferrable {
-        shared.rejected[reason as usize].fetch_add(1, Relaxed);
+        fields.rejected[reason as usize].fetch_add(1, Relaxed);
     }
     reason
 }
 
 /// Determines why the gate is currently closed.
-fn denial_reason(shared: &GateCell) -> DenialReason {
-    if let Some(reason) = DenialReason::from_code(shared.reason.load(Acquire)) {
+fn denial_reason(fields: &GateCell) -> DenialReason {
+    if let Some(reason) = DenialReason::from_code(fields.reason.load(Acquire)) {
         return reason;
     }
-    let now = match shared.kind.load(Acquire) {
-        kind::INJECTED => region::injected(shared.injected.load(Relaxed)),
-        _ => region::boottime(shared.clock.load(Relaxed)),
+    let now = match fields.kind.load(Acquire) {
+        kind::INJECTED => region::injected(fields.injected.load(Relaxed)),
+        _ => region::boottime(fields.clock.load(Relaxed)),
     };
     // If the lease is still valid, the publisher missed the refresh window.
-    if now.is_some_and(|now| now < shared.lease_end.load(Relaxed)) {
+    if now.is_some_and(|now| now < fields.lease_end.load(Relaxed)) {
         DenialReason::Clock
     } else {
         DenialReason::Expired
@@ -134,40 +134,40 @@ fn denial_reason(shared: &GateCell) -> DenialReason {
 /// # Errors
 /// The reason a write would be rejected.
 pub fn check_slow(cell: GateRef) -> Result<u64, DenialReason> {
-    let shared = cell.shared();
-    let cell_mode = shared.mode.load(Relaxed);
+    let fields = cell.fields();
+    let cell_mode = fields.mode.load(Relaxed);
     match cell_mode {
         mode::WIPED => return Err(DenialReason::Forked),
-        mode::SHUT => return Err(denial_reason(shared)),
+        mode::SHUT => return Err(denial_reason(fields)),
         mode::DISABLED => return Ok(0),
         _ => {}
     }
     loop {
-        let (window, clock, kind) = active_clock(shared);
-        if let Some(epoch) = protocol::peek(shared, window, &clock) {
+        let (window, clock, kind) = active_clock(fields);
+        if let Some(epoch) = protocol::peek(fields, window, &clock) {
             return Ok(epoch);
         }
-        if shared.kind.load(Acquire) == kind {
+        if fields.kind.load(Acquire) == kind {
             break;
         }
     }
-    if cell_mode == mode::LOG_ONLY { Ok(0) } else { Err(denial_reason(shared)) }
+    if cell_mode == mode::LOG_ONLY { Ok(0) } else { Err(denial_reason(fields)) }
 }
 
 /// Returns the verdict the write would get if it completed now, without releasing the permit.
 pub fn precommit_slow(permit: &RawPermit) -> Verdict {
-    permit.cell().map_or(Verdict::Uncertain, |cell| compute_verdict(cell.shared(), permit).0)
+    permit.cell().map_or(Verdict::Uncertain, |cell| compute_verdict(cell.fields(), permit).0)
 }
 
 /// Returns the verdict and whether the write was late. In log-only mode, late writes are also
 /// reported as [`Verdict::Held`].
-fn compute_verdict(shared: &GateCell, permit: &RawPermit) -> (Verdict, bool) {
-    match shared.mode.load(Relaxed) {
+fn compute_verdict(fields: &GateCell, permit: &RawPermit) -> (Verdict, bool) {
+    match fields.mode.load(Relaxed) {
         _ if permit.mode == mode::EMPTY => (Verdict::Held, false),
         mode::WIPED | mode::SHUT => (Verdict::Uncertain, true),
         mode::DISABLED => (Verdict::Held, false),
-        mode::LOG_ONLY => (Verdict::Held, permit.slot != 0 && margin(shared, permit).is_none()),
-        _ if permit.mode == mode::EXEMPT || margin(shared, permit).is_some() => {
+        mode::LOG_ONLY => (Verdict::Held, permit.slot != 0 && margin(fields, permit).is_none()),
+        _ if permit.mode == mode::EXEMPT || margin(fields, permit).is_some() => {
             (Verdict::Held, false)
         }
         _ => (Verdict::Uncertain, true),
@@ -175,17 +175,17 @@ fn compute_verdict(shared: &GateCell, permit: &RawPermit) -> (Verdict, bool) {
 }
 
 /// Returns the time left to acknowledge the write, or `None` if it must not be acknowledged.
-fn margin(shared: &GateCell, permit: &RawPermit) -> Option<u64> {
+fn margin(fields: &GateCell, permit: &RawPermit) -> Option<u64> {
     loop {
-        let (window, clock, kind) = active_clock(shared);
+        let (window, clock, kind) = active_clock(fields);
         let margin = if permit.slot != 0 {
-            protocol::verdict(shared, window, permit.epoch, &clock)
+            protocol::verdict(fields, window, permit.epoch, &clock)
         } else {
             // The write was admitted untracked under an unsafe mode that has since been turned off.
             // Confirm it only if it would be admitted now.
-            protocol::peek(shared, window, &clock).map(|_| u64::MAX)
+            protocol::peek(fields, window, &clock).map(|_| u64::MAX)
         };
-        if margin.is_some() || shared.kind.load(Acquire) == kind {
+        if margin.is_some() || fields.kind.load(Acquire) == kind {
             if let Some(cell) = permit.cell().filter(|_| kind != kind::TSC && permit.slot != 0) {
                 record_margin(region::counters(cell, permit.slot), margin);
             }
@@ -208,13 +208,13 @@ fn record_margin(counters: &PermitCounters, margin: Option<u64>) {
 #[inline]
 pub fn finish_slow(permit: &mut RawPermit) -> Verdict {
     let Some(cell) = permit.cell() else { return Verdict::Uncertain };
-    let shared = cell.shared();
+    let fields = cell.fields();
     let (verdict, late) = match permit_slot(cell, permit) {
-        Some(slot) => protocol::finish(slot, || compute_verdict(shared, permit)),
-        None => compute_verdict(shared, permit),
+        Some(slot) => protocol::finish(slot, || compute_verdict(fields, permit)),
+        None => compute_verdict(fields, permit),
     };
     if late {
-        shared.uncertain.fetch_add(1, Relaxed);
+        fields.uncertain.fetch_add(1, Relaxed);
     }
     permit.mark_released();
     verdict

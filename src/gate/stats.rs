@@ -143,12 +143,12 @@ pub(super) fn min_margin(cell: GateRef) -> Option<u64> {
 }
 
 pub(super) fn rejections(cell: GateRef) -> RejectionCounts {
-    let shared = cell.shared();
-    let count = |r: DenialReason| (r, shared.rejected[r as usize].load(Relaxed));
+    let fields = cell.fields();
+    let count = |r: DenialReason| (r, fields.rejected[r as usize].load(Relaxed));
     RejectionCounts {
         by_reason: DenialReason::ALL.into_iter().map(count).filter(|(_, n)| *n != 0).collect(),
-        passed: shared.passed.load(Relaxed),
-        uncertain: shared.uncertain.load(Acquire),
+        passed: fields.passed.load(Relaxed),
+        uncertain: fields.uncertain.load(Acquire),
     }
 }
 
