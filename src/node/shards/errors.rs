@@ -15,9 +15,9 @@ pub(super) fn unknown_group_error(name: &str, table: &RouteTable) -> Error {
     Error::invalid("group", format_args!("{name:?} does not exist{hint}"))
 }
 
-/// Lists the command's nodes that have no row in the table, or all its nodes if each has a row.
-fn missing_nodes(command: &RouteCommand, table: &RouteTable) -> String {
-    let named: Vec<&str> = match command {
+/// Returns the nodes that a command refers to.
+fn named_nodes(command: &RouteCommand) -> Vec<&str> {
+    match command {
         RouteCommand::CreateGroup(group) => group.replicas.iter().map(String::as_str).collect(),
         RouteCommand::Decommission(nodes) => nodes.iter().map(String::as_str).collect(),
         RouteCommand::ChangeReplica { node, .. } => vec![node],
@@ -26,7 +26,12 @@ fn missing_nodes(command: &RouteCommand, table: &RouteTable) -> String {
         | RouteCommand::Evacuate(node)
         | RouteCommand::Restore(node) => vec![node],
         _ => Vec::new(),
-    };
+    }
+}
+
+/// Lists the command's nodes that have no row in the table, or all its nodes if each has a row.
+fn missing_nodes(command: &RouteCommand, table: &RouteTable) -> String {
+    let named = named_nodes(command);
     let mut missing = named.clone();
     missing.retain(|name| !table.nodes.contains_key(*name));
     let similar = |name: &&str| did_you_mean(name, table.nodes.keys().map(String::as_str));
@@ -58,6 +63,11 @@ pub(super) fn rejection_error(
 ) -> Error {
     let error = |status: Status, message: String| Error::new(status, message);
     let invalid = |message: &str| Error::new(Status::InvalidArgument, message.to_owned());
+    let node = match command.map(named_nodes).unwrap_or_default().as_slice() {
+        [] => "the node".to_owned(),
+        [name] => format!("node {name}"),
+        names => format!("one of the nodes {}", names.join(", ")),
+    };
     match reason {
         RouteRejection::Changed { rev } => {
             let message = format!("the routing table changed at revision {rev}; read it again");
@@ -108,25 +118,25 @@ pub(super) fn rejection_error(
         )),
         RouteRejection::NotActive => error(
             Status::Unsafe,
-            "the node is down, draining, evacuated or being decommissioned; restore it, or choose \
-             another node"
-                .to_owned(),
+            format!(
+                "{node} is down, draining, evacuated or being decommissioned; restore it, or \
+                 choose another node"
+            ),
         ),
         RouteRejection::NodeFull => error(
             Status::Limit,
-            "the node has reached its `max_groups` limit (1 by default)".to_owned(),
+            format!("{node} has reached its `max_groups` limit (1 by default)"),
         ),
         RouteRejection::Decommissioned => error(
             Status::Refused,
-            "the node has been decommissioned; restore it to let it rejoin".to_owned(),
+            format!("{node} has been decommissioned; restore it to let it rejoin"),
         ),
         RouteRejection::NoReplica => {
-            invalid("replica: the node is not in the group, or a name is invalid or listed twice")
+            invalid(&format!("replica: {node} is not in the group, is invalid or is listed twice"))
         }
         RouteRejection::NotInSync => error(
             Status::Unsafe,
-            "cannot switch over: the replica is not in sync; wait until it has caught up"
-                .to_owned(),
+            format!("cannot switch over: {node} is not in sync; wait until it has caught up"),
         ),
         RouteRejection::NameInUse => error(
             Status::Refused,
@@ -136,12 +146,13 @@ pub(super) fn rejection_error(
         ),
         RouteRejection::StillDropping => error(
             Status::Busy,
-            "cannot add the replica: the node is still deleting the data of a former group; retry"
-                .to_owned(),
+            format!(
+                "cannot add the replica: {node} is still deleting a former group's data; retry"
+            ),
         ),
-        RouteRejection::WrongHost => invalid(
-            "replica: the node was started for another group, or its host cannot store shards",
-        ),
+        RouteRejection::WrongHost => invalid(&format!(
+            "replica: {node} was started for another group, or its host cannot store shards"
+        )),
         RouteRejection::TooManyRanges { max } => error(
             Status::Limit,
             format!(
@@ -163,7 +174,7 @@ pub(super) fn rejection_error(
             "cannot accept data loss: the group has a primary, or can elect one safely".to_owned(),
         ),
         RouteRejection::Exists if matches!(command, Some(RouteCommand::ChangeReplica { .. })) => {
-            invalid("replica: the node already has a replica of the group")
+            invalid(&format!("replica: {node} already has a replica of the group"))
         }
         RouteRejection::Exists => error(
             Status::Misuse,
@@ -206,7 +217,7 @@ pub(super) fn rejection_error(
             "the migration has already cut over; migrate the shards back instead".to_owned(),
         ),
         RouteRejection::IsPrimary => {
-            error(Status::Unsafe, "the replica is the group's primary".to_owned())
+            error(Status::Unsafe, format!("{node} is the group's primary; switch over first"))
         }
         RouteRejection::Full => error(
             Status::Limit,

@@ -82,7 +82,7 @@ def test_switchover_changes_the_primary_of_a_group(db, run):
     assert int(back.stdout.split()[-1]) > value["epoch"]
     unknown_node = run("switchover", "tenure/group/g1", "--to", "s9")
     assert unknown_node.returncode == 64
-    assert "the node is not in the group" in unknown_node.stderr
+    assert " is not in the group" in unknown_node.stderr
 
 
 def test_node_is_evacuated_and_restored(db, run):
