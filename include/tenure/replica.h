@@ -572,8 +572,8 @@ int32_t tenure_replica_confirmed(struct tenure_replica replica,
                                  tenure_error *err);
 
 /**
- * Replaces tenure_gate_finish() for a write that is in the local log, and is durable there if the
- * group is. In `sync` mode, it waits until all in-sync replicas have confirmed the write. In
+ * Replaces tenure_gate_finish() for a write that is in the local log, and on disk if the group is
+ * durable. In `sync` mode, it waits until all in-sync replicas have confirmed the write. In
  * `async` mode it does not wait, and tenure_gate_finish() is enough.
  *
  * @param replica Replica handle.

@@ -34,7 +34,8 @@ def check_function(verb: str, function: object) -> None:
 def check_result(verb: str, function: Callable[..., Any], result: object) -> None:
     """Like :func:`check_function`, for a function behind a lambda or another decorator.
 
-    Only the result shows whether such a wrapper has run the body, as ``asyncio.run`` would.
+    Such a wrapper may run the body itself, for example with ``asyncio.run``. Only its result shows
+    whether it did.
     """
     if inspect.iscoroutine(result):
         result.close()

@@ -63,9 +63,9 @@ class BasePermit(NonCopyable):
     def finish_at(self, offset: int, *, timeout: Duration = FINISH_TIMEOUT_S) -> None:
         """Ends the write, and waits until it may be acknowledged. Ctrl-C interrupts the wait.
 
-        The write must be in the local log up to ``offset``, and durable there if the group is. In a
-        ``sync`` group, the call waits until every in-sync replica has confirmed that offset. In an
-        ``async`` group, only a copied batch waits.
+        The write must be in the local log up to ``offset``, and on disk if the group is durable. In
+        a ``sync`` group, the call waits until every in-sync replica has confirmed that offset. In
+        an ``async`` group, only a copied batch waits.
 
         Raises ``UncertainError`` after ``timeout``, or if the lease was lost. The write may then
         have taken effect, but must not be acknowledged. Raises ``MisuseError`` on a second call.

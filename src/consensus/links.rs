@@ -92,9 +92,8 @@ impl Links {
         self.with(member, |link| link.relay)
     }
 
-    /// Sets the relay, unless the direct link has responded in the meantime. So a link has a relay
-    /// only while its direct path counts as unresponsive. That keeps the direct path being probed
-    /// until it recovers.
+    /// Sets the relay, unless the direct link has responded in the meantime. Only unresponsive
+    /// links are probed, so a relay set after a response might never be cleared.
     pub fn set_relay(&self, member: u64, relay: Option<u64>) {
         self.with(member, |link| link.relay = relay.filter(|_| link.waiting_since.is_some()));
     }

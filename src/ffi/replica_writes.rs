@@ -43,8 +43,8 @@ pub unsafe extern "C" fn tenure_replica_confirmed(
     })
 }
 
-/// Replaces tenure_gate_finish() for a write that is in the local log, and is durable there if the
-/// group is. In `sync` mode, it waits until all in-sync replicas have confirmed the write. In
+/// Replaces tenure_gate_finish() for a write that is in the local log, and on disk if the group is
+/// durable. In `sync` mode, it waits until all in-sync replicas have confirmed the write. In
 /// `async` mode it does not wait, and tenure_gate_finish() is enough.
 ///
 /// @param replica Replica handle.

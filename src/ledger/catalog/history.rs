@@ -11,7 +11,7 @@ use super::table::CatalogTable;
 use crate::base::codec;
 
 /// Soft limit: the oldest batch is evicted when the history exceeds both `RETAINED_BATCHES` and
-/// `RETAINED_BYTES`. `BYTES_MAX` is the exception.
+/// `RETAINED_BYTES`.
 const RETAINED_BATCHES: usize = 1_000;
 const RETAINED_BYTES: usize = 16 << 20;
 /// Hard limit, which applies even if fewer than `RETAINED_BATCHES` batches remain.

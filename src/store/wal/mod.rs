@@ -219,8 +219,9 @@ impl Wal {
         let start = self.location(*range.start())?;
         let number = self.base + u64::from(start.segment);
         let segment = self.segments.iter().find(|s| s.number == number);
-        let segment =
-            segment.ok_or_else(|| Error::new(Status::Internal, "entry has no segment"))?;
+        let segment = segment.ok_or_else(|| {
+            Error::new(Status::Internal, "cannot read a log entry: its segment is missing")
+        })?;
         let mut last = *range.start();
         while last < *range.end() {
             let next = self.location(last + 1)?;
