@@ -22,7 +22,6 @@ extern "C" fn in_child() {
 }
 
 /// Returns an ID of this process's PID namespace, which is unique within one boot; 0 if unknown.
-#[cfg(feature = "cluster")]
 pub fn pid_namespace() -> u64 {
     use std::os::unix::fs::MetadataExt;
 
@@ -30,7 +29,6 @@ pub fn pid_namespace() -> u64 {
 }
 
 /// Returns whether this PID namespace certainly has no process `pid`.
-#[cfg(feature = "cluster")]
 pub fn has_exited(pid: u32) -> bool {
     let Some(pid) = libc::pid_t::try_from(pid).ok().filter(|pid| *pid > 0) else { return false };
     // SAFETY: signal 0 only tests for existence, and a positive PID names a single process.

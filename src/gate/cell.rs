@@ -22,9 +22,11 @@ pub const SLOTS_OFFSET: usize = 4096;
 pub const PHASE: u32 = size_of::<PermitCounters>() as u32;
 /// Sentinel deadline that fails the check for every clock reading, which closes the gate.
 pub const NEVER: u64 = 1 << 63;
+/// Result of a failed clock read. It is later than every deadline, including [`NEVER`].
+pub const FAILED_READ: u64 = 3 << 62;
 
 /// Values of [`GateCell::mode`] and [`super::RawPermit::mode`]. The inline fast path handles
-/// DISABLED, BOOTTIME and TSC, and calls the library for the other modes.
+/// DISABLED, BOOTTIME, TSC and SHARED, and calls the library for the other modes.
 pub mod mode {
     /// A cell that was zeroed in a forked child, or a permit that has been released.
     pub const WIPED: u32 = 0;
@@ -45,6 +47,8 @@ pub mod mode {
     pub const EXEMPT: u32 = 7;
     /// Permit for a batch with no writes. It is never rejected and can always be acknowledged.
     pub const EMPTY: u32 = 8;
+    /// Like [`BOOTTIME`], in a [`crate::gate::SharedGate`].
+    pub const SHARED: u32 = 9;
 }
 
 /// Clock sources for deadline checks on the slow path ([`GateCell::kind`]).
@@ -55,6 +59,9 @@ pub mod kind {
     pub const TSC: u32 = 1;
     /// An injected clock, checked against the BOOTTIME deadlines.
     pub const INJECTED: u32 = 2;
+    /// CLOCK_BOOTTIME through the reading process's own vDSO, because shared memory cannot hold an
+    /// address.
+    pub const SHARED: u32 = 3;
 }
 
 /// Why a write was rejected. The values are part of the C ABI: append new ones and never change
@@ -223,12 +230,18 @@ pub struct GateCell<P: Platform = NativePlatform> {
     pub injected: P::U64,
     /// Highest epoch seen from any node, including this one.
     pub epoch_seen: P::U64,
+    /// Number of slots of a [`super::SharedGate`], or 0 in a process's own cell.
+    pub shared_slots: P::U32,
     /// Rejected writes, indexed by [`DenialReason`].
     pub rejected: [P::U64; 16],
     /// Writes admitted only because the gate is in log-only mode.
     pub passed: P::U64,
     /// Writes that finished without a provably valid lease.
     pub uncertain: P::U64,
+    /// In a process's own cell, the address of the shared gate that it publishes to, or 0.
+    pub attached: P::U64,
+    /// In a shared gate, the PID namespace (high half) and PID (low half) of its owner, or 0.
+    pub owner: P::U64,
 }
 
 /// One of a thread's two sets of permit counters. The sets are called *phases*; see
@@ -283,9 +296,12 @@ impl<P: Platform> GateCell<P> {
             lease_end: P::U64::new(0),
             injected: P::U64::new(0),
             epoch_seen: P::U64::new(0),
+            shared_slots: P::U32::new(0),
             rejected: std::array::from_fn(|_| P::U64::new(0)),
             passed: P::U64::new(0),
             uncertain: P::U64::new(0),
+            attached: P::U64::new(0),
+            owner: P::U64::new(0),
         }
     }
 }
@@ -311,4 +327,5 @@ const _: () = {
     assert!(size_of::<CounterSlot>() == 128);
     assert!(size_of::<GateCell>() <= SLOTS_OFFSET);
     assert!(std::mem::offset_of!(GateCell, tsc) == 64);
+    assert!(std::mem::offset_of!(GateCell, shared_slots) == 136);
 };

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::cell::mode;
 use super::permit::GateRef;
-use super::{platform, protocol, stats, threads};
+use super::{platform, protocol, stats};
 use crate::base::{Error, Result, Status};
 
 /// Number of slot reads to spend spinning, which take a few hundred microseconds. Most writes
@@ -23,9 +23,9 @@ const YIELDS: u32 = 1_000;
 const POLL_INTERVAL: Duration = Duration::from_micros(50);
 
 /// Polls until `idle` returns true. Returns false if `expired` returns true first.
-fn wait_until(idle: impl Fn() -> bool, mut expired: impl FnMut() -> bool) -> bool {
-    // Each poll reads every thread's slot, so divide the budget by the thread count.
-    let spins = SPINS / threads::highest().max(1);
+fn wait_until(cell: GateRef, idle: impl Fn() -> bool, mut expired: impl FnMut() -> bool) -> bool {
+    // Each poll reads every slot, so divide the budget by the slot count.
+    let spins = SPINS / cell.with_attached().map(stats::slots_in_use).sum::<u32>().max(1);
     let mut polls = 0;
     while !idle() {
         polls += 1;
@@ -76,7 +76,7 @@ impl GateRef {
         let cell = self.fields();
         // Read the sequence number before waiting, so the result is not credited to a later drain.
         let drain = cell.drain.load(Acquire);
-        let idle = wait_until(|| self.in_flight() == 0, expired);
+        let idle = wait_until(self, || self.in_flight() == 0, expired);
         if idle {
             cell.idle.store(drain, Release);
         }
@@ -92,13 +92,15 @@ impl GateRef {
     /// writes without tracking them; [`Status::Io`] if membarrier(2) fails.
     pub fn grace(self, mut expired: impl FnMut() -> bool) -> Result<()> {
         self.check_writes_tracked()?;
-        let wait_idle = |phase| {
-            if wait_until(|| stats::in_flight_of(self, phase) == 0, &mut expired) {
-                return Ok(());
-            }
-            Err(Error::new(Status::Timeout, "earlier writes are still in flight"))
-        };
-        protocol::grace(self.fields(), || self.writer_barrier(), wait_idle)?;
+        for cell in self.with_attached() {
+            let wait_idle = |phase| {
+                if wait_until(cell, || stats::in_flight_of(cell, phase) == 0, &mut expired) {
+                    return Ok(());
+                }
+                Err(Error::new(Status::Timeout, "earlier writes are still in flight"))
+            };
+            protocol::grace(cell.fields(), || cell.writer_barrier(), wait_idle)?;
+        }
         // The mode may have changed during the wait.
         self.check_writes_tracked()
     }

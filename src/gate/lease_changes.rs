@@ -6,7 +6,8 @@
 //! `nonces` module.
 
 use crate::base::mutant::mutant;
-use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
+use std::sync::atomic::fence;
 
 use super::calibration::ClockReading;
 use super::cell::DenialReason;
@@ -270,11 +271,12 @@ impl Publisher {
             self.shut_reason = Some(reason);
             self.publish_mode();
             self.drop_lease(reason, events);
+            self.release_shared();
         }
     }
 
     fn drop_lease(&mut self, reason: DenialReason, events: &mut Vec<GateEvent>) {
-        protocol::retract(self.cell.fields());
+        self.cells().for_each(protocol::retract);
         let open = self.open || self.draining.is_some();
         let epoch = self.lease.take().map(|lease| lease.epoch);
         self.clear_start_open();
@@ -314,6 +316,9 @@ impl Publisher {
         }
         self.open = false;
         self.set_reason(Some(DenialReason::Draining));
+        if let Some(shared) = self.owned_shared().filter(|_| !mutant!("shared-gate-not-drained")) {
+            protocol::begin_drain(shared.fields(), || fence(SeqCst));
+        }
         let barrier_error =
             protocol::begin_drain(self.cell.fields(), || self.cell.writer_barrier().err());
         self.clear_start_open();
@@ -342,7 +347,7 @@ impl Publisher {
                 format!("{in_flight} writes are still in flight"),
             ));
         }
-        protocol::retract(self.cell.fields());
+        self.cells().for_each(protocol::retract);
         self.draining = None;
         self.lease = None;
         self.retired_epoch = self.retired_epoch.max(epoch);

@@ -15,7 +15,8 @@
 //!    unchanged and the completion deadline has not passed. Otherwise its outcome is uncertain.
 //!
 //! Rust writers use [`GateRef`]; C and C++ writers use `include/tenure/permit.h`. For a planned
-//! switchover, a drain stops admission and waits for all outstanding permits.
+//! switchover, a drain stops admission and waits for all outstanding permits. A [`SharedGate`]
+//! extends a gate to writers in other processes.
 //!
 //! # Why it is safe
 //! - The holder starts its TTL timer before the lease's issuer (the ledger or a controller) does,
@@ -52,6 +53,7 @@ mod publisher;
 mod recent;
 mod region;
 mod route;
+mod shared;
 mod slow_path;
 mod stats;
 #[cfg(test)]
@@ -72,10 +74,13 @@ pub use permit::{GateRef, Permit, RawPermit, Verdict};
 pub(crate) use platform::{process_barrier, register_barrier};
 pub use publisher::{GateSetup, Publisher};
 pub use region::is_wiped_by_kernel;
+#[cfg(feature = "capi")]
+pub(crate) use region::vdso_clock;
 pub use route::{
     ROUTE_GATE_BITS, ROUTED_GATES, RouteCells, RouteDenial, RoutePermit, RoutePublisher, RouteRef,
     RouteState,
 };
+pub use shared::{SHARED_SLOTS_MAX, SharedGate};
 pub use slow_path::{check_slow, enter_slow, finish_slow, leave_slow, precommit_slow};
 pub use stats::{GatePhase, GateStatus};
 pub use threads::thread_index;

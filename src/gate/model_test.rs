@@ -3,10 +3,12 @@
 //! in turn and must be detected.
 //!
 //! The process-wide barrier is modelled as a sequentially consistent fence on both sides, because
-//! membarrier(2) promotes the writers' compiler barrier to such a fence.
+//! membarrier(2) promotes the writers' compiler barrier to such a fence. It does not reach
+//! the workers of a shared gate, so their compiler barrier is modelled as no barrier at all.
 
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use loom::sync::Arc;
@@ -47,11 +49,18 @@ struct LoomPlatform<const MUTANT: u8>;
 
 const NO_MUTANT: u8 = u8::MAX;
 
+loom::thread_local! {
+    /// Set on a thread that models another process.
+    static IS_WORKER: Cell<bool> = Cell::new(false);
+}
+
 impl<const MUTANT: u8> Platform for LoomPlatform<MUTANT> {
     type U32 = AtomicU32;
     type U64 = AtomicU64;
     fn light_barrier() {
-        fence(SeqCst);
+        if !IS_WORKER.with(Cell::get) {
+            fence(SeqCst);
+        }
     }
     fn full_fence() {
         fence(SeqCst);
@@ -98,7 +107,7 @@ impl<const MUTANT: u8> ModelledGate<MUTANT> {
     }
 
     /// Like [`ModelledGate::own`], for a thread that shares the slot.
-    fn shared(&self) -> SlotAccess<'_, LoomPlatform<MUTANT>> {
+    fn contended(&self) -> SlotAccess<'_, LoomPlatform<MUTANT>> {
         SlotAccess::Shared(self.counters(self.cell.phase.load(Relaxed)))
     }
 
@@ -111,7 +120,8 @@ impl<const MUTANT: u8> ModelledGate<MUTANT> {
     }
 
     fn enter(&self, slot: SlotAccess<'_, LoomPlatform<MUTANT>>) -> Option<u64> {
-        protocol::admit(&self.cell, &self.cell.boottime, slot, false, || self.clock.load(SeqCst))
+        let (needs_memory_fence, clock) = (IS_WORKER.with(Cell::get), || self.clock.load(SeqCst));
+        protocol::admit(&self.cell, &self.cell.boottime, slot, needs_memory_fence, clock)
     }
 
     /// Finishes a write. If it is confirmed, returns the time of the verdict and whether the drain
@@ -242,7 +252,7 @@ fn remote_finish<const MUTANT: u8>() {
         let (first, second) = (gate.enter(own).unwrap(), gate.enter(own).unwrap());
         let other = {
             let gate = gate.clone();
-            thread::spawn(move || gate.finish(gate.shared(), second).is_some())
+            thread::spawn(move || gate.finish(gate.contended(), second).is_some())
         };
         assert!(gate.finish(own, first).is_some());
         assert!(other.join().unwrap());
@@ -344,7 +354,7 @@ fn drain_waits_for_shared_stripes() {
             .map(|_| {
                 let gate = gate.clone();
                 thread::spawn(move || {
-                    let slot = gate.shared();
+                    let slot = gate.contended();
                     if let Some(epoch) = gate.enter(slot) {
                         assert!(!gate.drained.load(Relaxed), "an effect after the drain");
                         gate.finish(slot, epoch);
@@ -407,6 +417,111 @@ fn permit_does_not_outlive_drained_epoch() {
     });
 }
 
+/// Starts a thread that models a worker process of a shared gate.
+fn spawn_worker<const MUTANT: u8>(
+    gate: &Arc<ModelledGate<MUTANT>>,
+    body: impl FnOnce(&ModelledGate<MUTANT>) + 'static,
+) -> thread::JoinHandle<()> {
+    let gate = gate.clone();
+    thread::spawn(move || {
+        IS_WORKER.with(|is_worker| is_worker.set(true));
+        body(&gate);
+    })
+}
+
+/// Like [`drain_race`], for a worker of a shared gate.
+fn worker_drain_race<const MUTANT: u8>() {
+    explore(None, || {
+        let gate = ModelledGate::<MUTANT>::new(5, 10);
+        let worker = spawn_worker(&gate, |gate| {
+            let slot = gate.contended();
+            if let Some(epoch) = gate.enter(slot) {
+                assert!(!gate.drained.load(Relaxed), "an effect after the drain");
+                let held = gate.finish(slot, epoch);
+                assert!(!held.is_some_and(|(_, drained)| drained), "a verdict after the drain");
+            }
+        });
+        gate.drain();
+        worker.join().unwrap();
+    });
+}
+
+/// Like [`frozen_log`], for a worker of a shared gate.
+fn worker_frozen_log<const MUTANT: u8>() {
+    explore(None, || {
+        let gate = ModelledGate::<MUTANT>::new(5, 10);
+        let log = Arc::new((AtomicBool::new(false), AtomicU64::new(0)));
+        let worker_log = log.clone();
+        let worker = spawn_worker(&gate, move |gate| {
+            let ((frozen, position), slot) = (&*worker_log, gate.contended());
+            let epoch = gate.enter(slot).unwrap();
+            if !frozen.load(Relaxed) {
+                position.store(1, Relaxed);
+            }
+            gate.finish(slot, epoch);
+        });
+        let (frozen, position) = &*log;
+        gate.grace();
+        frozen.store(true, Relaxed);
+        gate.grace();
+        let read = position.load(Relaxed);
+        worker.join().unwrap();
+        assert_eq!(position.load(Relaxed), read, "a write after the position was read");
+    });
+}
+
+#[test]
+fn drain_waits_for_the_workers_of_a_shared_gate() {
+    worker_drain_race::<NO_MUTANT>();
+}
+
+#[test]
+fn grace_waits_for_the_workers_of_a_shared_gate() {
+    worker_frozen_log::<NO_MUTANT>();
+}
+
+/// A worker dies with a permit. Its slot is reaped and reused while the gate drains. The drain must
+/// complete, and must not miss the new worker's write.
+#[test]
+fn reaping_a_slot_unblocks_the_drain_and_hides_no_later_write() {
+    explore(None, || {
+        let gate = ModelledGate::<NO_MUTANT>::new(5, 10);
+        gate.enter(gate.contended()).unwrap();
+        let successor = spawn_worker(&gate, |gate| {
+            gate.slot.iter().for_each(protocol::reap);
+            let slot = gate.contended();
+            if let Some(epoch) = gate.enter(slot) {
+                assert!(!gate.drained.load(Relaxed), "an effect after the drain");
+                gate.finish(slot, epoch);
+            }
+        });
+        gate.drain();
+        successor.join().unwrap();
+        assert_eq!(gate.in_flight(), 0);
+    });
+}
+
+/// The owner dies with a deadline of 10. Its successor publishes epoch 0 when it claims the shared
+/// gate, and later obtains epoch 2. A write under epoch 1 must not inherit the new deadline.
+#[test]
+fn new_owner_does_not_confirm_the_writes_of_its_predecessor() {
+    explore(Some(3), || {
+        let gate = ModelledGate::<NO_MUTANT>::new(5, 10);
+        let worker = spawn_worker(&gate, |gate| {
+            let slot = gate.contended();
+            if let Some(epoch) = gate.enter(slot)
+                && let Some((at, _)) = gate.finish(slot, epoch)
+            {
+                assert!(epoch == 2 || epoch == 1 && at < 10, "epoch {epoch} was held at {at}");
+            }
+        });
+        protocol::publish(&gate.cell, 0, || {});
+        gate.clock.store(20, SeqCst);
+        gate.grant(2, 30);
+        worker.join().unwrap();
+    });
+}
+
 /// Asserts that the scenario panics with a message containing `expected`.
 fn assert_detected(mutant: GateMutant, scenario: fn(), expected: &str) {
     let Err(payload) = catch_unwind(AssertUnwindSafe(scenario)) else {
@@ -442,4 +557,6 @@ mutant_tests! {
     detects_remote_plain: RemotePlain in remote_finish, "a counter update was lost";
     detects_no_barrier_in_grace: NoBarrier in frozen_log, "after the position";
     detects_no_first_wait: NoFirstWait in frozen_log, "after the position";
+    detects_no_worker_fence: NoWorkerFence in worker_drain_race, "after the drain";
+    detects_no_worker_fence_in_grace: NoWorkerFence in worker_frozen_log, "after the position";
 }

@@ -3,7 +3,7 @@
 #![allow(unsafe_code)]
 
 use std::ptr::NonNull;
-use std::sync::atomic::Ordering::Acquire;
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
 use super::cell::{DenialReason, GateCell, WriteClass, mode};
 use super::slow_path;
@@ -20,7 +20,8 @@ unsafe impl Sync for GateRef {}
 
 impl GateRef {
     /// # Safety
-    /// `cell` must point to the start of a mapping created by `region::map`.
+    /// `cell` must point to the start of a mapping created by `region::map`, or of a
+    /// [`super::SharedGate`].
     pub(super) unsafe fn from_ptr(cell: NonNull<GateCell>) -> GateRef {
         GateRef(cell)
     }
@@ -45,6 +46,22 @@ impl GateRef {
         // SAFETY: the cell is initialised before any `GateRef` exists and is never unmapped. In a
         // forked child it is zeroed, which is valid for atomics.
         unsafe { &*self.0.as_ptr() }
+    }
+
+    /// Returns the number of slots if this is a shared gate, and otherwise 0.
+    #[inline(always)]
+    pub(super) fn shared_slots(self) -> u32 {
+        self.fields().shared_slots.load(Relaxed)
+    }
+
+    /// Returns the shared gate that this gate publishes to, or did until it was closed.
+    pub(super) fn attached(self) -> Option<GateRef> {
+        NonNull::new(self.fields().attached.load(Acquire) as usize as *mut GateCell).map(GateRef)
+    }
+
+    /// Iterates over the cells in which this gate's writes are counted.
+    pub(super) fn with_attached(self) -> impl Iterator<Item = GateRef> {
+        std::iter::once(self).chain(self.attached())
     }
 
     /// Requests a permit for a client write.
@@ -175,6 +192,13 @@ impl Permit {
     /// Passes the permit to C, which must release it.
     pub fn into_raw(mut self) -> RawPermit {
         std::mem::take(&mut self.0)
+    }
+
+    /// Marks a permit that was inherited across a fork as released, without counting the release.
+    /// The parent still releases it, and a second release would hide another write from the drain
+    /// of a [`super::SharedGate`].
+    pub fn disown(&mut self) {
+        self.0.mark_released();
     }
 
     /// Returns the epoch to store with the write. It is 0 if the write was admitted without a

@@ -74,6 +74,8 @@ pub enum GateMutant {
     RemotePlain,
     /// The grace period waits only for the old phase.
     NoFirstWait,
+    /// A writer in another process relies on membarrier(2), which does not reach it.
+    NoWorkerFence,
 }
 
 /// The atomics and barriers of the real machine or of the model checker.
@@ -117,6 +119,7 @@ impl Platform for NativePlatform {
             GateMutant::EpochIgnored => mutant!("finish-ignores-epoch"),
             GateMutant::LeaveEarly => mutant!("permit-released-before-verdict"),
             GateMutant::NoRetract => mutant!("old-window-under-new-epoch"),
+            GateMutant::NoWorkerFence => mutant!("shared-gate-without-fence"),
             GateMutant::NoFirstWait => mutant!("grace-without-first-wait"),
             _ => false,
         }

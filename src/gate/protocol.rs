@@ -12,7 +12,8 @@
 //! - `admit` increments its counter *before* it reads the deadline. A drain clears the deadline
 //!   *before* it reads the counters. As in Dekker's algorithm, at least one side sees the other's
 //!   store. The drain issues membarrier(2) between its two steps, so writers need only a compiler
-//!   barrier. Where membarrier(2) is unavailable, both sides use a full fence.
+//!   barrier. Where membarrier(2) is unavailable, or the writer is in another process, both sides
+//!   use a full fence.
 //! - The publisher clears the old deadlines, stores the epoch, then stores the new deadlines.
 //!   `verdict` reads in the opposite order: deadline, then epoch. If the epoch matches the permit,
 //!   the deadline either belongs to that epoch or is cleared.
@@ -111,7 +112,7 @@ pub(super) fn admit<P: Platform>(
     }
     slot.enter();
     // The increment must be ordered before the deadline load, or a drain could miss this write.
-    if needs_memory_fence {
+    if needs_memory_fence && !P::is_enabled(GateMutant::NoWorkerFence) {
         P::full_fence();
     } else {
         P::light_barrier();
@@ -179,6 +180,12 @@ pub(super) fn in_flight<P: Platform>(counters: &PermitCounters<P>) -> u64 {
     // never undercounts.
     let left = counters.left.load(Acquire).wrapping_add(counters.left_remote.load(Acquire));
     counters.entered.load(Acquire).wrapping_sub(left)
+}
+
+/// Releases all permits in `counters`. Their holder must have exited.
+pub(super) fn reap<P: Platform>(counters: &PermitCounters<P>) {
+    // A store, unlike an addition of the difference, is idempotent if two threads reap at once.
+    counters.left_remote.store(counters.entered.load(Acquire), Release);
 }
 
 /// Waits for all permits that are outstanding at the time of the call. `wait_idle` must block until

@@ -9,10 +9,10 @@
 
 use crate::base::mutant::mutant;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Relaxed, Release};
+use std::sync::atomic::Ordering::{Relaxed, Release, SeqCst};
 
 use super::calibration::{ClockReading, TscCalibration, tsc_is_invariant};
-use super::cell::{DenialReason, NEVER, kind, mode};
+use super::cell::{DenialReason, GateCell, NEVER, kind, mode};
 use super::epochs::EpochStore;
 use super::event::{GateEvent, RejectionCounts};
 use super::lease::{Lease, expiry_after, later};
@@ -79,6 +79,8 @@ pub struct Publisher {
     pub(super) name: String,
     pub(super) options: GateOptions,
     pub(super) cell: GateRef,
+    /// Whether this gate owns the shared gate that `cell` is attached to.
+    pub(super) owns_shared: bool,
     pub(super) epochs: Arc<dyn EpochStore>,
     /// Highest epoch known to be durable.
     epoch_stored: u64,
@@ -109,7 +111,7 @@ pub struct Publisher {
     pub(super) counters: PublisherCounters,
     last_refresh: Option<Moment>,
     summary_at: Moment,
-    reported_rejections: RejectionCounts,
+    pub(super) reported_rejections: RejectionCounts,
 }
 
 impl Publisher {
@@ -143,6 +145,7 @@ impl Publisher {
         let mut publisher = Publisher {
             name: setup.name,
             cell,
+            owns_shared: false,
             epochs: setup.epochs,
             epoch_stored: epoch_seen,
             mode: setup.options.mode,
@@ -179,6 +182,17 @@ impl Publisher {
     /// closed gate after [`Publisher::close`].
     pub fn cell(&self) -> GateRef {
         self.cell
+    }
+
+    /// Returns the shared gate that this gate owns. There is none in a forked child, because the
+    /// address is wiped with the cell.
+    pub(super) fn owned_shared(&self) -> Option<GateRef> {
+        self.cell.attached().filter(|_| self.owns_shared)
+    }
+
+    /// Iterates over the cells to which every change of the lease is published.
+    pub(super) fn cells(&self) -> impl Iterator<Item = &'static GateCell> + use<> {
+        std::iter::once(self.cell).chain(self.owned_shared()).map(GateRef::fields)
     }
 
     /// Returns whether [`ClockReading`]s for this gate should include the TSC.
@@ -237,7 +251,7 @@ impl Publisher {
         self.counters.grants += u64::from(!was_open);
         if self.cell.fields().epoch.load(Relaxed) != epoch {
             // This only clears the old deadlines and stores the epoch. `refresh` sets the new ones.
-            protocol::publish(self.cell.fields(), epoch, || {});
+            self.cells().for_each(|cell| protocol::publish(cell, epoch, || {}));
         }
         self.clear_start_open();
         self.refresh(now, events);
@@ -315,7 +329,7 @@ impl Publisher {
             self.set_reason(Some(DenialReason::Expired));
         }
         if remaining == 0 {
-            protocol::retract(self.cell.fields());
+            self.cells().for_each(protocol::retract);
             self.lease = None;
             self.report_overrun(lease.epoch, events);
             return;
@@ -336,7 +350,7 @@ impl Publisher {
         // too, so that an ordinary expiry is still reported as `expired`.
         let lease_end =
             now.moment.boottime_ns.saturating_add(admit_ns.saturating_sub(admit_ns / 256 + MS));
-        self.cell.fields().lease_end.store(lease_end, Relaxed);
+        self.cells().for_each(|cell| cell.lease_end.store(lease_end, Relaxed));
         let admit_ns = if self.open { capped(admit_ns) } else { 0 };
         self.publish_windows(now.moment, admit_ns, capped(confirm_ns), tsc);
     }
@@ -352,7 +366,7 @@ impl Publisher {
             [admit_ns, fast_path_ns, confirm_ns].map(|span| until(from, unit(span)))
         };
         let [soft_at, hard_at, last_at] = deadlines(now.boottime_ns, &|ns| ns);
-        protocol::extend(&fields.boottime, soft_at, hard_at, last_at);
+        self.cells().for_each(|cell| protocol::extend(&cell.boottime, soft_at, hard_at, last_at));
         if let Some(ticks) = tsc {
             let limit = self.calibration.ticks(self.options.refresh_window_ns.saturating_add(MS));
             fields.tsc.limit.store(limit, Release);
@@ -409,14 +423,18 @@ impl Publisher {
             _ if self.tsc_live => mode::TSC,
             _ => mode::BOOTTIME,
         };
-        fields.mode.store(cell_mode, std::sync::atomic::Ordering::SeqCst);
+        fields.mode.store(cell_mode, SeqCst);
+        if let Some(shared) = self.owned_shared() {
+            let enforces = matches!(cell_mode, mode::LIBRARY | mode::TSC | mode::BOOTTIME);
+            shared.fields().mode.store(if enforces { mode::SHARED } else { cell_mode }, SeqCst);
+        }
     }
 
     pub(super) fn set_reason(&mut self, reason: Option<DenialReason>) {
         if let Some(reason) = reason {
             self.reason = reason;
         }
-        self.cell.fields().reason.store(reason.map_or(0, |r| r as u32), Release);
+        self.cells().for_each(|cell| cell.reason.store(reason.map_or(0, |r| r as u32), Release));
     }
 
     /// Emits [`GateEvent::Overrun`] if writes are still in flight.

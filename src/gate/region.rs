@@ -130,25 +130,30 @@ pub(super) fn offset_of(index: u32) -> u32 {
 /// offset from a corrupted permit is clamped, so the access is always in bounds.
 #[inline(always)]
 pub(super) fn counters(cell: GateRef, offset: u32) -> &'static PermitCounters {
-    const LAST: usize = 2 * (SLOTS + STRIPES) - 1;
+    let slots = match cell.shared_slots() {
+        0 => SLOTS + STRIPES,
+        slots => slots as usize,
+    };
+    let last = 2 * slots - 1;
     let index = (offset as usize).wrapping_sub(SLOTS_OFFSET) / size_of::<PermitCounters>();
-    // SAFETY: every `GateRef` points to a permanent mapping of `BYTES` bytes, which holds
-    // `LAST + 1` counters starting at `SLOTS_OFFSET`.
+    // SAFETY: every `GateRef` points to a permanent mapping that holds `last + 1` counters
+    // starting at `SLOTS_OFFSET`.
     unsafe {
-        &*cell.as_ptr().cast::<u8>().add(SLOTS_OFFSET).cast::<PermitCounters>().add(index.min(LAST))
+        &*cell.as_ptr().cast::<u8>().add(SLOTS_OFFSET).cast::<PermitCounters>().add(index.min(last))
     }
 }
 
-/// Returns whether `offset` is in a per-thread slot rather than a shared stripe.
+/// Returns whether `offset` is in a per-thread slot. Several threads may use a stripe, or a slot of
+/// a shared gate.
 #[inline(always)]
-pub(super) fn is_owned(offset: u32) -> bool {
-    offset < offset_of(SLOTS as u32 + 1)
+pub(super) fn is_owned(cell: GateRef, offset: u32) -> bool {
+    offset < offset_of(SLOTS as u32 + 1) && cell.shared_slots() == 0
 }
 
 type ClockFn = unsafe extern "C" fn(libc::clockid_t, *mut libc::timespec) -> c_int;
 
 /// Returns the address of the vDSO's `clock_gettime`, falling back to libc's.
-pub(super) fn vdso_clock() -> u64 {
+pub(crate) fn vdso_clock() -> u64 {
     static ADDRESS: OnceLock<u64> = OnceLock::new();
     *ADDRESS.get_or_init(|| {
         #[cfg(target_arch = "aarch64")]

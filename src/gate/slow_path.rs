@@ -10,7 +10,8 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
 use super::calibration;
 use super::cell::{
-    DeadlineWindow, DenialReason, GateCell, NEVER, PHASE, PermitCounters, WriteClass, kind, mode,
+    DeadlineWindow, DenialReason, FAILED_READ, GateCell, PHASE, PermitCounters, WriteClass, kind,
+    mode,
 };
 use super::permit::{GateRef, RawPermit, Verdict};
 use super::platform::NativePlatform;
@@ -20,7 +21,7 @@ use super::threads;
 
 fn slot_access(cell: GateRef, offset: u32, own: bool) -> SlotAccess<'static, NativePlatform> {
     let counters = region::counters(cell, offset);
-    if own && region::is_owned(offset) {
+    if own && region::is_owned(cell, offset) {
         SlotAccess::Own(counters)
     } else {
         SlotAccess::Shared(counters)
@@ -28,15 +29,16 @@ fn slot_access(cell: GateRef, offset: u32, own: bool) -> SlotAccess<'static, Nat
 }
 
 /// Returns the deadlines, read function and kind of the active clock. A failed read returns
-/// [`NEVER`], which is later than any real deadline.
+/// [`FAILED_READ`].
 #[inline]
 fn active_clock(cell: &GateCell) -> (&DeadlineWindow, impl Fn() -> u64 + '_, u32) {
     let kind = cell.kind.load(Acquire);
     let window = if kind == kind::TSC { &cell.tsc } else { &cell.boottime };
     let read = move || match kind {
         kind::TSC => calibration::ticks(),
-        kind::INJECTED => region::injected(cell.injected.load(Relaxed)).unwrap_or(NEVER),
-        _ => region::boottime(cell.clock.load(Relaxed)).unwrap_or(NEVER),
+        kind::INJECTED => region::injected(cell.injected.load(Relaxed)).unwrap_or(FAILED_READ),
+        kind::SHARED => region::boottime(region::vdso_clock()).unwrap_or(FAILED_READ),
+        _ => region::boottime(cell.clock.load(Relaxed)).unwrap_or(FAILED_READ),
     };
     (window, read, kind)
 }
@@ -47,6 +49,16 @@ fn active_clock(cell: &GateCell) -> (&DeadlineWindow, impl Fn() -> u64 + '_, u32
 /// The reason the write was rejected.
 #[inline]
 pub fn enter_slow(cell: GateRef, class: WriteClass) -> Result<RawPermit, DenialReason> {
+    enter_slot(cell, class, threads::thread_index)
+}
+
+/// Like [`enter_slow`], but counts the permit in the 1-based slot that `index` returns.
+#[inline]
+pub(super) fn enter_slot(
+    cell: GateRef,
+    class: WriteClass,
+    index: impl FnOnce() -> u32,
+) -> Result<RawPermit, DenialReason> {
     let fields = cell.fields();
     let cell_mode = fields.mode.load(Relaxed);
     match cell_mode {
@@ -58,7 +70,7 @@ pub fn enter_slow(cell: GateRef, class: WriteClass) -> Result<RawPermit, DenialR
     if matches!(class, WriteClass::Replication | WriteClass::Bootstrap) {
         return enter_exempt(cell, class, cell_mode);
     }
-    let offset = region::offset_of(threads::thread_index()) + fields.phase.load(Relaxed);
+    let offset = region::offset_of(index()) + fields.phase.load(Relaxed);
     let needs_memory_fence = fields.fenced.load(Relaxed) != 0;
     loop {
         let (window, clock, kind) = active_clock(fields);
@@ -71,7 +83,7 @@ pub fn enter_slow(cell: GateRef, class: WriteClass) -> Result<RawPermit, DenialR
         ) {
             // Releasing a shared slot needs an atomic increment, which the inline C code cannot do.
             // `LIBRARY` mode makes it call the library to finish this permit.
-            let mode = if region::is_owned(offset) { cell_mode } else { mode::LIBRARY };
+            let mode = if region::is_owned(cell, offset) { cell_mode } else { mode::LIBRARY };
             return Ok(RawPermit::counted(cell, epoch, offset, mode));
         }
         // Retry if the publisher switched clocks during the check.
@@ -118,6 +130,7 @@ fn denial_reason(fields: &GateCell) -> DenialReason {
     }
     let now = match fields.kind.load(Acquire) {
         kind::INJECTED => region::injected(fields.injected.load(Relaxed)),
+        kind::SHARED => region::boottime(region::vdso_clock()),
         _ => region::boottime(fields.clock.load(Relaxed)),
     };
     // If the lease is still valid, the publisher missed the refresh window.
@@ -231,7 +244,8 @@ pub fn leave_slow(permit: &mut RawPermit) {
 /// Returns the permit's counters, or `None` if it is untracked.
 fn permit_slot(cell: GateRef, permit: &RawPermit) -> Option<SlotAccess<'static, NativePlatform>> {
     (permit.slot != 0).then(|| {
-        let own = permit.slot & !PHASE == region::offset_of(threads::thread_index());
+        let own = cell.shared_slots() == 0
+            && permit.slot & !PHASE == region::offset_of(threads::thread_index());
         slot_access(cell, permit.slot, own)
     })
 }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
-use super::cell::{DenialReason, PHASE, PermitCounters, SLOTS, STRIPES};
+use super::cell::{DenialReason, GateCell, PHASE, PermitCounters, SLOTS, STRIPES};
 use super::event::RejectionCounts;
 use super::options::GateMode;
 use super::permit::GateRef;
@@ -113,15 +113,23 @@ pub struct GateStatus {
     pub longest_gap_us: u64,
 }
 
+/// Returns the number of slots in which `cell` may have counted a permit.
+pub(super) fn slots_in_use(cell: GateRef) -> u32 {
+    match cell.shared_slots() {
+        0 => threads::highest().min((SLOTS + STRIPES) as u32),
+        slots => slots,
+    }
+}
+
 /// Iterates over one of the two sets of counters that each thread has. `phase` selects the set (0
 /// or [`PHASE`]), and is unrelated to [`GatePhase`].
 fn counters_of(cell: GateRef, phase: u32) -> impl Iterator<Item = &'static PermitCounters> {
-    let slots = threads::highest().min((SLOTS + STRIPES) as u32);
-    (1..=slots).map(move |index| region::counters(cell, region::offset_of(index) + phase))
+    (1..=slots_in_use(cell))
+        .map(move |index| region::counters(cell, region::offset_of(index) + phase))
 }
 
 fn counters(cell: GateRef) -> impl Iterator<Item = &'static PermitCounters> {
-    [0, PHASE].into_iter().flat_map(move |phase| counters_of(cell, phase))
+    cell.with_attached().flat_map(|cell| counters_of(cell, 0).chain(counters_of(cell, PHASE)))
 }
 
 pub(super) fn in_flight_of(cell: GateRef, phase: u32) -> u64 {
@@ -143,12 +151,14 @@ pub(super) fn min_margin(cell: GateRef) -> Option<u64> {
 }
 
 pub(super) fn rejections(cell: GateRef) -> RejectionCounts {
-    let fields = cell.fields();
-    let count = |r: DenialReason| (r, fields.rejected[r as usize].load(Relaxed));
+    let sum = |counter: &dyn Fn(&GateCell) -> u64| -> u64 {
+        cell.with_attached().map(|cell| counter(cell.fields())).sum()
+    };
+    let count = |r: DenialReason| (r, sum(&|fields| fields.rejected[r as usize].load(Relaxed)));
     RejectionCounts {
         by_reason: DenialReason::ALL.into_iter().map(count).filter(|(_, n)| *n != 0).collect(),
-        passed: fields.passed.load(Relaxed),
-        uncertain: fields.uncertain.load(Acquire),
+        passed: sum(&|fields| fields.passed.load(Relaxed)),
+        uncertain: sum(&|fields| fields.uncertain.load(Acquire)),
     }
 }
 

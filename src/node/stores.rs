@@ -12,6 +12,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex};
 
 use super::session::Takeover;
+use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Clock, Config, Error, Result, Status};
 use crate::engine::Engine;
@@ -27,6 +28,7 @@ pub(super) struct SessionSecretStore {
 
 const SECRET: &str = "session.secret";
 const LOCATION: &str = "session.location";
+const HAS_SHARED_GATE: &str = "session.has_shared_gate";
 
 impl SessionSecretStore {
     /// Returns a takeover request for the previous process's session, if a secret is stored.
@@ -42,12 +44,22 @@ impl SessionSecretStore {
         // the stored location differs, the directory may be a copy, and the previous process may
         // still be running on the original.
         let predecessor_exited = !self.location.is_empty()
-            && self.values.get_meta(LOCATION)?.as_ref() == Some(&self.location);
+            && self.values.get_meta(LOCATION)?.as_ref() == Some(&self.location)
+            && self.values.get_meta(HAS_SHARED_GATE)?.is_none();
         Ok(Some(Takeover { secret: u128::from_le_bytes(bytes), keep_locks, predecessor_exited }))
     }
 
     pub(super) fn put(&self, secret: u128) -> Result<()> {
         self.values.put_meta(&[(SECRET, &secret.to_le_bytes()), (LOCATION, &self.location)])
+    }
+}
+
+/// Records that this node shares a gate with other processes. They can keep acknowledging writes
+/// after this one has exited, so a takeover must wait for the gate's lease to expire.
+pub(super) fn record_shared_gate(engine: &Engine) -> Result<()> {
+    match engine.state_store().filter(|_| !mutant!("takeover-ignores-shared-gate")) {
+        Some(values) => values.put_meta(&[(HAS_SHARED_GATE, &[1])]),
+        None => Ok(()),
     }
 }
 

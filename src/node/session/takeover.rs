@@ -6,7 +6,8 @@
 //! one and optionally transfers the locks to the new session. These are its *inherited* locks.
 //!
 //! The old process may still be running, so transferred locks get new, higher fencing tokens. Gate
-//! leases remain unavailable for one TTL, unless the old process is known to have exited.
+//! leases remain unavailable for one TTL, unless the old process is known to have exited and has
+//! shared no gate with other processes.
 //!
 //! The host can collect inherited locks with `Session::inherited`, or simply request them again.
 //! Such a request would wait forever behind the session's own grant. This module therefore queues
