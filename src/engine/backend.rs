@@ -8,6 +8,7 @@ use std::ops::Deref;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use super::HandoverCalls;
 use super::{Completion, KeyWatch, LedgerReader, LocalRead, MemoryEngine};
 use crate::base::interrupt::receive;
 use crate::base::{Error, FeatureLevel, Key, Moment, Result, SessionId, Status, Token};
@@ -147,6 +148,12 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
 
     /// Returns the capabilities of the host's lock service, if that is the backend.
     fn lock_service(&self) -> Option<&Capabilities> {
+        None
+    }
+
+    /// Returns the handover operations of the host's lock service, if that is the backend and has
+    /// them. Calls have the engine's timeout.
+    fn handover_service(&self) -> Option<HandoverCalls<'_>> {
         None
     }
 

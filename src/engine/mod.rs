@@ -54,7 +54,7 @@ pub use calls::CallOrigin;
 pub use cluster::ClusterEngine;
 #[cfg(not(feature = "cluster"))]
 pub use epochs_only::EpochsOnlyEngine;
-pub use lock_service::{LockServiceEngine, LockServiceEngineOptions};
+pub use lock_service::{HandoverCalls, LockServiceEngine, LockServiceEngineOptions};
 pub use memory::MemoryEngine;
 #[cfg(feature = "cluster")]
 pub use raft::{MemberOptions, RaftEngine, RaftOptions};

@@ -13,7 +13,7 @@ use super::catalog::{
 };
 use super::command::{Op, REVOKE_REASON_MAX, Request, Spec};
 use super::components::ComponentOp;
-use super::gates::{GateOp, SWITCHOVER_FAILURE_MAX, SwitchoverResult};
+use super::gates::{GateOp, HANDOVER_RECORD_MAX, SWITCHOVER_FAILURE_MAX, SwitchoverResult};
 use super::gossip::{GOSSIP_ADDRESS_MAX, GossipOp, GossipSecret};
 use super::issued_leases::{IssuedLeaseOp, RequiredLock};
 use super::routes::{
@@ -731,6 +731,14 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         name: "gate",
         max: NODE_ID_MAX,
         op: |n| gates(GateOp::Campaign { lease_key: key(0), gate: text(n) }),
+    },
+    BoundedField {
+        name: "record",
+        max: HANDOVER_RECORD_MAX,
+        op: |n| {
+            let (lease_key, token) = (key(0), Token(1));
+            gates(GateOp::SetRecord { lease_key, token, sequence: 0, record: vec![1; n] })
+        },
     },
     BoundedField {
         name: "to",

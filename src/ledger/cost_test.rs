@@ -264,6 +264,9 @@ fn operations() -> Vec<CostRow<Op>> {
         });
         Component(C::Gates(GateOp::Accept { .. })) =>
             probe::gates(GateOp::Accept { lease_key: key("shared"), command_id: 1 });
+        Component(C::Gates(GateOp::SetRecord { .. })) => probe::gates(GateOp::SetRecord {
+            lease_key: key("shared"), token: Token(1), sequence: 0, record: text().into_bytes(),
+        });
         Component(C::Gates(GateOp::Report { .. })) => probe::gates(GateOp::Report {
             lease_key: key("shared"), command_id: 1, result: SwitchoverResult::Failed(text()),
         });
@@ -333,6 +336,8 @@ fn queries() -> Vec<CostRow<Query>> {
             Component(C::Gates(GateQuery::Leases { name: Vec::new(), after: None, limit: 10 }));
         Component(C::Gates(GateQuery::Command(_))) =>
             Component(C::Gates(GateQuery::Command(key("k"))));
+        Component(C::Gates(GateQuery::Record(_))) =>
+            Component(C::Gates(GateQuery::Record(key("k"))));
         Component(C::Gates(GateQuery::CommandsFor(_))) =>
             Component(C::Gates(GateQuery::CommandsFor(SESSION)));
 

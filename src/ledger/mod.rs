@@ -62,7 +62,7 @@ pub use components::{ComponentOp, ComponentOutcome, ComponentQuery, ComponentRes
 pub use event::Event;
 pub use gates::{
     GATES_WATCH_KEY, GateOp, GateOutcome, GateQuery, GateQueryResult, GateRejection,
-    SWITCHOVER_FAILURE_MAX, SwitchoverCommand, SwitchoverResult,
+    HANDOVER_RECORD_MAX, SWITCHOVER_FAILURE_MAX, SwitchoverCommand, SwitchoverResult,
 };
 pub use history::{
     HISTORY_WATCH_KEY, HistoryEntry, HistoryEvent, HistoryKind, HistoryOp, HistoryPage,

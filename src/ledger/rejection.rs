@@ -16,7 +16,7 @@ pub enum LimitKind {
     MetadataBytes,
     /// The number of keys in one request.
     KeysPerRequest,
-    /// The number of granter-issued leases, or the number of gate campaigns.
+    /// The number of granter-issued leases, of gate campaigns, or of handover records.
     Leases,
     /// The number of locks that one session takeover transfers.
     LocksPerTakeOver,

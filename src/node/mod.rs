@@ -72,6 +72,7 @@ pub use crate::client::Member;
 pub use crate::consensus::SurvivorStatus;
 #[cfg(feature = "cluster")]
 pub use crate::engine::{SurvivorReport, inspect_survivor, recover_survivor};
+pub use crate::ledger::HANDOVER_RECORD_MAX;
 pub use crate::ledger::{ACL_MAX, ClientUsage, LockMode, REVOKE_REASON_MAX};
 #[cfg(feature = "cluster")]
 pub use crate::membership::{PeerChange, PeerState};
@@ -84,7 +85,7 @@ pub use delivery::{EventListener, in_callback, set_in_callback};
 #[cfg(feature = "cluster")]
 pub use drain::DrainReport;
 pub use event::{Event, LossReason};
-pub use gate::Gate;
+pub use gate::{Gate, PendingGrant};
 pub use granter::{Granter, IssuedLease, LeaseGrant};
 pub use history::{EventScope, RecentEvent};
 #[cfg(feature = "cluster")]
@@ -431,6 +432,11 @@ impl Node {
     /// Returns the node ID.
     pub fn id(&self) -> &NodeId {
         &self.0.context.id
+    }
+
+    /// Returns the settings that the node was opened with.
+    pub fn config(&self) -> &Config {
+        &self.0.context.config
     }
 
     /// Returns the node's default session, which holds its locks.

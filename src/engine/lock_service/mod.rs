@@ -40,7 +40,9 @@ use crate::base::{
 use crate::ledger::{
     HolderView, KeyPattern, LockMode, LockView, Params, Query, QueryResult, Request,
 };
-use crate::plug::{AcquireOutcome, Capabilities, LockService, ReportedHolder, unsupported};
+use crate::plug::{
+    AcquireOutcome, Capabilities, HandoverService, LockService, ReportedHolder, unsupported,
+};
 
 /// How long `close` waits for the in-flight calls of each thread pool.
 const CLOSE_WAIT: Duration = Duration::from_secs(1);
@@ -237,23 +239,29 @@ impl LockServiceEngine {
         &self.core.node
     }
 
-    /// Queries the service for the lock's holder.
-    fn query_holder(&self, key: &Key) -> Result<Option<LockView>> {
+    /// Calls the service on a pool thread, and waits for the result until the timeout.
+    fn call<R: Send + 'static>(
+        &self,
+        call: impl FnOnce(&dyn LockService, Duration) -> Result<R> + Send + 'static,
+    ) -> Result<R> {
         if self.core.locks()?.closed {
             return Err(Status::Closed.into());
         }
         let (tx, rx) = mpsc::sync_channel(1);
-        let (service, owned_key, timeout) =
-            (self.core.service.clone(), key.clone(), self.core.timeout);
-        let query =
-            move || _ = tx.send(catch_panic(|| service.holder(owned_key.as_bytes(), timeout)));
-        self.core.pools.submit(CallKind::Calls, Box::new(query))?;
+        let (service, timeout) = (self.core.service.clone(), self.core.timeout);
+        let job = move || _ = tx.send(catch_panic(|| call(&*service, timeout)));
+        self.core.pools.submit(CallKind::Calls, Box::new(job))?;
         let timed_out =
             |_| Error::new(Status::Unavailable, "the call to the lock service timed out");
-        let Some(reported) = receive_within(&rx, timeout).map_err(timed_out)?? else {
-            return Ok(None);
-        };
-        self.merge_holder(key, reported).map(Some)
+        receive_within(&rx, timeout).map_err(timed_out)?
+    }
+
+    /// Queries the service for the lock's holder.
+    fn query_holder(&self, key: &Key) -> Result<Option<LockView>> {
+        let owned_key = key.clone();
+        let reported =
+            self.call(move |service, timeout| service.holder(owned_key.as_bytes(), timeout))?;
+        reported.map(|reported| self.merge_holder(key, reported)).transpose()
     }
 
     /// Merges the holder reported by the service with the local grant and waiters.
@@ -287,6 +295,27 @@ impl LockServiceEngine {
             holders: vec![holder],
             waiters: locks.waiters(key, now),
             delay_ms: 0,
+        })
+    }
+}
+
+/// Blocking calls to a lock service's [`HandoverService`].
+#[derive(Debug)]
+pub struct HandoverCalls<'a>(&'a LockServiceEngine);
+
+impl HandoverCalls<'_> {
+    /// Runs `call` with the service, the lock's key and the timeout.
+    ///
+    /// # Errors
+    /// The service's error; [`Status::Unavailable`] if the call times out.
+    pub fn call<R: Send + 'static>(
+        &self,
+        key: Key,
+        call: impl FnOnce(&dyn HandoverService, &[u8], Duration) -> Result<R> + Send + 'static,
+    ) -> Result<R> {
+        self.0.call(move |service, timeout| {
+            let handover = service.handover().ok_or_else(|| unsupported("handover"))?;
+            call(handover, key.as_bytes(), timeout)
         })
     }
 }
@@ -339,6 +368,10 @@ impl Backend for LockServiceEngine {
 
     fn lock_service(&self) -> Option<&Capabilities> {
         Some(&self.core.caps)
+    }
+
+    fn handover_service(&self) -> Option<HandoverCalls<'_>> {
+        self.core.service.handover().map(|_| HandoverCalls(self))
     }
 }
 

@@ -135,6 +135,15 @@ fn protected() -> Vec<(Permission, Op)> {
             })),
         ),
         (Permission::Lock, gates(GateOp::Campaign { lease_key: key.clone(), gate: "g".into() })),
+        (
+            Permission::Lock,
+            gates(GateOp::SetRecord {
+                lease_key: key.clone(),
+                token: Token(1),
+                sequence: 0,
+                record: vec![1],
+            }),
+        ),
         (Permission::Admin, gates(switch)),
         (Permission::Revoke, Op::ForceRelease { key: key.clone(), token: None, delay_ms: None }),
         (

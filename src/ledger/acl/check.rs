@@ -9,7 +9,7 @@ use super::super::catalog::{self, CatalogOp, CatalogStep};
 use super::super::claims::{ClaimOp, ClaimQuery};
 use super::super::command::{Op, Request};
 use super::super::components::{ComponentOp, ComponentQuery, ComponentResult};
-use super::super::gates::{GATES_WATCH_KEY, GateOp, GateQueryResult};
+use super::super::gates::{GATES_WATCH_KEY, GateOp, GateQuery, GateQueryResult};
 use super::super::gossip::{GOSSIP_WATCH_KEY, GossipOp};
 use super::super::history::HISTORY_WATCH_KEY;
 use super::super::issued_leases::{IssuedLeaseOp, IssuedLeaseQuery};
@@ -104,7 +104,7 @@ impl AclTable {
             },
             Op::Component(ComponentOp::History(op)) => match *op {},
             Op::Component(ComponentOp::Gates(op)) => match op {
-                GateOp::Campaign { lease_key, .. } => {
+                GateOp::Campaign { lease_key, .. } | GateOp::SetRecord { lease_key, .. } => {
                     self.require(client, Permission::Lock, lease_key.as_bytes())
                 }
                 GateOp::Switchover { .. } => self.require(client, Permission::Admin, ALL),
@@ -176,6 +176,9 @@ impl AclTable {
             Query::Component(ComponentQuery::Routes(RouteQuery::Revision)) => Ok(()),
             Query::Component(ComponentQuery::Routes(_)) => {
                 self.require(client, Permission::Read, ROUTES_WATCH_KEY)
+            }
+            Query::Component(ComponentQuery::Gates(GateQuery::Record(lease_key))) => {
+                self.require(client, Permission::Read, lease_key.as_bytes())
             }
             Query::Component(ComponentQuery::Catalog(_)) => {
                 self.require(client, Permission::Read, catalog::CATALOG_WATCH_KEY)

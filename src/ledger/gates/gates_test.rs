@@ -5,7 +5,7 @@ use super::super::{
     LogId, Op, Outcome, Params, Query, QueryResult, Request, Restore, Spec, Stamp,
 };
 use super::{GateOp, GateOutcome, GateQuery, GateQueryResult, GateRejection, SwitchoverResult};
-use crate::base::{Key, SessionId};
+use crate::base::{Key, SessionId, Token};
 
 /// A ledger with a manual clock, in which session `a` holds the lease.
 struct GatesFixture {
@@ -149,4 +149,33 @@ fn switchover_command_fails_with_its_holder_and_survives_a_snapshot() {
     fixture.apply(fixture.holder, Op::CloseSession);
     assert!(matches!(fixture.result(), Some(SwitchoverResult::Failed(_))));
     assert_eq!(fixture.request_switchover(2), GateOutcome::Rejected(GateRejection::NoGate));
+}
+
+#[test]
+fn only_the_current_grant_can_store_the_handover_record() {
+    let mut fixture = GatesFixture::new();
+    let (holder, other) = (fixture.holder, fixture.other);
+    let QueryResult::Lock(Some(lock)) = fixture.ledger.query(&Query::Lock(lease_key())) else {
+        panic!("the lease is free")
+    };
+    let token = lock.holders[0].token;
+    let set = |token, sequence, record: &[u8]| GateOp::SetRecord {
+        lease_key: lease_key(),
+        token,
+        sequence,
+        record: record.to_vec(),
+    };
+    let rejected = GateOutcome::Rejected(GateRejection::NotHolder);
+    assert_eq!(fixture.execute(holder, set(token, 1, b"stored")), GateOutcome::Done);
+    assert_eq!(fixture.execute(holder, set(token, 0, b"delayed")), GateOutcome::Done);
+    assert_eq!(fixture.execute(other, set(token, 2, b"another session")), rejected);
+    assert_eq!(fixture.execute(holder, set(Token(token.0 + 1), 2, b"another token")), rejected);
+    fixture.apply(holder, Op::Release { key: lease_key(), token });
+    assert_eq!(fixture.execute(holder, set(token, 2, b"released")), rejected);
+
+    let mut restore = Restore::new();
+    fixture.ledger.snapshot(&mut |part| restore.push(part)).unwrap();
+    let query = Query::Component(ComponentQuery::Gates(GateQuery::Record(lease_key())));
+    let expected = ComponentResult::Gates(GateQueryResult::Record(b"stored".to_vec()));
+    assert_eq!(restore.finish().unwrap().query(&query), QueryResult::Component(expected));
 }

@@ -8,6 +8,8 @@
 //! addressed to the session that holds the lease. That session accepts the command, performs the
 //! switchover itself and reports the result. A command expires unless it is accepted before its
 //! deadline, so a process that resumes after a pause cannot execute a stale command.
+//!
+//! A lease may also have a *handover record*: a few bytes that its holder leaves for later holders.
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
@@ -19,7 +21,7 @@ pub use op::{
     GateOp, GateOutcome, GateQuery, GateQueryResult, GateRejection, SwitchoverCommand,
     SwitchoverResult,
 };
-pub use state::{GateCampaigns, SWITCHOVER_FAILURE_MAX};
+pub use state::{GateCampaigns, HANDOVER_RECORD_MAX, SWITCHOVER_FAILURE_MAX};
 
 /// The watch key for changes to switchover commands. Watchers receive this component's revision in
 /// place of a fencing token.

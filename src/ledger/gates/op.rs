@@ -44,6 +44,17 @@ pub enum GateOp {
         /// The result.
         result: SwitchoverResult,
     },
+    /// Stores a lease's handover record, which outlives the grant and the session.
+    SetRecord {
+        /// The lease's key.
+        lease_key: Key,
+        /// The token of the requesting session's grant.
+        token: Token,
+        /// Orders the updates under one token. A delayed duplicate of an earlier one is ignored.
+        sequence: u64,
+        /// The record. An empty one deletes the stored record.
+        record: Vec<u8>,
+    },
 }
 
 /// The result of a switchover command.
@@ -88,6 +99,8 @@ pub enum GateRejection {
     InProgress,
     /// The command has expired, finished or been replaced, or is addressed to another session.
     StaleCommand,
+    /// The session does not hold the lease under this token.
+    NotHolder,
 }
 
 /// A query of gate leases or switchover commands.
@@ -106,6 +119,8 @@ pub enum GateQuery {
     Command(Key),
     /// The unexpired commands that a session has not yet accepted.
     CommandsFor(SessionId),
+    /// A lease's handover record.
+    Record(Key),
 }
 
 /// The result of a [`GateQuery`].
@@ -115,6 +130,8 @@ pub enum GateQueryResult {
     Leases(Vec<(Key, String)>),
     /// Switchover commands.
     Commands(Vec<SwitchoverCommand>),
+    /// A handover record; empty if there is none.
+    Record(Vec<u8>),
 }
 
 /// A switchover command in a query result.

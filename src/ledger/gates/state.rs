@@ -22,6 +22,10 @@ use crate::base::{Key, Result, SessionId, Token};
 
 /// Maximum number of registered campaigns.
 const CAMPAIGNS_MAX: u64 = 16_384;
+/// Maximum number of handover records.
+const RECORDS_MAX: u64 = 16_384;
+/// Maximum length of a handover record, in bytes.
+pub const HANDOVER_RECORD_MAX: usize = 256;
 /// Maximum length of a switchover failure reason, in bytes.
 pub const SWITCHOVER_FAILURE_MAX: usize = 256;
 /// Maximum number of items in one snapshot part.
@@ -49,6 +53,14 @@ impl StoredSwitchover {
     }
 }
 
+/// A stored handover record.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct StoredRecord {
+    /// The token and sequence number of the update that stored the record.
+    version: (Token, u64),
+    bytes: Vec<u8>,
+}
+
 /// A snapshot part of this component.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum GateImage {
@@ -58,6 +70,8 @@ pub enum GateImage {
     Commands(Vec<(Key, StoredSwitchover)>),
     /// The component's revision.
     Revision(u64),
+    /// Handover records, by lease key.
+    Records(Vec<(Key, StoredRecord)>),
 }
 
 /// The gate campaigns and switchover commands.
@@ -67,6 +81,8 @@ pub struct GateCampaigns {
     campaigns: BTreeMap<(Key, SessionId), String>,
     /// The latest command for each lease.
     commands: BTreeMap<Key, StoredSwitchover>,
+    /// The handover record of each lease that has one.
+    records: BTreeMap<Key, StoredRecord>,
     /// Incremented whenever a command changes. A command's ID is the revision that created it.
     revision: u64,
 }
@@ -84,6 +100,34 @@ impl GateCampaigns {
             return Err(Rejection::Limit { kind: LimitKind::Leases, max: CAMPAIGNS_MAX });
         }
         self.campaigns.insert(campaign, gate.to_owned());
+        Ok(GateOutcome::Done)
+    }
+
+    fn set_record(
+        &mut self,
+        lease_key: &Key,
+        (token, sequence): (Token, u64),
+        record: &[u8],
+        cx: &ComponentContext<'_>,
+    ) -> std::result::Result<GateOutcome, Rejection> {
+        let (session, _) = cx.requester.as_ref().ok_or(Rejection::NoSession)?;
+        let holder = cx.lock_holders.first().copied().flatten();
+        if holder.map(|holder| (holder.session, holder.token)) != Some((*session, token)) {
+            return Ok(GateOutcome::Rejected(GateRejection::NotHolder));
+        }
+        let version = (token, sequence);
+        if self.records.get(lease_key).is_some_and(|stored| stored.version > version) {
+            return Ok(GateOutcome::Done);
+        }
+        if record.is_empty() {
+            self.records.remove(lease_key);
+        } else if self.records.contains_key(lease_key) || (self.records.len() as u64) < RECORDS_MAX
+        {
+            self.records
+                .insert(lease_key.clone(), StoredRecord { version, bytes: record.to_vec() });
+        } else {
+            return Err(Rejection::Limit { kind: LimitKind::Leases, max: RECORDS_MAX });
+        }
         Ok(GateOutcome::Done)
     }
 
@@ -276,6 +320,7 @@ impl Component for GateCampaigns {
             GateOp::Report { result: SwitchoverResult::Failed(reason), .. } => {
                 check_bytes("failure", reason, SWITCHOVER_FAILURE_MAX)
             }
+            GateOp::SetRecord { record, .. } => check_bytes("record", record, HANDOVER_RECORD_MAX),
         }
     }
 
@@ -289,7 +334,9 @@ impl Component for GateCampaigns {
 
     fn locks_read(&self, op: &GateOp) -> Vec<Key> {
         match op {
-            GateOp::Switchover { lease_key, .. } => vec![lease_key.clone()],
+            GateOp::Switchover { lease_key, .. } | GateOp::SetRecord { lease_key, .. } => {
+                vec![lease_key.clone()]
+            }
             _ => Vec::new(),
         }
     }
@@ -308,6 +355,9 @@ impl Component for GateCampaigns {
             GateOp::Report { lease_key, command_id, result } => {
                 self.report(lease_key, *command_id, result, cx)
             }
+            GateOp::SetRecord { lease_key, token, sequence, record } => {
+                self.set_record(lease_key, (*token, *sequence), record, cx)?
+            }
         })
     }
 
@@ -320,6 +370,12 @@ impl Component for GateCampaigns {
                 let command =
                     self.commands.get(lease_key).map(|command| view(lease_key, command, cx.now));
                 GateQueryResult::Commands(command.into_iter().collect())
+            }
+            GateQuery::Record(lease_key) => {
+                let stored = self.records.get(lease_key);
+                GateQueryResult::Record(
+                    stored.map(|stored| stored.bytes.clone()).unwrap_or_default(),
+                )
             }
             GateQuery::CommandsFor(session) => {
                 let due = |command: &StoredSwitchover| {
@@ -341,6 +397,8 @@ impl Component for GateCampaigns {
         let commands =
             self.commands.iter().map(|(lease_key, command)| (lease_key.clone(), command.clone()));
         split(commands, PART_ITEMS, |part| out(GateImage::Commands(part)))?;
+        let records = self.records.iter().map(|(key, record)| (key.clone(), record.clone()));
+        split(records, PART_ITEMS, |part| out(GateImage::Records(part)))?;
         if self.revision == 0 { Ok(()) } else { out(GateImage::Revision(self.revision)) }
     }
 
@@ -350,6 +408,7 @@ impl Component for GateCampaigns {
                 self.campaigns.extend(part.into_iter().map(|(k, s, gate)| ((k, s), gate)));
             }
             GateImage::Commands(part) => self.commands.extend(part),
+            GateImage::Records(part) => self.records.extend(part),
             GateImage::Revision(revision) => self.revision = revision,
         }
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use super::campaign::ElectedCallback;
+use super::campaign::{ElectedCallback, OnGrant};
 use super::state::GateState;
 use super::{Gate, GateRegistry};
 use crate::base::{Config, Error, Key, Result, Status, Token};
@@ -37,14 +37,14 @@ impl Gate {
     ///
     /// # Errors
     /// See [`Gate::hold_as`].
-    pub(in crate::node) fn campaign(
+    pub(in crate::node) fn campaign_for_group(
         &self,
         key: Key,
         ttl: Duration,
         metadata: &[u8],
         on_elected: ElectedCallback,
     ) -> Result<()> {
-        self.start_campaign(key, ttl, metadata, Some(on_elected))
+        self.start_campaign(key, ttl, metadata, OnGrant::Notify(on_elected))
     }
 
     /// Activates the lease granted under `token`: persists the epoch, then opens the gate.

@@ -70,8 +70,13 @@ fn campaign(gate: &Gate) -> Receiver<Token> {
 
 fn campaign_with_ttl(gate: &Gate, ttl: Duration) -> Receiver<Token> {
     let (sender, receiver) = mpsc::channel();
-    gate.campaign(lease_key(gate), ttl, b"", Arc::new(move |token| sender.send(token).unwrap()))
-        .unwrap();
+    gate.campaign_for_group(
+        lease_key(gate),
+        ttl,
+        b"",
+        Arc::new(move |token| sender.send(token).unwrap()),
+    )
+    .unwrap();
     receiver
 }
 
@@ -203,7 +208,7 @@ fn each_grant_is_reported_and_can_be_activated_in_callback() {
         sender.send(token).unwrap();
     });
     assert!(gate_slot.set(gate.clone()).is_ok());
-    gate.campaign(lease_key(&gate), TTL, b"", on_elected).unwrap();
+    gate.campaign_for_group(lease_key(&gate), TTL, b"", on_elected).unwrap();
     fixture.advance(10);
     let first = elected.try_recv().unwrap();
     assert_eq!(gate.enter().unwrap().epoch(), first.0);
@@ -267,7 +272,7 @@ fn open_gate_is_refreshed_while_another_gate_waits_for_a_stalled_disk() {
         let gate = fixture.node.gate(name, &Config::new()).unwrap();
         let (sender, elected) = mpsc::channel();
         let on_grant = Arc::new(move |token| sender.send(token).unwrap());
-        gate.campaign(lease_key(&gate), Duration::from_secs(10), b"", on_grant).unwrap();
+        gate.campaign_for_group(lease_key(&gate), Duration::from_secs(10), b"", on_grant).unwrap();
         fixture.node.step();
         [(gate, elected.recv_timeout(TIMEOUT).unwrap())]
     });

@@ -28,6 +28,17 @@ use crate::node::session::{AcquireId, Session};
 /// thread, with no gate mutex held.
 pub(in crate::node) type ElectedCallback = Arc<dyn Fn(Token) + Send + Sync>;
 
+/// What a campaign does with a grant.
+#[derive(Clone)]
+pub(super) enum OnGrant {
+    /// Opens the gate as soon as the epoch is durable.
+    Open,
+    /// Keeps the grant pending until the host accepts or declines it (see `handover`).
+    AskHost,
+    /// Passes the grant to a replica group (see `activation`).
+    Notify(ElectedCallback),
+}
+
 /// Retry delay after a transient failure.
 const RETRY_DELAY_NS: u64 = 100_000_000;
 
@@ -50,8 +61,7 @@ pub(super) struct GateCampaign {
     id: CampaignId,
     options: LockOptions,
     phase: CampaignPhase,
-    /// If `None`, a grant opens the gate automatically.
-    on_elected: Option<ElectedCallback>,
+    on_grant: OnGrant,
 }
 
 impl GateCampaign {
@@ -59,7 +69,7 @@ impl GateCampaign {
         key: Key,
         ttl: Duration,
         metadata: &[u8],
-        on_elected: Option<ElectedCallback>,
+        on_grant: OnGrant,
     ) -> Result<GateCampaign> {
         let options = LockOptions { ttl, metadata: metadata.to_vec(), ..LockOptions::default() };
         options.terms().check()?;
@@ -68,7 +78,7 @@ impl GateCampaign {
             id: CampaignId::default(),
             options,
             phase: CampaignPhase::Idle { retry_ns: 0 },
-            on_elected,
+            on_grant,
         })
     }
 
@@ -95,11 +105,20 @@ impl GateCampaign {
         }
     }
 
-    /// Records a grant. Returns the callback that must accept or decline it, or `None` if the gate
-    /// should open as soon as the epoch is durable.
-    pub(super) fn record_grant(&mut self, lease: GateLeaseEntry) -> Option<ElectedCallback> {
+    /// Records a grant. Returns what to do with it.
+    pub(super) fn record_grant(&mut self, lease: GateLeaseEntry) -> OnGrant {
         self.phase = CampaignPhase::Held { lease, activated: false };
-        self.on_elected.clone()
+        self.on_grant.clone()
+    }
+
+    /// Returns whether the host accepts or declines each grant.
+    pub(super) fn asks_host(&self) -> bool {
+        matches!(self.on_grant, OnGrant::AskHost)
+    }
+
+    /// Returns the grant's token if the gate has not opened under it yet.
+    pub(super) fn pending_token(&self) -> Option<Token> {
+        self.held_token().filter(|_| self.active_token().is_none())
     }
 
     /// Records that the gate has opened under the grant.
@@ -130,7 +149,7 @@ impl GateCampaign {
             id: CampaignId::default(),
             options: self.options.clone(),
             phase: std::mem::replace(&mut self.phase, CampaignPhase::Idle { retry_ns: 0 }),
-            on_elected: None,
+            on_grant: OnGrant::Open,
         })
     }
 

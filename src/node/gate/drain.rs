@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use super::handover::FINAL_RECORD_NEEDED;
 use super::state::GateState;
 use super::{Gate, GateRegistry};
 use crate::base::{Error, Result, Status};
@@ -61,6 +62,9 @@ impl Gate {
     /// Drains the gate and releases its lease. Unlike [`Gate::resign`], this keeps the campaign so
     /// that it can resume. A closed gate without a lease needs no drain.
     fn drain_and_release(&self, timeout: Duration) -> Result<()> {
+        if self.needs_final_record() {
+            return Err(Error::new(Status::Unsupported, FINAL_RECORD_NEEDED));
+        }
         if self.status().phase == GatePhase::Closed && self.lease_token().is_none() {
             self.state.release_idle_leases();
             if self.state.has_pending_releases() {

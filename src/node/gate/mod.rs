@@ -17,18 +17,20 @@ mod campaign;
 mod drain;
 mod epoch_writer;
 mod grace;
+mod handover;
 mod registry;
 mod state;
 mod switchover;
 mod watchdog;
 
+pub use self::handover::PendingGrant;
 pub(super) use self::registry::GateRegistry;
 pub(super) use self::switchover::{commands, execute_gate_op};
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::campaign::{ElectedCallback, GateCampaign};
+use self::campaign::{GateCampaign, OnGrant};
 use self::state::GateState;
 use super::context::NodeContext;
 use super::delivery::check_may_block;
@@ -39,7 +41,7 @@ use crate::base::sync::lock;
 use crate::base::{Config, Error, Key, NodeId, Result, Status, Token};
 use crate::gate::{
     ClockReading, DenialReason, GateEvent, GateMode, GateOptions, GateRef, GateSetup, GateStatus,
-    Heartbeat, HeartbeatRejection, HeartbeatReply, Permit, Publisher, WriteClass,
+    Heartbeat, HeartbeatRejection, HeartbeatReply, Permit, Publisher, SharedGate, WriteClass,
 };
 
 /// Decides whether this process may acknowledge a write. Thread-safe; clones share the gate.
@@ -107,6 +109,20 @@ impl Gate {
     /// lifetime of the process, and denies all writes after [`Gate::close`].
     pub fn cell(&self) -> GateRef {
         self.state.cell
+    }
+
+    /// Makes this process the *owner* of `shared`, whose workers can then write under this gate's
+    /// lease. Drains, grace periods and the status include the workers' permits. Ownership ends
+    /// when the gate is closed or the process exits; another process can then share its own gate.
+    ///
+    /// # Errors
+    /// - [`Status::Busy`] if `shared` has another owner.
+    /// - [`Status::Misuse`] if this gate is already shared.
+    /// - [`Status::Unsupported`] if the node has a virtual clock.
+    pub fn share(&self, shared: SharedGate) -> Result<()> {
+        self.context.check()?;
+        super::stores::record_shared_gate(&self.context.engine)?;
+        self.step(|publisher, now, events| publisher.share(shared, now, events))
     }
 
     /// Obtains a permit for a client write. Call [`Permit::finish`] once the write has taken
@@ -322,7 +338,7 @@ impl Gate {
     pub fn hold_as(&self, key: &[u8], ttl: Duration, metadata: &[u8]) -> Result<()> {
         self.context.check()?;
         self.state.session.check_lease_ttl("ttl", ttl)?;
-        self.start_campaign(Key::for_host(key)?, ttl, metadata, None)
+        self.start_campaign(Key::for_host(key)?, ttl, metadata, OnGrant::Open)
     }
 
     /// Returns the TTL for a host that specifies none: the default lock TTL, or the session's TTL
@@ -331,13 +347,12 @@ impl Gate {
         super::LockOptions::default().ttl.min(self.state.session.state.ttl())
     }
 
-    /// Starts a campaign. A grant is passed to `on_elected` if set, and otherwise opens the gate.
     fn start_campaign(
         &self,
         key: Key,
         ttl: Duration,
         metadata: &[u8],
-        on_elected: Option<ElectedCallback>,
+        on_grant: OnGrant,
     ) -> Result<()> {
         self.context.check()?;
         let service = self.context.engine.lock_service();
@@ -354,9 +369,9 @@ impl Gate {
                 "cannot attach metadata to a gate lease: the lock service does not store metadata",
             ));
         }
-        // Callers that pass `on_elected` track the lease holder themselves.
-        let is_watched = on_elected.is_none();
-        let campaign = GateCampaign::new(key, ttl, metadata, on_elected)?;
+        // A replica group tracks the lease holder itself.
+        let is_watched = !matches!(on_grant, OnGrant::Notify(_));
+        let campaign = GateCampaign::new(key, ttl, metadata, on_grant)?;
         let view = if is_watched {
             Some(LeaderView::new(&self.context.engine, &campaign.key)?)
         } else {

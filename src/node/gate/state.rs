@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, TryLockError};
 use std::time::Duration;
 
-use super::campaign::{CampaignId, GateCampaign};
+use super::campaign::{CampaignId, GateCampaign, OnGrant};
 use super::epoch_writer::EpochWriter;
 use super::grace::GracePeriods;
 use super::registry::{GateLeaseIndex, GateRegistry};
@@ -48,6 +48,10 @@ pub(in crate::node) struct GateState {
     changed: Condvar,
     waiters: AtomicU64,
     pub(super) campaign: Mutex<Option<GateCampaign>>,
+    /// Signaled when a grant becomes pending. Used with `campaign`.
+    pub(super) granted: Condvar,
+    /// Numbers the updates of the handover record, so that the ledger can ignore a delayed one.
+    pub(super) record_sequence: AtomicU64,
     /// Shared by all gates of the node.
     leases: Arc<GateLeaseIndex>,
     epoch_writer: Arc<EpochWriter>,
@@ -107,6 +111,8 @@ impl GateState {
             changed: Condvar::new(),
             waiters: AtomicU64::new(0),
             campaign: Mutex::default(),
+            granted: Condvar::new(),
+            record_sequence: AtomicU64::new(0),
             leases: registry.leases.clone(),
             epoch_writer: registry.epoch_writer.clone(),
             leader_view: Mutex::default(),
@@ -437,15 +443,16 @@ impl GateState {
             return false;
         }
         match campaign.record_grant(entry) {
-            None if self.context.epochs.is_on_disk() => {
+            OnGrant::Open if self.context.epochs.is_on_disk() => {
                 drop(slot);
                 self.epoch_writer.submit(self, token);
             }
-            None => {
+            OnGrant::Open => {
                 drop(slot);
                 self.open_with_stored_epoch(token, &Ok(()));
             }
-            Some(on_elected) => {
+            OnGrant::AskHost => self.granted.notify_all(),
+            OnGrant::Notify(on_elected) => {
                 drop(slot);
                 on_elected(token);
             }

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use super::handover::FINAL_RECORD_NEEDED;
 use super::{Gate, GateRegistry};
 use crate::base::sync::lock;
 use crate::base::text::truncated;
@@ -142,6 +143,9 @@ impl GateRegistry {
         let state = self.leases.gate_of(command.token);
         let state = state.ok_or_else(|| Error::new(Status::Closed, "the gate was closed"))?;
         let gate = Gate { context: context.clone(), registry: self.clone(), state };
+        if gate.needs_final_record() {
+            return Err(Error::new(Status::Unsupported, FINAL_RECORD_NEEDED));
+        }
         let to = match command.to.as_str() {
             "" => next_candidate(&gate.state.session, &command.lease_key)?,
             to => to.to_owned(),

@@ -141,7 +141,12 @@ impl ShardsCore {
             lock(&core.inputs).push(DriverInput::Elected(name.clone(), epoch));
             core.wake.raise();
         };
-        self.open_gate(group)?.campaign(key, self.options.lease_ttl(), b"", Arc::new(elected))
+        self.open_gate(group)?.campaign_for_group(
+            key,
+            self.options.lease_ttl(),
+            b"",
+            Arc::new(elected),
+        )
     }
 
     /// Notifies gates of epochs held by other nodes. Persists all the epochs in one commit.
