@@ -82,7 +82,7 @@ class NodeOptions(TypedDict, total=False):
     election_min_ms: int | None
     etcd: Addresses | None
     """Endpoints of an etcd cluster that stores this node's locks. https:// endpoints use
-    `tls_ca`, `tls_cert` and `tls_key`. Requires the cargo feature `etcd`.
+    `tls_ca`, `tls_cert` and `tls_key`.
     """
     etcd_prefix: str | None
     """Prefix of the lock keys in etcd."""

@@ -160,8 +160,7 @@ pub const SETTINGS: &[Setting] = &[
         value_type: SettingType::Text("http://host:port,..."),
         default: "",
         description: "Endpoints of an etcd cluster that stores this node's locks. https:// \
-                      endpoints use `tls_ca`, `tls_cert` and `tls_key`. Requires the cargo feature \
-                      `etcd`.",
+                      endpoints use `tls_ca`, `tls_cert` and `tls_key`.",
     },
     Setting {
         name: "etcd_prefix",

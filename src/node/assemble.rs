@@ -154,17 +154,14 @@ pub(super) fn configured_service(
     connect_etcd(config, &id).map(Some)
 }
 
-#[cfg(feature = "etcd")]
+#[cfg(feature = "cluster")]
 fn connect_etcd(config: &Config, id: &str) -> Result<Arc<dyn LockService>> {
     Ok(Arc::new(crate::plug::Etcd::connect(config, id)?))
 }
 
-#[cfg(not(feature = "etcd"))]
+#[cfg(not(feature = "cluster"))]
 fn connect_etcd(_config: &Config, _id: &str) -> Result<Arc<dyn LockService>> {
-    Err(Error::new(
-        crate::base::Status::Unsupported,
-        "cannot connect to etcd: this build has no etcd adapter; enable the cargo feature `etcd`",
-    ))
+    Err(Error::not_in_minimal_build("connect to etcd"))
 }
 
 /// Opens an engine backed by a lock service, and returns it with the node ID from that service.

@@ -7,14 +7,14 @@
 //!
 //! The capabilities are modelled on the driver characteristics of OpenStack's tooz.
 
-#[cfg(feature = "etcd")]
+#[cfg(feature = "cluster")]
 mod etcd;
 
 use std::time::Duration;
 
 use crate::base::{Error, Result, Status};
 
-#[cfg(feature = "etcd")]
+#[cfg(feature = "cluster")]
 pub use etcd::Etcd;
 
 /// Optional features of a lock service. All are off by default.
@@ -176,6 +176,35 @@ pub trait LockService: Send + Sync + 'static {
         let _ = (key, ttl, wait);
         Err(unsupported("acquire"))
     }
+
+    /// Returns the operations that [`crate::node::Gate::campaign`] needs, if the service has them.
+    fn handover(&self) -> Option<&dyn HandoverService> {
+        None
+    }
+}
+
+/// Handover records and preemption for the locks of a [`LockService`]. The same rules for timeouts
+/// and panics apply.
+pub trait HandoverService {
+    /// Returns the lock's handover record, which is empty if none was stored. Linearizable.
+    ///
+    /// # Errors
+    /// [`Status::Unavailable`].
+    fn record(&self, key: &[u8], timeout: Duration) -> Result<Vec<u8>>;
+
+    /// Stores the lock's handover record, which outlives the grant. An empty record deletes it.
+    /// Returns false, with no effect, if `token` does not match the current grant.
+    ///
+    /// # Errors
+    /// [`Status::Unavailable`] if the outcome is unknown.
+    fn set_record(&self, key: &[u8], token: u64, record: &[u8], timeout: Duration) -> Result<bool>;
+
+    /// Makes every later renewal of the grant `token` fail. The lock must stay with its holder
+    /// until the holder releases it or its TTL expires. Does nothing if the grant is not current.
+    ///
+    /// # Errors
+    /// [`Status::Unavailable`] if the outcome is unknown.
+    fn preempt(&self, key: &[u8], token: u64, timeout: Duration) -> Result<()>;
 }
 
 /// Creates a [`Status::Unsupported`] error for an operation that the service does not implement.

@@ -6,22 +6,25 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tenure::base::{Config, Status};
 use tenure::node::{Event, LockOptions, Node, Renew};
+use tenure::plug::{AcquireOutcome, Etcd, HandoverService, LockService};
 
 use crate::real_time::unique_address;
 use crate::waiting::{LIMIT, scaled, wait_until};
 
+/// One etcd member.
 struct Server {
     process: Child,
+    command: Command,
     address: String,
     _dir: tempfile::TempDir,
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        self.kill();
     }
 }
 
@@ -29,35 +32,106 @@ fn unique_url() -> String {
     format!("http://{}", unique_address())
 }
 
+fn config(endpoints: &str) -> Config {
+    let mut config = Config::new();
+    config.set("etcd", endpoints).unwrap();
+    config
+}
+
+/// Connects an adapter, and waits until etcd has a quorum.
+fn adapter(config: &Config, node: &str) -> Etcd {
+    let etcd = wait_until("etcd responds", || Etcd::connect(config, node).ok());
+    wait_until("etcd has a leader", || etcd.holder(b"probe", *LIMIT).is_ok());
+    etcd
+}
+
 impl Server {
-    /// Starts the `etcd` on `PATH` and waits until it responds.
-    fn start() -> Server {
+    /// Starts the `etcd` on `PATH` as the member `index` of the cluster with the URLs `peers`.
+    fn spawn(address: String, peers: &[String], index: usize, flags: &[String]) -> Server {
         let dir = tempfile::tempdir().unwrap();
-        let [address, peers] = [unique_url(), unique_url()];
+        let cluster: Vec<_> =
+            peers.iter().enumerate().map(|(i, url)| format!("m{i}={url}")).collect();
         let mut command = Command::new("etcd");
-        command.arg("--data-dir").arg(dir.path()).args([
-            "--listen-client-urls",
-            &address,
-            "--advertise-client-urls",
-            &address,
+        command.arg("--data-dir").arg(dir.path()).args(flags).args([
+            format!("--name=m{index}"),
+            format!("--listen-client-urls={address}"),
+            format!("--advertise-client-urls={address}"),
+            format!("--listen-peer-urls={}", peers[index]),
+            format!("--initial-advertise-peer-urls={}", peers[index]),
+            format!("--initial-cluster={}", cluster.join(",")),
         ]);
-        command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
-        command.args(["--initial-cluster", &format!("default={peers}")]);
         let process = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let process = process.unwrap_or_else(|error| {
             panic!("cannot start etcd: {error}; install it (Debian: etcd-server)")
         });
-        let server = Server { process, address, _dir: dir };
-        wait_until("etcd responds", || server.node("probe").is_ok());
+        Server { process, command, address, _dir: dir }
+    }
+
+    /// Starts a cluster of one member and waits until it responds.
+    fn start() -> Server {
+        let server = Server::spawn(unique_url(), &[unique_url()], 0, &[]);
+        server.adapter("probe");
         server
     }
 
+    /// Starts a cluster of three members, and returns them with settings that list all three.
+    fn start_three() -> (Vec<Server>, Config) {
+        let peers = [unique_url(), unique_url(), unique_url()];
+        let servers: Vec<_> = (0..3).map(|i| Server::spawn(unique_url(), &peers, i, &[])).collect();
+        servers.iter().for_each(|server| drop(server.adapter("probe")));
+        let addresses: Vec<_> = servers.iter().map(|server| server.address.as_str()).collect();
+        let config = config(&addresses.join(","));
+        (servers, config)
+    }
+
+    fn kill(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+
+    fn restart(&mut self) {
+        self.kill();
+        self.process = self.command.spawn().unwrap();
+    }
+
+    fn signal(&self, signal: libc::c_int) {
+        // SAFETY: `kill` has no memory effects, and the child has not been reaped.
+        assert_eq!(unsafe { libc::kill(self.process.id().try_into().unwrap(), signal) }, 0);
+    }
+
+    fn adapter(&self, node: &str) -> Etcd {
+        adapter(&config(&self.address), node)
+    }
+
     fn node(&self, id: &str) -> tenure::base::Result<Node> {
-        let mut config = Config::new();
-        config.set("etcd", &self.address)?;
+        let mut config = config(&self.address);
         config.set("node_id", id)?;
         config.set("session_ttl_ms", &scaled(Duration::from_secs(10)).as_millis().to_string())?;
         Node::open(&config)
+    }
+
+    /// Runs `etcdctl` and returns the words of its output.
+    fn etcdctl(&self, arguments: &[&str]) -> Vec<String> {
+        let mut command = Command::new("etcdctl");
+        command.args(["--command-timeout=60s", "--dial-timeout=60s", "--endpoints", &self.address]);
+        let output = command.args(arguments).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap().split_whitespace().map(str::to_owned).collect()
+    }
+
+    /// Returns Tenure's keys, oldest first.
+    fn keys(&self) -> Vec<String> {
+        self.etcdctl(&["get", "--prefix", "--keys-only", "--sort-by=CREATE", "tenure/locks/"])
+    }
+}
+
+/// A TTL that does not expire during a test.
+const LONG_TTL: Duration = Duration::from_secs(3600);
+
+fn token(outcome: tenure::base::Result<AcquireOutcome>) -> u64 {
+    match outcome.unwrap() {
+        AcquireOutcome::Acquired { token } => token,
+        held => panic!("the lock was not acquired: {held:?}"),
     }
 }
 
@@ -157,7 +231,7 @@ fn waiters_on_three_nodes_are_served_in_order() {
             session.release(b"k", token).unwrap();
         }));
         // Each waiter has its own etcd key next to the holder's.
-        wait_until("the waiter is queued", || count_keys(&server) == i as i64 + 1);
+        wait_until("the waiter is queued", || server.keys().len() == i + 1);
     }
     nodes[0].session().release(b"k", held).unwrap();
     for waiter in waiters {
@@ -189,20 +263,10 @@ fn waiters_on_three_nodes_are_served_in_order() {
         worker.join().unwrap();
     }
     assert_eq!((max_inside.load(SeqCst), turns.load(SeqCst)), (1, 30));
-    wait_until("all etcd keys are deleted", || count_keys(&server) == 0);
+    wait_until("all etcd keys are deleted", || server.keys().is_empty());
     for node in &nodes {
         node.close(*LIMIT).unwrap();
     }
-}
-
-/// Counts the lock keys in etcd.
-fn count_keys(server: &Server) -> i64 {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
-        let mut client = etcd_client::Client::connect([&server.address], None).await.unwrap();
-        let options = etcd_client::GetOptions::new().with_prefix().with_count_only();
-        client.get("tenure/locks/", Some(options)).await.unwrap().count()
-    })
 }
 
 #[test]
@@ -215,8 +279,7 @@ fn gate_closes_within_its_ttl_when_etcd_dies() {
     gate.hold(b"lease", ttl).unwrap();
     let epoch = wait_until("the gate opens", || gate.check().ok());
     assert_eq!(node.session().holder(b"lease").unwrap().unwrap().token.0, epoch);
-    server.process.kill().unwrap();
-    server.process.wait().unwrap();
+    server.kill();
     let killed_at = Instant::now();
     // The time is read before each check, so that a pause of this thread cannot inflate it.
     let mut open = killed_at;
@@ -236,11 +299,217 @@ fn gate_closes_within_its_ttl_when_etcd_dies() {
 }
 
 #[test]
-#[ignore = "needs etcd; run by make test-etcd"]
-fn unreachable_server_is_reported() {
-    let mut config = Config::new();
-    config.set("etcd", &unique_url()).unwrap();
-    let error = Node::open(&config).err().unwrap();
+fn error_names_every_unreachable_endpoint() {
+    let urls = [unique_url(), unique_url()];
+    let error = Node::open(&config(&urls.join(","))).err().unwrap();
     assert_eq!(error.status(), Status::Unavailable);
-    assert!(error.message().starts_with("etcd: "), "{error}");
+    for url in urls {
+        assert!(error.message().contains(&format!("{url}: Connection refused")), "{error}");
+    }
+}
+
+#[test]
+fn inconsistent_settings_are_rejected() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let cases: [(&str, &[&str], &str); 6] = [
+        ("https://db:2379", &[], "requires tls_ca"),
+        ("http://db:2379", &["tls_ca"], "is not encrypted"),
+        ("https://db:2379", &["tls_ca", "tls_cert"], "requires tls_key"),
+        ("https://db:2379", &["tls_ca", "tls_cert", "tls_key"], "cannot be used with"),
+        ("ftp://db:2379", &[], "must start with"),
+        ("http://db:2379,", &[], "is not a valid URL"),
+    ];
+    for (endpoints, files, cause) in cases {
+        let mut config = config(endpoints);
+        for name in files {
+            config.set(name, file.path().to_str().unwrap()).unwrap();
+        }
+        let error = Etcd::connect(&config, "a").unwrap_err();
+        assert_eq!(error.status(), Status::InvalidArgument, "{error}");
+        assert!(error.message().contains(cause), "{error}");
+    }
+}
+
+#[test]
+#[ignore = "needs etcd; run by make test-etcd"]
+fn record_outlives_the_grant_and_only_the_holder_writes_it() {
+    let server = Server::start();
+    let (a, b) = (server.adapter("a"), server.adapter("b"));
+    let handover = a.handover().unwrap();
+    assert_eq!(handover.record(b"pg/main", *LIMIT).unwrap(), b"");
+    let first = token(a.try_acquire(b"pg/main", LONG_TTL, *LIMIT));
+    assert!(!a.set_record(b"pg/main", first + 1, b"wrong token", *LIMIT).unwrap());
+    assert!(a.set_record(b"pg/main", first, b"old", *LIMIT).unwrap());
+    assert!(a.set_record(b"pg/main", first, b"\x00\xff", *LIMIT).unwrap());
+    assert!(a.renew(b"pg/main", first, LONG_TTL, *LIMIT).unwrap());
+    assert!(a.release(b"pg/main", first, *LIMIT).unwrap());
+    assert_eq!(server.keys(), ["tenure/locks/pg%2Fmain@handover"]);
+    for name in [&b"pg"[..], b"pg/main", b"pg/main@handover"] {
+        assert_eq!(b.holder(name, *LIMIT).unwrap(), None);
+    }
+
+    let second = token(b.try_acquire(b"pg/main", LONG_TTL, *LIMIT));
+    assert!(!a.set_record(b"pg/main", first, b"stale", *LIMIT).unwrap());
+    assert_eq!(b.record(b"pg/main", *LIMIT).unwrap(), b"\x00\xff");
+    assert!(b.set_record(b"pg/main", second, b"", *LIMIT).unwrap());
+    assert!(b.release(b"pg/main", second, *LIMIT).unwrap());
+    assert!(server.keys().is_empty());
+}
+
+#[test]
+#[ignore = "needs etcd; run by make test-etcd"]
+fn preempted_holder_keeps_the_lock_until_it_releases() {
+    let server = Server::start();
+    let (a, b) = (server.adapter("a"), server.adapter("b"));
+    let first = token(a.try_acquire(b"k", LONG_TTL, *LIMIT));
+    b.preempt(b"k", first + 1, *LIMIT).unwrap();
+    assert!(a.renew(b"k", first, LONG_TTL, *LIMIT).unwrap());
+    for _ in 0..2 {
+        b.preempt(b"k", first, *LIMIT).unwrap();
+    }
+    assert!(a.set_record(b"k", first, b"drained", *LIMIT).unwrap());
+    for ttl in [LONG_TTL, 2 * LONG_TTL] {
+        assert!(!a.renew(b"k", first, ttl, *LIMIT).unwrap());
+    }
+    let holder = b.holder(b"k", *LIMIT).unwrap().unwrap();
+    assert_eq!((holder.node.as_str(), holder.token), ("a", first));
+    assert!(a.release(b"k", first, *LIMIT).unwrap());
+
+    let second = token(a.try_acquire(b"k", LONG_TTL, *LIMIT));
+    b.preempt(b"k", first, *LIMIT).unwrap();
+    assert!(a.renew(b"k", second, LONG_TTL, *LIMIT).unwrap());
+}
+
+#[test]
+#[ignore = "needs etcd; run by make test-etcd"]
+fn preempted_lease_expires_although_the_holder_keeps_renewing() {
+    let server = Server::start();
+    let (a, b) = (server.adapter("a"), server.adapter("b"));
+    let ttl = scaled(Duration::from_secs(3));
+    let held = token(a.try_acquire(b"k", ttl, *LIMIT));
+    b.preempt(b"k", held, *LIMIT).unwrap();
+    wait_until("the lease expires", || {
+        assert!(!a.renew(b"k", held, ttl, *LIMIT).unwrap());
+        b.holder(b"k", *LIMIT).unwrap().is_none()
+    });
+}
+
+#[test]
+#[ignore = "needs etcd; run by make test-etcd"]
+fn waiter_queues_again_after_its_lease_expires() {
+    let server = Server::start();
+    let (a, b) = (server.adapter("a"), server.adapter("b"));
+    let first = token(a.try_acquire(b"k", LONG_TTL, *LIMIT));
+    let ttl = scaled(Duration::from_secs(3));
+    let timed_out = b.acquire(b"k", ttl, Duration::from_millis(50)).unwrap();
+    assert_eq!((timed_out, server.keys().len()), (AcquireOutcome::Held { token: first }, 1));
+
+    let waiter = thread::spawn(move || token(b.acquire(b"k", ttl, *LIMIT)));
+    let key = wait_until("the waiter is queued", || server.keys().get(1).cloned());
+    server.etcdctl(&["lease", "revoke", key.strip_prefix("tenure/locks/k/").unwrap()]);
+    wait_until("the waiter is queued again", || server.keys().len() == 2);
+    assert!(a.release(b"k", first, *LIMIT).unwrap());
+    assert!(waiter.join().unwrap() > first);
+}
+
+#[test]
+#[ignore = "needs etcd; run by make test-etcd"]
+fn release_wakes_the_waiter_before_its_next_keep_alive() {
+    let server = Server::start();
+    let (a, b) = (server.adapter("a"), server.adapter("b"));
+    let first = token(a.try_acquire(b"k", LONG_TTL, *LIMIT));
+    let waiter = thread::spawn(move || token(b.acquire(b"k", LONG_TTL, *LIMIT)));
+    wait_until("the waiter is queued", || server.keys().len() == 2);
+    assert!(a.release(b"k", first, *LIMIT).unwrap());
+    assert!(waiter.join().unwrap() > first);
+}
+
+#[test]
+#[ignore = "needs etcd; run by make test-etcd"]
+fn grant_survives_an_etcd_restart() {
+    let mut server = Server::start();
+    let a = server.adapter("a");
+    let held = token(a.try_acquire(b"k", LONG_TTL, *LIMIT));
+    server.restart();
+    assert!(wait_until("etcd responds", || a.renew(b"k", held, LONG_TTL, *LIMIT).ok()));
+    assert!(a.release(b"k", held, *LIMIT).unwrap());
+}
+
+#[test]
+#[ignore = "needs etcd; run by make test-etcd"]
+fn every_call_succeeds_while_one_of_three_members_is_down() {
+    let (mut servers, config) = Server::start_three();
+    let a = adapter(&config, "a");
+    let held = token(a.try_acquire(b"k", LONG_TTL, *LIMIT));
+    let use_cluster = |round: u8| {
+        assert!(a.renew(b"k", held, LONG_TTL, *LIMIT).unwrap());
+        assert!(a.set_record(b"k", held, &[round], *LIMIT).unwrap());
+        let b = Etcd::connect(&config, "b").unwrap();
+        assert_eq!(b.record(b"k", *LIMIT).unwrap(), [round]);
+        let other = token(b.acquire(&[round], LONG_TTL, *LIMIT));
+        assert!(b.release(&[round], other, *LIMIT).unwrap());
+    };
+    // A stopped process accepts connections and never responds, like a partitioned member. Stopping
+    // each member in turn also stops the leader.
+    for (round, server) in (0..).zip(&servers) {
+        server.signal(libc::SIGSTOP);
+        use_cluster(round);
+        server.signal(libc::SIGCONT);
+        server.adapter("probe");
+    }
+    servers[0].kill();
+    use_cluster(3);
+}
+
+#[test]
+#[ignore = "needs etcd; run by make test-etcd"]
+fn calls_with_short_timeouts_leave_an_unresponsive_member() {
+    let (servers, config) = Server::start_three();
+    let a = adapter(&config, "a");
+    servers[0].signal(libc::SIGSTOP);
+    wait_until("a call succeeds", || a.holder(b"k", Duration::from_millis(150)).is_ok());
+}
+
+#[test]
+#[ignore = "needs etcd; run by make test-etcd"]
+fn mutual_tls_verifies_both_sides() {
+    let dir = tempfile::tempdir().unwrap();
+    let write = |name: &str, pem: String| {
+        let path = dir.path().join(name);
+        std::fs::write(&path, pem).unwrap();
+        path.to_str().unwrap().to_owned()
+    };
+    let new_ca = || {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.distinguished_name.push(DnType::CommonName, "test CA");
+        CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+    };
+    let (address, issuer, key) = (unique_address(), new_ca(), KeyPair::generate().unwrap());
+    let host = address.split(':').next().unwrap().to_owned();
+    let certificate = CertificateParams::new([host]).unwrap().signed_by(&key, &issuer).unwrap();
+    let (ca, other_ca) = (write("ca", issuer.pem()), write("other", new_ca().pem()));
+    let (cert, key) = (write("cert", certificate.pem()), write("key", key.serialize_pem()));
+    let flags = [
+        "--client-cert-auth".to_owned(),
+        format!("--trusted-ca-file={ca}"),
+        format!("--cert-file={cert}"),
+        format!("--key-file={key}"),
+    ];
+    let server = Server::spawn(format!("https://{address}"), &[unique_url()], 0, &flags);
+
+    let mut config = config(&server.address);
+    config.set("tls_ca", &ca).unwrap();
+    let anonymous = config.clone();
+    config.set("tls_cert", &cert).unwrap();
+    config.set("tls_key", &key).unwrap();
+    adapter(&config, "probe");
+    let node = Node::open(&config).unwrap();
+    node.session().try_acquire_token(b"k", &LockOptions::default()).unwrap();
+    node.close(*LIMIT).unwrap();
+
+    assert_eq!(Node::open(&anonymous).err().unwrap().status(), Status::Unavailable);
+    config.set("tls_ca", &other_ca).unwrap();
+    let error = Node::open(&config).err().unwrap();
+    assert!(error.message().contains("invalid peer certificate"), "{error}");
 }

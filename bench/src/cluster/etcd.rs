@@ -4,9 +4,18 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use etcd_client::{Client, Compare, CompareOp, GetOptions, LockOptions, PutOptions, Txn, TxnOp};
+use http::uri::PathAndQuery;
+use prost::Message;
+use tokio::sync::mpsc;
 use tokio::task::{JoinSet, LocalSet};
+use tonic::Request;
+use tonic::transport::{Channel, Endpoint};
+use tonic_prost::ProstCodec;
 
+use super::etcd_rpc::{
+    Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseResponse,
+    PutRequest, RangeRequest, RequestOp, ResponseHeader, TxnRequest, UnaryRequest, ready, unary,
+};
 use super::servers::{Etcd, Servers};
 use super::stats::WorkloadStats;
 use super::{BenchResult, bench_error, latencies};
@@ -14,12 +23,73 @@ use super::{BenchResult, bench_error, latencies};
 const TIMEOUT: Duration = Duration::from_secs(60);
 const TTL_S: i64 = 60;
 
+// The methods below are used only by the benchmarks.
+
+impl UnaryRequest for DeleteRangeRequest {
+    const PATH: &'static str = "/etcdserverpb.KV/DeleteRange";
+    type Response = ();
+}
+
+#[derive(Clone, Message)]
+struct LockRequest {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(int64, tag = "2")]
+    lease: i64,
+}
+
+#[derive(Clone, Message)]
+struct LockResponse {
+    #[prost(bytes = "vec", tag = "2")]
+    key: Vec<u8>,
+}
+
+impl UnaryRequest for LockRequest {
+    const PATH: &'static str = "/v3lockpb.Lock/Lock";
+    type Response = LockResponse;
+}
+
+#[derive(Clone, Message)]
+struct UnlockRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    key: Vec<u8>,
+}
+
+impl UnaryRequest for UnlockRequest {
+    const PATH: &'static str = "/v3lockpb.Lock/Unlock";
+    type Response = ();
+}
+
+#[derive(Clone, Message)]
+struct StatusRequest {}
+
+#[derive(Clone, Message)]
+struct StatusResponse {
+    #[prost(message, optional, tag = "1")]
+    header: Option<ResponseHeader>,
+    #[prost(uint64, tag = "4")]
+    leader: u64,
+}
+
+impl UnaryRequest for StatusRequest {
+    const PATH: &'static str = "/etcdserverpb.Maintenance/Status";
+    type Response = StatusResponse;
+}
+
+fn connect(address: &str) -> BenchResult<Channel> {
+    Ok(Endpoint::from_shared(address.to_owned())?.connect_lazy())
+}
+
+async fn grant_lease(client: &Channel) -> BenchResult<i64> {
+    Ok(unary(client.clone(), LeaseGrantRequest { ttl: TTL_S }).await?.id)
+}
+
 /// Waits until every server serves a linearizable read.
 pub async fn wait_ready(etcd: &Etcd) -> BenchResult<()> {
     let start = Instant::now();
     for address in &etcd.addresses {
         loop {
-            let request = async { Client::connect([address], None).await?.get("up", None).await };
+            let request = unary(connect(address)?, RangeRequest::key("up"));
             match tokio::time::timeout(Duration::from_secs(1), request).await {
                 Ok(Ok(_)) => break,
                 _ if start.elapsed() > TIMEOUT => {
@@ -32,18 +102,18 @@ pub async fn wait_ready(etcd: &Etcd) -> BenchResult<()> {
     Ok(())
 }
 
-async fn clients(etcd: &Etcd, count: usize, own_lease: bool) -> BenchResult<Vec<(Client, i64)>> {
+async fn clients(etcd: &Etcd, count: usize, own_lease: bool) -> BenchResult<Vec<(Channel, i64)>> {
     let mut shared = Vec::new();
     for i in 0..count.min(8) {
-        let mut client = Client::connect([&etcd.addresses[i % 3]], None).await?;
-        let lease = client.lease_grant(TTL_S, None).await?.id();
+        let client = connect(&etcd.addresses[i % 3])?;
+        let lease = grant_lease(&client).await?;
         shared.push((client, lease));
     }
     let mut leased = Vec::new();
     for i in 0..count {
-        let (mut client, mut lease) = shared[i % shared.len()].clone();
+        let (client, mut lease) = shared[i % shared.len()].clone();
         if own_lease {
-            lease = client.lease_grant(TTL_S, None).await?.id();
+            lease = grant_lease(&client).await?;
         }
         leased.push((client, lease));
     }
@@ -51,11 +121,9 @@ async fn clients(etcd: &Etcd, count: usize, own_lease: bool) -> BenchResult<Vec<
 }
 
 /// Builds a transaction that creates the key only if it does not exist.
-fn put_if_absent(key: &str, lease: Option<i64>) -> Txn {
-    let options = lease.map(|l| PutOptions::new().with_lease(l));
-    Txn::new()
-        .when([Compare::create_revision(key, CompareOp::Equal, 0)])
-        .and_then([TxnOp::put(key, "owner-00", options)])
+fn put_if_absent(key: &str, lease: Option<i64>) -> TxnRequest {
+    let put = PutRequest { lease: lease.unwrap_or(0), ..PutRequest::new(key, "owner-00") };
+    TxnRequest::when(Compare::created_at(key, 0), [RequestOp::set(put)])
 }
 
 pub async fn pairs(etcd: &Etcd, count: usize, seconds: f64) -> BenchResult<WorkloadStats> {
@@ -64,16 +132,16 @@ pub async fn pairs(etcd: &Etcd, count: usize, seconds: f64) -> BenchResult<Workl
     let (start, duration) = (Instant::now(), Duration::from_secs_f64(seconds));
     let mut tasks = JoinSet::new();
     let local = LocalSet::new();
-    for (i, (mut client, lease)) in connections.into_iter().enumerate() {
+    for (i, (client, lease)) in connections.into_iter().enumerate() {
         tasks.spawn_local_on(
             async move {
                 let (key, mut latencies_ns) = (format!("bench/{i}"), Vec::new());
                 while start.elapsed() < duration {
                     let pair_start = Instant::now();
-                    if !client.txn(put_if_absent(&key, Some(lease))).await?.succeeded() {
+                    if !unary(client.clone(), put_if_absent(&key, Some(lease))).await?.succeeded {
                         return Err(bench_error("cannot acquire etcd lock: key exists"));
                     }
-                    client.delete(key.as_str(), None).await?;
+                    unary(client.clone(), DeleteRangeRequest { key: key.clone().into() }).await?;
                     latencies_ns.push(pair_start.elapsed().as_nanos() as u64);
                 }
                 Ok(latencies_ns)
@@ -112,18 +180,15 @@ pub async fn handoff(etcd: &Etcd, waiters: usize, count: u64) -> BenchResult<Wor
     let latencies_ns = Rc::new(RefCell::new(Vec::new()));
     let mut tasks = JoinSet::new();
     let local = LocalSet::new();
-    for (mut client, lease) in connections {
+    for (client, lease) in connections {
         let (key, released, completed, latencies_ns) =
             (key.clone(), released.clone(), completed.clone(), latencies_ns.clone());
         tasks.spawn_local_on(
             async move {
                 let now = || base.elapsed().as_nanos() as u64;
                 while completed.get() < count + 20 {
-                    let lock_key = client
-                        .lock(key.as_str(), Some(LockOptions::new().with_lease(lease)))
-                        .await?
-                        .key()
-                        .to_vec();
+                    let lock_key =
+                        unary(client.clone(), LockRequest { name: key.clone(), lease }).await?.key;
                     let (acquired_at, released_at) = (now(), released.replace(0));
                     completed.set(completed.get() + 1);
                     if completed.get() > 20 && released_at != 0 {
@@ -131,7 +196,7 @@ pub async fn handoff(etcd: &Etcd, waiters: usize, count: u64) -> BenchResult<Wor
                     }
                     tokio::time::sleep(Duration::from_millis(5)).await;
                     released.set(now());
-                    client.unlock(lock_key).await?;
+                    unary(client.clone(), UnlockRequest { key: lock_key }).await?;
                     while released.get() != 0 && completed.get() < count + 20 {
                         tokio::time::sleep(Duration::from_millis(1)).await;
                     }
@@ -150,18 +215,27 @@ pub async fn renewals(etcd: &Etcd, count: usize, seconds: f64) -> BenchResult<f6
     let (start, duration) = (Instant::now(), Duration::from_secs_f64(seconds));
     let mut tasks = JoinSet::new();
     let local = LocalSet::new();
-    for (mut client, lease) in connections {
+    for (client, lease) in connections {
         tasks.spawn_local_on(
             async move {
-                let ((mut keeper, mut responses), mut latencies_ns) =
-                    (client.lease_keep_alive(lease).await?, Vec::new());
+                // All renewals of a lease share one stream, as in etcd's own client. etcd sends
+                // the response headers only after the first request.
+                let (keeper, mut queue) = mpsc::unbounded_channel();
+                keeper.send(LeaseKeepAliveRequest { id: lease })?;
+                let requests = futures_util::stream::poll_fn(move |cx| queue.poll_recv(cx));
+                let path = PathAndQuery::from_static(LeaseKeepAliveRequest::PATH);
+                let codec = ProstCodec::<_, LeaseResponse>::default();
+                let mut grpc = ready(client).await?;
+                let mut responses =
+                    grpc.streaming(Request::new(requests), path, codec).await?.into_inner();
+                let mut latencies_ns = Vec::new();
                 while start.elapsed() < duration {
-                    keeper.keep_alive().await?;
                     responses
                         .message()
                         .await?
                         .ok_or_else(|| bench_error("keep-alive stream closed"))?;
                     latencies_ns.push(0);
+                    keeper.send(LeaseKeepAliveRequest { id: lease })?;
                 }
                 Ok(latencies_ns)
             },
@@ -175,16 +249,17 @@ pub async fn renewals(etcd: &Etcd, count: usize, seconds: f64) -> BenchResult<f6
 pub async fn fill(etcd: &Etcd, keys: u64) -> BenchResult<()> {
     let mut tasks = JoinSet::new();
     let local = LocalSet::new();
-    for (i, (mut client, _)) in clients(etcd, 8, false).await?.into_iter().enumerate() {
+    for (i, (client, _)) in clients(etcd, 8, false).await?.into_iter().enumerate() {
         tasks.spawn_local_on(
             async move {
                 let own_keys: Vec<u64> = (i as u64..keys).step_by(8).collect();
                 for chunk in own_keys.chunks(100) {
-                    let puts: Vec<TxnOp> = chunk
+                    let success = chunk
                         .iter()
-                        .map(|k| TxnOp::put(format!("held-lock-{k:09}"), "owner-00-owner-0", None))
+                        .map(|k| PutRequest::new(format!("held-lock-{k:09}"), "owner-00-owner-0"))
+                        .map(RequestOp::set)
                         .collect();
-                    client.txn(Txn::new().and_then(puts)).await?;
+                    unary(client.clone(), TxnRequest { success, ..TxnRequest::default() }).await?;
                 }
                 Ok(Vec::new())
             },
@@ -195,10 +270,8 @@ pub async fn fill(etcd: &Etcd, keys: u64) -> BenchResult<()> {
 }
 
 pub async fn check_keys_exist(etcd: &Etcd) -> BenchResult<()> {
-    let mut client = Client::connect([&etcd.addresses[0]], None).await?;
-    let response =
-        client.get("held-lock-", Some(GetOptions::new().with_prefix().with_count_only())).await?;
-    if response.count() == 0 {
+    let request = RangeRequest { count_only: true, ..RangeRequest::prefix("held-lock-") };
+    if unary(connect(&etcd.addresses[0])?, request).await?.count == 0 {
         Err(bench_error("etcd lost its keys in the restart"))
     } else {
         Ok(())
@@ -209,17 +282,17 @@ pub async fn check_keys_exist(etcd: &Etcd) -> BenchResult<()> {
 pub async fn failover_ms(etcd: &mut Etcd, signal: &str) -> BenchResult<f64> {
     let (mut clients, mut leader) = (Vec::new(), None);
     for (i, address) in etcd.addresses.iter().enumerate() {
-        let mut client = Client::connect([address], None).await?;
-        let status = client.status().await?;
-        if status.header().is_some_and(|h| h.member_id() == status.leader()) {
+        let client = connect(address)?;
+        let status = unary(client.clone(), StatusRequest {}).await?;
+        if status.header.is_some_and(|h| h.member_id == status.leader) {
             leader = Some(i);
         }
         clients.push(client);
     }
     let leader = leader.ok_or_else(|| bench_error("etcd has no leader"))?;
-    let mut follower = clients.swap_remove((leader + 1) % 3);
+    let follower = clients.swap_remove((leader + 1) % 3);
     for i in 0..20 {
-        follower.txn(put_if_absent(&format!("warm-{i}"), None)).await?;
+        unary(follower.clone(), put_if_absent(&format!("warm-{i}"), None)).await?;
     }
     tokio::time::sleep(Duration::from_millis(500)).await;
     let start = Instant::now();
@@ -227,12 +300,11 @@ pub async fn failover_ms(etcd: &mut Etcd, signal: &str) -> BenchResult<f64> {
     for attempt in 0.. {
         // Each attempt has a short timeout, because a request sent to the old leader may hang.
         let mut tasks = JoinSet::new();
-        let mut client = follower.clone();
+        let client = follower.clone();
         tasks.spawn(async move {
-            client
-                .txn(put_if_absent(&format!("after-{attempt}"), None))
+            unary(client, put_if_absent(&format!("after-{attempt}"), None))
                 .await
-                .is_ok_and(|t| t.succeeded())
+                .is_ok_and(|t| t.succeeded)
         });
         if let Ok(Some(Ok(true))) =
             tokio::time::timeout(Duration::from_millis(50), tasks.join_next()).await

@@ -3,6 +3,9 @@
 //! All servers are child processes and are measured alternately. Results are medians of the rounds.
 
 mod etcd;
+#[allow(dead_code, reason = "the benchmarks use only some of the messages")]
+#[path = "../../../src/plug/etcd/rpc.rs"]
+mod etcd_rpc;
 pub mod member;
 mod ours;
 mod servers;

@@ -7,20 +7,34 @@ from pathlib import Path
 
 import pytest
 
+import tenure
+from etcdserver import etcd
 from native import built, compile_program, install, run
 from paths import DEV_BUILD, DIST_BUILD, MINIMAL_BUILD, ROOT
+from waiting import LIMIT
 
 DEV = pytest.mark.suite("integration")
 DIST = pytest.mark.suite("dist")
 
 OPEN_ETCD_NODE = """
 #include "common.h"
-int main(void) {
+int main(int argc, char **argv) {
   tenure_node node;
-  const tenure_node_opts *config = configured("etcd = http://127.0.0.1:2379");
   tenure_error error;
-  CHECK(tenure_node_open(config, &node, &error) == TENURE_ERR_UNSUPPORTED);
-  puts(error.message);
+  CHECK(argc == 2);
+  if (tenure_node_open(configured("etcd = %s", argv[1]), &node, &error) != TENURE_OK) {
+    puts(error.message);
+    return 0;
+  }
+  tenure_session session;
+  uint64_t token;
+  OK(tenure_node_session(node, &session, err));
+  CHECK_STATUS(TENURE_ERR_BUSY,
+               tenure_session_try_acquire(session, text("taken"), NULL, &token, err));
+  OK(tenure_session_try_acquire(session, text("free"), NULL, &token, err));
+  printf("%" PRIu64, token);
+  OK(tenure_node_close(node, 60000, err));
+  tenure_node_free(node);
   return 0;
 }
 """
@@ -65,10 +79,27 @@ def test_library_needs_only_system_libraries_and_is_never_unloaded(build: Path) 
     assert "NODELETE" in dynamic
 
 
-@DIST
-def test_build_without_etcd_rejects_the_etcd_setting(tmp_path: Path) -> None:
-    prefix = install(tmp_path / "prefix", library(DIST_BUILD).parent)
-    source = tmp_path / "etcd.c"
+def run_on_etcd(build: Path, root: Path, endpoint: str) -> str:
+    prefix = install(root / "prefix", library(build).parent)
+    source = root / "etcd.c"
     source.write_text(OPEN_ETCD_NODE)
-    program = compile_program(prefix, [str(source)], tmp_path / "etcd", f"-I{ROOT}/tests/c")
-    assert run([program]).stdout.startswith("cannot connect to etcd: ")
+    program = compile_program(prefix, [str(source)], root / "program", f"-I{ROOT}/tests/c")
+    return run([program, endpoint]).stdout
+
+
+@pytest.mark.parametrize(
+    "build",
+    [pytest.param(DEV_BUILD, id="dev", marks=DEV), pytest.param(DIST_BUILD, id="dist", marks=DIST)],
+)
+def test_library_keeps_its_locks_in_etcd(build: Path, tmp_path: Path) -> None:
+    with etcd(tmp_path) as endpoint, tenure.Node(etcd=endpoint) as node:
+        with node.lock("taken", ttl=LIMIT) as earlier:
+            token = int(run_on_etcd(build, tmp_path, endpoint))
+        with node.lock("free", timeout=LIMIT) as later:
+            assert earlier.token < token < later.token
+
+
+@DIST
+def test_minimal_build_rejects_the_etcd_setting(tmp_path: Path) -> None:
+    output = run_on_etcd(MINIMAL_BUILD, tmp_path, "http://127.0.0.1:2379")
+    assert output.startswith("cannot connect to etcd: this is the minimal build")

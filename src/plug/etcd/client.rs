@@ -1,0 +1,198 @@
+//! Connections to the members of an etcd cluster, with failover between them.
+//!
+//! A request goes to the member that responded last. If that member fails, or is slow to respond,
+//! the request is also sent to the next member, and the first response wins. These are the hedged
+//! requests of Dean and Barroso, "The Tail at Scale". Unlike a timeout per attempt, hedging
+//! bypasses a partitioned member quickly and still lets a slow cluster complete the request.
+//!
+//! etcd may therefore execute a request more than once, even after the caller has received a
+//! response. Every request must be safe under such duplicates.
+
+use std::error::Error as _;
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use tonic::Code;
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+
+use super::rpc::{self, UnaryRequest};
+use crate::base::{Config, Error, Result, Status};
+
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay before the first hedged attempt. It doubles with each further attempt.
+const HEDGE_DELAY: Duration = Duration::from_millis(200);
+/// Interval and timeout of the HTTP/2 pings that detect a dead connection. By default, etcd
+/// disconnects a client that pings more often than every 5 s.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A client of one etcd cluster. Clones share their connections.
+#[derive(Clone)]
+pub(super) struct EtcdClient {
+    /// The URL and connection of each member. Never empty.
+    members: Arc<[(String, Channel)]>,
+    /// Index of the member that receives the first attempt.
+    preferred: Arc<AtomicUsize>,
+}
+
+/// On drop, stops preferring the member `index`. A caller whose timeout is shorter than
+/// [`HEDGE_DELAY`] would otherwise send every retry to the same unreachable member.
+struct RotateOnDrop<'a> {
+    client: &'a EtcdClient,
+    index: usize,
+}
+
+impl Drop for RotateOnDrop<'_> {
+    fn drop(&mut self) {
+        let next = (self.index + 1) % self.client.members.len();
+        let _ = self.client.preferred.compare_exchange(self.index, next, Relaxed, Relaxed);
+    }
+}
+
+impl EtcdClient {
+    /// Creates a client that connects on first use, and reconnects after a failure. Must be called
+    /// inside the runtime.
+    pub(super) fn new(endpoints: &[Endpoint]) -> EtcdClient {
+        let members = endpoints.iter().map(|endpoint| {
+            let url = endpoint.uri().to_string();
+            (url.trim_end_matches('/').to_owned(), endpoint.connect_lazy())
+        });
+        EtcdClient { members: members.collect(), preferred: Arc::default() }
+    }
+
+    /// Returns the connection to the member that responded last.
+    pub(super) fn preferred_channel(&self) -> Channel {
+        self.members[self.preferred.load(Relaxed)].1.clone()
+    }
+
+    pub(super) async fn send<R: UnaryRequest>(&self, request: R) -> Result<R::Response> {
+        self.hedge(|channel| rpc::unary(channel, request.clone())).await
+    }
+
+    /// Runs `attempt` on one member after another, and returns the first successful result. Fails
+    /// when every member has been tried and none can still succeed. The caller sets the timeout.
+    pub(super) async fn hedge<T, F>(&self, attempt: impl Fn(Channel) -> F) -> Result<T>
+    where
+        F: Future<Output = std::result::Result<T, tonic::Status>>,
+    {
+        let (first, count) = (self.preferred.load(Relaxed), self.members.len());
+        let rotation = RotateOnDrop { client: self, index: first };
+        let (mut in_flight, mut failures) = (FuturesUnordered::new(), Vec::new());
+        let (mut started, mut delay) = (0, HEDGE_DELAY);
+        let mut is_recovering = false;
+        loop {
+            let index = (first + started) % count;
+            let response = attempt(self.members[index].1.clone());
+            in_flight.push(async move { (index, response.await) });
+            started += 1;
+            // Hedging continues after the first round, because etcd does not resend a write that a
+            // member forwarded to a leader that has since failed.
+            let mut timer = std::pin::pin!(tokio::time::sleep(delay));
+            loop {
+                let (index, result) = tokio::select! {
+                    biased;
+                    Some(completed) = in_flight.next() => completed,
+                    () = &mut timer => {
+                        delay = delay.saturating_mul(2);
+                        break;
+                    }
+                };
+                let status = match result {
+                    Ok(response) => {
+                        std::mem::forget(rotation);
+                        self.preferred.store(index, Relaxed);
+                        return Ok(response);
+                    }
+                    Err(status) => status,
+                };
+                let failure = format!("{}: {}", self.members[index].0, cause(&status));
+                if is_permanent(&status) {
+                    let message = format!("etcd rejected the request: {failure}");
+                    return Err(Error::new(Status::ServiceFailed, message));
+                }
+                if !failures.contains(&failure) {
+                    failures.push(failure);
+                }
+                // A status without a source comes from etcd itself, for example "leader changed".
+                is_recovering |= status.code() == Code::Unavailable && status.source().is_none();
+                if started < count {
+                    break;
+                }
+                if in_flight.is_empty() && !is_recovering {
+                    let message = format!("etcd is unavailable: {}", failures.join("; "));
+                    return Err(Error::new(Status::Unavailable, message));
+                }
+            }
+        }
+    }
+}
+
+fn is_permanent(status: &tonic::Status) -> bool {
+    matches!(
+        status.code(),
+        Code::InvalidArgument
+            | Code::PermissionDenied
+            | Code::Unimplemented
+            | Code::Unauthenticated
+    )
+}
+
+/// Returns the root cause, because the message of a transport failure is only "transport error".
+fn cause(status: &tonic::Status) -> String {
+    let root = std::iter::successors(status.source(), |&error| error.source()).last();
+    root.map_or_else(|| status.message().to_owned(), ToString::to_string)
+}
+
+/// Parses the `etcd` setting and reads the TLS files. Returns at least one endpoint.
+pub(super) fn endpoints(config: &Config) -> Result<Vec<Endpoint>> {
+    let tls = tls(config)?;
+    config.get("etcd")?.split(',').map(|address| endpoint(address.trim(), tls.as_ref())).collect()
+}
+
+fn endpoint(address: &str, tls: Option<&ClientTlsConfig>) -> Result<Endpoint> {
+    let invalid = |cause: &str| Error::invalid("etcd", format_args!("{address:?} {cause}"));
+    let url = match (address.split_once("://"), tls) {
+        (None, None) => format!("http://{address}"),
+        (None, Some(_)) => format!("https://{address}"),
+        (Some(("http", _)), None) | (Some(("https", _)), Some(_)) => address.to_owned(),
+        (Some(("http", _)), Some(_)) => {
+            return Err(invalid("is not encrypted, but tls_ca is set; use https://"));
+        }
+        (Some(("https", _)), None) => return Err(invalid("requires tls_ca")),
+        (Some(_), _) => return Err(invalid("must start with http:// or https://")),
+    };
+    let endpoint = Endpoint::from_shared(url)
+        .map_err(|_| invalid("is not a valid URL"))?
+        .connect_timeout(CONNECT_TIMEOUT)
+        .http2_keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_INTERVAL);
+    let Some(tls) = tls else { return Ok(endpoint) };
+    endpoint.tls_config(tls.clone()).map_err(|error| {
+        let cause = error.source().unwrap_or(&error);
+        invalid(&format!("cannot be used with tls_ca, tls_cert and tls_key: {cause}"))
+    })
+}
+
+fn tls(config: &Config) -> Result<Option<ClientTlsConfig>> {
+    let read = |name: &str| match config.get(name)? {
+        "" => Ok(None),
+        path => std::fs::read(path)
+            .map(Some)
+            .map_err(|e| Error::io(format_args!("cannot read {name} file {path}"), &e)),
+    };
+    let identity = match (read("tls_cert")?, read("tls_key")?) {
+        (Some(certificate), Some(key)) => Some(Identity::from_pem(certificate, key)),
+        (Some(_), None) => return Err(Error::invalid("tls_cert", "requires tls_key")),
+        (None, Some(_)) => return Err(Error::invalid("tls_key", "requires tls_cert")),
+        (None, None) => None,
+    };
+    let tls = ClientTlsConfig::new().timeout(CONNECT_TIMEOUT);
+    match (read("tls_ca")?.map(Certificate::from_pem), identity) {
+        (Some(ca), Some(identity)) => Ok(Some(tls.ca_certificate(ca).identity(identity))),
+        (Some(ca), None) => Ok(Some(tls.ca_certificate(ca))),
+        (None, Some(_)) => Err(Error::invalid("tls_cert", "requires tls_ca")),
+        (None, None) => Ok(None),
+    }
+}

@@ -1,0 +1,156 @@
+//! A [`LockService`] backed by an existing etcd cluster.
+//!
+//! [`lock`] implements the protocol, [`client`] fails over between etcd's members, and [`rpc`]
+//! declares the gRPC messages. This module runs them on a private thread for blocking callers.
+
+mod client;
+mod lock;
+mod rpc;
+
+use std::future::Future;
+use std::sync::mpsc::sync_channel;
+use std::time::Duration;
+
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
+
+use self::client::{CONNECT_TIMEOUT, EtcdClient};
+use self::lock::EtcdLock;
+use self::rpc::RangeRequest;
+use super::{AcquireOutcome, Capabilities, HandoverService, LockService, ReportedHolder};
+use crate::base::{Config, Error, NodeId, Result, Status, process};
+
+/// A thread-safe lock service backed by etcd 3.4 or later.
+pub struct Etcd {
+    client: EtcdClient,
+    runtime: Handle,
+    node: String,
+    prefix: String,
+    /// Dropping this stops the runtime thread.
+    _stop: oneshot::Sender<()>,
+}
+
+impl std::fmt::Debug for Etcd {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Etcd")
+            .field("node", &self.node)
+            .field("prefix", &self.prefix)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Etcd {
+    /// Connects using the settings `etcd` (comma-separated `http://` or `https://` endpoints),
+    /// `etcd_prefix`, `tls_ca`, `tls_cert` and `tls_key`. `node` is the node ID reported to other
+    /// nodes. One reachable endpoint is sufficient.
+    ///
+    /// # Errors
+    /// [`Status::Unavailable`] if no endpoint responds; [`Status::ServiceFailed`] if etcd denies
+    /// access to the prefix; [`Status::Io`] if a TLS file cannot be read;
+    /// [`Status::InvalidArgument`].
+    pub fn connect(config: &Config, node: &str) -> Result<Etcd> {
+        NodeId::new(node)?;
+        let endpoints = client::endpoints(config)?;
+        let prefix = config.get("etcd_prefix")?.to_owned();
+        let runtime = Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(|e| Error::io("cannot start the etcd client runtime", &e))?;
+        let handle = runtime.handle().clone();
+        let (stop, stopped) = oneshot::channel::<()>();
+        process::spawn("tenure-etcd", move || _ = runtime.block_on(stopped))?;
+        // A serializable read needs no quorum, so a node can open during an etcd election.
+        let probe = RangeRequest { serializable: true, ..RangeRequest::key(format!("{prefix}@")) };
+        let client = run(&handle, CONNECT_TIMEOUT, async move {
+            let client = EtcdClient::new(&endpoints);
+            client.send(probe).await?;
+            Ok(client)
+        })?;
+        Ok(Etcd { client, runtime: handle, node: node.to_owned(), prefix, _stop: stop })
+    }
+
+    fn lock(&self, key: &[u8]) -> EtcdLock {
+        EtcdLock::new(self.client.clone(), self.node.clone(), &self.prefix, key)
+    }
+}
+
+/// Runs `work` on the runtime thread, and cancels it after `timeout`.
+fn run<T: Send + 'static>(
+    runtime: &Handle,
+    timeout: Duration,
+    work: impl Future<Output = Result<T>> + Send + 'static,
+) -> Result<T> {
+    let (tx, rx) = sync_channel(1);
+    // Boxing keeps the large future off the stack of the host's thread while it is spawned.
+    let work = Box::pin(work);
+    runtime.spawn(async move {
+        let timed_out = || {
+            Error::new(
+                Status::Unavailable,
+                format!("etcd is unavailable: no response in {timeout:?}"),
+            )
+        };
+        let result = tokio::time::timeout(timeout, work).await.unwrap_or_else(|_| Err(timed_out()));
+        let _ = tx.send(result);
+    });
+    rx.recv().map_err(|_| Error::from(Status::Closed))?
+}
+
+impl LockService for Etcd {
+    fn node_id(&self) -> Result<String> {
+        Ok(self.node.clone())
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        let second = Duration::from_secs(1);
+        Capabilities {
+            fencing: true,
+            renew: true,
+            wait: true,
+            fair: true,
+            linearizable_reads: true,
+            ttl_granularity: second,
+            ttl_min: second,
+            ..Capabilities::default()
+        }
+    }
+
+    fn try_acquire(&self, key: &[u8], ttl: Duration, timeout: Duration) -> Result<AcquireOutcome> {
+        run(&self.runtime, timeout, self.lock(key).try_acquire(ttl))
+    }
+
+    fn release(&self, key: &[u8], token: u64, timeout: Duration) -> Result<bool> {
+        run(&self.runtime, timeout, self.lock(key).release(token))
+    }
+
+    fn renew(&self, key: &[u8], token: u64, ttl: Duration, timeout: Duration) -> Result<bool> {
+        run(&self.runtime, timeout, self.lock(key).renew(token, ttl))
+    }
+
+    fn holder(&self, key: &[u8], timeout: Duration) -> Result<Option<ReportedHolder>> {
+        run(&self.runtime, timeout, self.lock(key).holder())
+    }
+
+    fn acquire(&self, key: &[u8], ttl: Duration, wait: Duration) -> Result<AcquireOutcome> {
+        // The extra time is for joining and leaving the queue.
+        run(&self.runtime, wait.saturating_add(CONNECT_TIMEOUT), self.lock(key).acquire(ttl, wait))
+    }
+
+    fn handover(&self) -> Option<&dyn HandoverService> {
+        Some(self)
+    }
+}
+
+impl HandoverService for Etcd {
+    fn record(&self, key: &[u8], timeout: Duration) -> Result<Vec<u8>> {
+        run(&self.runtime, timeout, self.lock(key).record())
+    }
+
+    fn set_record(&self, key: &[u8], token: u64, record: &[u8], timeout: Duration) -> Result<bool> {
+        run(&self.runtime, timeout, self.lock(key).set_record(token, record.to_vec()))
+    }
+
+    fn preempt(&self, key: &[u8], token: u64, timeout: Duration) -> Result<()> {
+        run(&self.runtime, timeout, self.lock(key).preempt(token))
+    }
+}
