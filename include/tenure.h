@@ -15,6 +15,8 @@
 #include "tenure/session.h"
 #include "tenure/lock.h"
 #include "tenure/gate.h"
+#include "tenure/handover.h"
+#include "tenure/shared_gate.h"
 #include "tenure/fence.h"
 #include "tenure/granter.h"
 #include "tenure/lock_service.h"

@@ -5,7 +5,9 @@
 
 #include "base.hpp"
 #include "gate.h"
+#include "handover.h"
 #include "permit.hpp"
+#include "shared_gate.h"
 
 namespace tenure {
 
@@ -35,6 +37,46 @@ struct GateState {
   uint64_t grants, renewals, losses, permits, in_flight, rejected, passed, uncertain;
 };
 
+/// See #tenure_pending_grant.
+struct PendingGrant {
+  uint64_t epoch;
+  std::string record;
+};
+
+/// A copyable view of a shared gate, for servers with one process per worker. It does not own the
+/// memory. See tenure/shared_gate.h.
+class SharedGate {
+ public:
+  /// Returns the size in bytes of a shared gate with `slots` slots.
+  static size_t size(uint32_t slots) noexcept { return tenure_shared_gate_size(slots); }
+  /// Initializes a shared gate, before any other process uses the memory.
+  /// @param memory size() bytes of shared memory, aligned to 64 bytes.
+  /// @param slots Number of slots. Each worker process needs its own.
+  static Result<SharedGate> init(void* memory, uint32_t slots) {
+    const auto done = detail::call(tenure_shared_gate_init, memory, slots);
+    if (!done) return done.error();
+    return SharedGate(memory);
+  }
+  /// @param memory Memory that this or another process has passed to init().
+  explicit SharedGate(void* memory) noexcept : memory_(memory) {}
+
+  /// Requests a permit for a client write. A forked child must not finish or destroy its copy of
+  /// the permit.
+  Permit enter(uint32_t slot) const noexcept { return Permit(memory_, slot); }
+  /// Returns whether a write would be admitted now. It takes no permit and updates no counter.
+  bool check(uint64_t* epoch = nullptr) const noexcept {
+    return tenure_shared_gate_check(memory_, epoch) == TENURE_REASON_NONE;
+  }
+  /// Releases the permits of a worker that has exited. Call it before the slot is reused.
+  Result<void> reap(uint32_t slot) const {
+    return detail::call(tenure_shared_gate_reap, memory_, slot);
+  }
+  void* memory() const noexcept { return memory_; }
+
+ private:
+  void* memory_;
+};
+
 /// A write gate, which its destructor closes. Pass it to the write path as a GateRef.
 class Gate : public GateRef {
  public:
@@ -53,6 +95,34 @@ class Gate : public GateRef {
   /// @param metadata Published through leader(), such as the service address.
   Result<void> hold(std::string_view key, milliseconds ttl, std::string_view metadata = {}) {
     return detail::call(tenure_gate_hold, get(), key, ttl, metadata);
+  }
+  /// Like hold(), but the host accepts or declines each grant. See tenure/handover.h.
+  Result<void> campaign(std::string_view key, milliseconds ttl, std::string_view metadata = {}) {
+    return detail::call(tenure_gate_campaign, get(), key, ttl, metadata);
+  }
+  /// Waits until a grant of campaign() is pending. Returns nothing after the timeout.
+  Result<std::optional<PendingGrant>> wait_for_grant(milliseconds timeout = forever) const {
+    return detail::get_optional(&grant_from_c, tenure_gate_wait_for_grant, get(), timeout);
+  }
+  /// Stores `record` as the handover record, then opens the gate under the pending grant.
+  Result<void> accept(uint64_t epoch, std::string_view record) {
+    return detail::call(tenure_gate_accept, get(), epoch, record);
+  }
+  /// Releases the pending grant without changing the handover record.
+  Result<void> decline(uint64_t epoch) { return detail::call(tenure_gate_decline, get(), epoch); }
+  /// Returns the lease's handover record.
+  Result<std::string> record() const { return detail::get_text(tenure_gate_record, get()); }
+  /// Replaces the handover record while this gate holds the grant `epoch`.
+  Result<void> set_record(uint64_t epoch, std::string_view record) {
+    return detail::call(tenure_gate_set_record, get(), epoch, record);
+  }
+  /// Deposes the lease's holder, unless that is this node or `record` is no longer current.
+  Result<void> preempt(std::string_view record) {
+    return detail::call(tenure_gate_preempt, get(), record);
+  }
+  /// Makes this process the owner of `shared`, whose memory must stay mapped until it exits.
+  Result<void> share(SharedGate shared) {
+    return detail::call(tenure_gate_share, get(), shared.memory());
   }
   /// Waits until the gate admits writes, and returns the epoch.
   Result<uint64_t> wait(milliseconds timeout = forever) const {
@@ -126,6 +196,9 @@ class Gate : public GateRef {
       : GateRef(cell), handle_(std::move(handle)) {}
   static Leader from_c(const tenure_leader& l) {
     return {detail::copy(l.node), detail::copy(l.value), l.token};
+  }
+  static PendingGrant grant_from_c(const tenure_pending_grant& grant) {
+    return {grant.epoch, detail::copy(grant.record)};
   }
   Handle handle_;
 };

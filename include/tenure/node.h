@@ -393,6 +393,24 @@ int32_t tenure_node_id(struct tenure_node node,
                        tenure_error *err);
 
 /**
+ * Returns the value of a setting, or its default. A host that passes a user's settings file to
+ * tenure_node_open() can use this to check, for example, that `connect` is set.
+ *
+ * @param node Node handle.
+ * @param name Name of the setting.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_UNKNOWN_OPTION. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe. May be called from a callback.
+ */
+int32_t tenure_node_setting(struct tenure_node node,
+                            tenure_bytes name,
+                            char **out_text,
+                            size_t *out_len,
+                            tenure_error *err);
+
+/**
  * Returns the node's status as a JSON object. Also works on a closed or poisoned node.
  *
  * @param node Node handle.

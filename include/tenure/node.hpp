@@ -186,6 +186,10 @@ class Node {
   }
 
   Result<std::string> node_id() const { return detail::get_text(tenure_node_id, get()); }
+  /// Returns the value of a setting, or its default.
+  Result<std::string> setting(std::string_view name) const {
+    return detail::get_text(tenure_node_setting, get(), name);
+  }
   /// Returns the node's status as JSON.
   Result<std::string> status() const { return detail::get_text(tenure_node_status, get()); }
   /// Waits until the node is usable, which in a cluster requires a quorum.

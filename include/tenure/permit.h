@@ -31,7 +31,8 @@
  * translation unit compiled for another layout fails to link or load.
  *
  * fork(). Cells are zeroed in a forked child: the parent's gates reject writes with
- * #TENURE_REASON_FORKED, and in-flight writes are uncertain. The child may open its own gates.
+ * #TENURE_REASON_FORKED, and in-flight writes are uncertain. The child may open its own gates,
+ * or use a shared gate; see tenure/shared_gate.h.
  *
  * Requires GCC or Clang, C99 or C++11, and 64-bit Linux.
  */
@@ -57,6 +58,7 @@ extern "C" {
 #define TENURE_CELL_MODE_BOOTTIME 2u
 #define TENURE_CELL_MODE_TSC 3u
 #define TENURE_CELL_MODE_EMPTY 8u
+#define TENURE_CELL_MODE_SHARED 9u
 #define TENURE_GATE_CLOCK_BOOTTIME 7
 
 /* Deadlines on one clock. New writes are admitted until `soft`. The inline code confirms a
@@ -87,6 +89,7 @@ typedef struct tenure_gate_cell {
   uint64_t lease_end;
   uint64_t injected;
   uint64_t epoch_seen;
+  uint32_t shared_slots;
 } tenure_gate_cell;
 
 /* One thread's permit counters during one grace period. */
@@ -124,6 +127,7 @@ typedef struct tenure_gate_permit {
    sizeof(tenure_gate_slot) << 8 | sizeof(tenure_gate_permit))
 
 typedef char tenure_gate_assert_cell[offsetof(tenure_gate_cell, tsc) == 64 ? 1 : -1];
+typedef char tenure_gate_assert_shared[offsetof(tenure_gate_cell, shared_slots) == 136 ? 1 : -1];
 typedef char tenure_gate_assert_slot[sizeof(tenure_gate_slot) == 2 * TENURE_GATE_PHASE ? 1 : -1];
 typedef char
     tenure_gate_assert_permit[sizeof(long) == 8 && sizeof(tenure_gate_permit) == 24 ? 1 : -1];
@@ -145,6 +149,10 @@ uint32_t tenure_gate_thread_index_v2(void) TENURE_GATE_SLOW;
 /* Rejects an unknown class with TENURE_REASON_CLOSED. */
 int32_t tenure_gate_enter_slow_v2(const tenure_gate_cell *cell, uint32_t write_class,
                                   tenure_gate_permit *out_permit) TENURE_GATE_SLOW;
+int32_t tenure_shared_gate_enter_slow_v2(void *memory, uint32_t slot,
+                                         tenure_gate_permit *out_permit) TENURE_GATE_SLOW;
+/* Returns the address of this process's clock_gettime(). */
+uint64_t tenure_gate_clock_slow_v2(void) TENURE_GATE_SLOW;
 int32_t tenure_gate_finish_slow_v2(tenure_gate_permit *permit) TENURE_GATE_SLOW;
 int32_t tenure_gate_precommit_slow_v2(const tenure_gate_permit *permit) TENURE_GATE_SLOW;
 void tenure_gate_leave_slow_v2(tenure_gate_permit *permit) TENURE_GATE_SLOW;
@@ -166,12 +174,14 @@ const char *tenure_reason_name(int32_t reason);
 #define TENURE_GATE_UNLIKELY(x) __builtin_expect(!!(x), 0)
 /* References a versioned symbol from a function that has no slow path. The call has no effect. */
 #define TENURE_GATE_REQUIRE_LAYOUT() ((void)tenure_gate_check_slow_v2(NULL, NULL))
+/* The result of a failed clock read: after every deadline, including a closed gate's (2^63). */
+#define TENURE_GATE_FAILED_READ ((uint64_t)3 << 62)
 #if defined(__x86_64__)
 #define TENURE_GATE_HAS_TSC 1
 #define TENURE_GATE_RDTSC() __builtin_ia32_rdtsc()
 #else
 #define TENURE_GATE_HAS_TSC 0
-#define TENURE_GATE_RDTSC() ((uint64_t)1 << 63)
+#define TENURE_GATE_RDTSC() TENURE_GATE_FAILED_READ
 #endif
 
 /* With this TLS model, even a shared object reads the variable without a call. glibc reserves
@@ -207,16 +217,27 @@ TENURE_GATE_INLINE tenure_gate_counters *tenure_gate_counters_at(const tenure_ga
   return (tenure_gate_counters *)((uintptr_t)cell + offset);
 }
 
-/* Reads the clock of `mode`. A failed read returns a time after every deadline. */
+/* Address of the clock function for shared gates, whose memory cannot hold one; 0 before the first
+   lookup. */
+static uint64_t tenure_gate_local_clock __attribute__((unused));
+
+/* Reads the clock of `mode`. */
 TENURE_GATE_INLINE uint64_t tenure_gate_now(const tenure_gate_cell *cell, uint32_t mode) {
   typedef int (*clock_function)(int32_t, void *);
   struct {
     int64_t seconds, nanoseconds;
   } t; /* a struct timespec, which strict C99 does not have */
+  uint64_t address;
   if (mode == TENURE_CELL_MODE_TSC) return TENURE_GATE_RDTSC();
+  if (mode != TENURE_CELL_MODE_SHARED) {
+    address = cell->clock;
+  } else if (!(address = __atomic_load_n(&tenure_gate_local_clock, __ATOMIC_RELAXED))) {
+    if (!(address = tenure_gate_clock_slow_v2())) return TENURE_GATE_FAILED_READ;
+    __atomic_store_n(&tenure_gate_local_clock, address, __ATOMIC_RELAXED);
+  }
   if (TENURE_GATE_UNLIKELY(
-          ((clock_function)(uintptr_t)cell->clock)(TENURE_GATE_CLOCK_BOOTTIME, &t) != 0))
-    return (uint64_t)1 << 63;
+          ((clock_function)(uintptr_t)address)(TENURE_GATE_CLOCK_BOOTTIME, &t) != 0))
+    return TENURE_GATE_FAILED_READ;
   return (uint64_t)t.seconds * 1000000000u + (uint64_t)t.nanoseconds;
 }
 
@@ -362,6 +383,17 @@ TENURE_GATE_INLINE int tenure_gate_finish_as(tenure_gate_permit *permit, uint32_
   return 1;
 }
 
+/* tenure_gate_finish() for a permit of a shared gate. It is out of line to keep the callers of
+   in-process gates small. */
+TENURE_GATE_COLD int tenure_gate_finish_shared(tenure_gate_permit *permit) {
+  if (TENURE_GATE_UNLIKELY(!tenure_gate_still_held(permit, TENURE_CELL_MODE_SHARED)))
+    return tenure_gate_finish_slow_v2(permit);
+  __atomic_fetch_add(&tenure_gate_counters_at(permit->cell, permit->slot)->left_remote, 1,
+                     __ATOMIC_RELEASE);
+  permit->mode = TENURE_CELL_MODE_WIPED;
+  return TENURE_VERDICT_HELD;
+}
+
 /**
  * Releases a permit and returns the verdict. Call it after the write is complete (written, synced
  * or replicated, as the host guarantees) and before acknowledging it.
@@ -380,6 +412,8 @@ TENURE_GATE_INLINE int tenure_gate_finish(tenure_gate_permit *permit) {
   } else if (tenure_gate_is_unchecked(permit)) {
     permit->mode = TENURE_CELL_MODE_WIPED;
     return TENURE_VERDICT_HELD;
+  } else if (mode == TENURE_CELL_MODE_SHARED) {
+    return tenure_gate_finish_shared(permit);
   }
   return tenure_gate_finish_slow_v2(permit);
 }
@@ -451,6 +485,58 @@ TENURE_GATE_INLINE int tenure_gate_check(const tenure_gate_cell *cell, uint64_t 
     if (out_epoch) *out_epoch = 0;
     return TENURE_REASON_NONE;
   }
+  return tenure_gate_check_slow_v2(cell, out_epoch);
+}
+
+/**
+ * Like tenure_gate_enter(), for a worker of a shared gate. Pass the permit to tenure_gate_finish(),
+ * tenure_gate_precommit() or tenure_gate_leave(). Only the process that took a permit may release
+ * it: a forked child must discard its copy.
+ *
+ * @param memory Memory that tenure_shared_gate_init() has initialized.
+ * @param slot This process's slot, from 0. Any number of its threads may use the slot.
+ * @param permit Receives the permit if the write is admitted.
+ * @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection; #TENURE_REASON_CLOSED if
+ *   the slot does not exist, or the owner has closed its gate and no other has taken over.
+ */
+TENURE_GATE_INLINE int tenure_shared_gate_enter(void *memory, uint32_t slot,
+                                                tenure_gate_permit *permit) {
+  const tenure_gate_cell *const cell = (const tenure_gate_cell *)memory;
+  if (TENURE_GATE_LIKELY(__atomic_load_n(&cell->mode, __ATOMIC_RELAXED) ==
+                             TENURE_CELL_MODE_SHARED &&
+                         slot < cell->shared_slots)) {
+    uint64_t *entered;
+    permit->cell = cell;
+    permit->slot = TENURE_GATE_SLOTS_OFFSET + slot * (uint32_t)sizeof(tenure_gate_slot) +
+                   __atomic_load_n(&cell->phase, __ATOMIC_RELAXED);
+    permit->mode = TENURE_CELL_MODE_SHARED;
+    entered = &tenure_gate_counters_at(cell, permit->slot)->entered;
+    /* Count the write before reading the deadline. The owner's membarrier(2) does not reach this
+       process, so this needs a full fence. On x86-64 the locked addition is one. */
+    __atomic_fetch_add(entered, 1, __ATOMIC_SEQ_CST);
+#if !defined(__x86_64__)
+    __atomic_thread_fence(__ATOMIC_SEQ_CST);
+#endif
+    if (TENURE_GATE_LIKELY(tenure_gate_check_as(cell, &permit->epoch, TENURE_CELL_MODE_SHARED)))
+      return TENURE_REASON_NONE;
+    __atomic_fetch_sub(entered, 1, __ATOMIC_RELEASE);
+  }
+  return tenure_shared_gate_enter_slow_v2(memory, slot, permit);
+}
+
+/**
+ * Like tenure_gate_check(), for a worker of a shared gate.
+ *
+ * @param memory Memory that tenure_shared_gate_init() has initialized.
+ * @param out_epoch Receives the epoch; 0 if only an unsafe option admits writes. May be NULL.
+ * @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection.
+ */
+TENURE_GATE_INLINE int tenure_shared_gate_check(const void *memory, uint64_t *out_epoch) {
+  const tenure_gate_cell *const cell = (const tenure_gate_cell *)memory;
+  if (TENURE_GATE_LIKELY(__atomic_load_n(&cell->mode, __ATOMIC_RELAXED) ==
+                             TENURE_CELL_MODE_SHARED &&
+                         tenure_gate_check_as(cell, out_epoch, TENURE_CELL_MODE_SHARED)))
+    return TENURE_REASON_NONE;
   return tenure_gate_check_slow_v2(cell, out_epoch);
 }
 

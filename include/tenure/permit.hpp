@@ -78,6 +78,7 @@ class Permit {
   friend class RoutePermit;
   friend class Scope;
   friend class Shards;
+  friend class SharedGate;
   friend struct detail::WriteFinisher;
   // A rejected permit, for scopes that share another one.
   Permit() noexcept : raw_{}, reason_(TENURE_REASON_CLOSED) {}
@@ -88,6 +89,8 @@ class Permit {
       : reason_(tenure_gate_enter_batch(cell, static_cast<uint32_t>(write_class), writes, &raw_)) {
     if (!*this) raw_.epoch = 0;
   }
+  Permit(void* shared_memory, uint32_t slot) noexcept
+      : reason_(tenure_shared_gate_enter(shared_memory, slot, &raw_)) {}
   // Defined in tenure/route.hpp.
   inline Permit(const tenure_routes* routes, uint32_t shard) noexcept;
 

@@ -45,7 +45,7 @@ const GATE_OPTS_MIN_SIZE: usize = 24;
 const NAME_MAX: usize = 256;
 
 #[derive(Clone)]
-pub(super) struct GateObject(Gate);
+pub(super) struct GateObject(pub(super) Gate);
 
 impl HandleObject for GateObject {
     const TYPE: u8 = 4;

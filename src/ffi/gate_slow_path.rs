@@ -2,12 +2,14 @@
 //!
 //! They take no handle. After a panic they behave as if the gate were closed.
 
-use std::ffi::c_char;
+use std::ffi::{c_char, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::reason::{tenure_reason, tenure_verdict};
 use crate::gate;
-use crate::gate::{DenialReason, GateCell, GateRef, RawPermit, RouteDenial, Verdict, WriteClass};
+use crate::gate::{
+    DenialReason, GateCell, GateRef, RawPermit, RouteDenial, SharedGate, Verdict, WriteClass,
+};
 
 const ADMITTED: i32 = tenure_reason::None as i32;
 const HELD: i32 = tenure_verdict::Held as i32;
@@ -44,6 +46,34 @@ pub unsafe extern "C" fn tenure_gate_enter_slow_v2(
             Err(reason) => reason as i32,
         }
     })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shared_gate_enter_slow_v2(
+    memory: *mut c_void,
+    slot: u32,
+    out_permit: *mut RawPermit,
+) -> i32 {
+    catch_panic(DenialReason::Poisoned as i32, || {
+        if out_permit.is_null() {
+            return DenialReason::Closed as i32;
+        }
+        // SAFETY: guaranteed by the caller.
+        let gate = unsafe { SharedGate::from_raw(memory.cast()) };
+        let (permit, reason) = match gate.map_or(Err(DenialReason::Closed), |g| g.enter(slot)) {
+            Ok(permit) => (permit.into_raw(), ADMITTED),
+            Err(reason) => (RawPermit::default(), reason as i32),
+        };
+        // SAFETY: the pointer is not NULL, is writable, and its target needs no drop.
+        unsafe { out_permit.write(permit) };
+        reason
+    })
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn tenure_gate_clock_slow_v2() -> u64 {
+    // The header treats 0 as a failed read of the clock.
+    catch_panic(0, gate::vdso_clock)
 }
 
 #[unsafe(no_mangle)]

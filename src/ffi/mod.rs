@@ -27,6 +27,7 @@ mod gate;
 mod gate_slow_path;
 mod granter;
 mod guard;
+mod handover;
 mod hazard;
 mod holders;
 #[cfg(feature = "cluster")]
@@ -67,6 +68,7 @@ mod shard_routing;
 mod shard_writes;
 #[cfg(feature = "cluster")]
 mod shards;
+mod shared_gate;
 #[cfg(feature = "cluster")]
 mod statements;
 mod table;

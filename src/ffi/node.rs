@@ -320,6 +320,31 @@ pub unsafe extern "C" fn tenure_node_id(
     })
 }
 
+/// Returns the value of a setting, or its default. A host that passes a user's settings file to
+/// tenure_node_open() can use this to check, for example, that `connect` is set.
+///
+/// @param node Node handle.
+/// @param name Name of the setting.
+/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_UNKNOWN_OPTION. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_node_setting(
+    node: tenure_node,
+    name: tenure_bytes,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(node.id, err, |n: &NodeObject| {
+        let out = TextOut::new(out_text, out_len)?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.put(n.node.config().get(text(name, "name", 256)?)?.as_bytes()) }
+    })
+}
+
 /// Returns the node's status as a JSON object. Also works on a closed or poisoned node.
 ///
 /// @param node Node handle.

@@ -22,6 +22,7 @@ static struct outputs {
   tenure_lock_info *locks;
   tenure_grant *grants;
   tenure_leader *leader;
+  tenure_pending_grant *pending_grant;
   tenure_member *members;
   tenure_peer *peers;
   const struct tenure_gate_cell *cell;
@@ -337,6 +338,11 @@ static void nodes(void) {
   BAD_HANDLE(tenure_node, n, node, stale_node,
              tenure_node_id(n, &o.text, &o.needed, err));
   BAD_OUTPUT(b, n, tenure_node_id(node, b, n, err));
+  BAD_HANDLE(tenure_node, n, node, stale_node,
+             tenure_node_setting(n, text("connect"), &o.text, &o.needed, err));
+  BAD_OUTPUT(b, n, tenure_node_setting(node, text("connect"), b, n, err));
+  REJECTED(TENURE_ERR_UNKNOWN_OPTION,
+           tenure_node_setting(node, text("conect"), &o.text, &o.needed, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
              tenure_node_status(n, &o.text, &o.needed, err));
   BAD_OUTPUT(b, n, tenure_node_status(node, b, n, err));
@@ -726,6 +732,41 @@ static void gates(void) {
              tenure_gate_leader(g, &o.leader, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_gate_leader(gate, NULL, err));
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate,
+             tenure_gate_campaign(g, text("k"), 1000, empty, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_campaign(gate, empty, 1000, empty, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_campaign(gate, text("k"), 1, empty, err));
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate,
+             tenure_gate_wait_for_grant(g, 0, &o.pending_grant, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_wait_for_grant(gate, 0, NULL, err));
+  REJECTED(TENURE_ERR_MISUSE, tenure_gate_wait_for_grant(gate, 0, &o.pending_grant, err));
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_accept(g, 1, empty, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_accept(gate, 1, null_with_length, err));
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_decline(g, 1, err));
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_record(g, &o.text, &o.needed, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_record(gate, NULL, &o.needed, err));
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_set_record(g, 1, empty, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_set_record(gate, 1, null_with_length, err));
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_preempt(g, empty, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_preempt(gate, null_with_length, err));
+  static _Alignas(64) char memory[8192];
+  tenure_gate_permit shared_permit;
+  CHECK(tenure_shared_gate_size(1) <= sizeof memory);
+  CHECK(tenure_shared_gate_enter(memory, 0, &shared_permit) == TENURE_REASON_CLOSED);
+  CHECK(tenure_shared_gate_enter_slow_v2(NULL, 0, &shared_permit) == TENURE_REASON_CLOSED);
+  CHECK(tenure_shared_gate_enter_slow_v2(memory, 0, NULL) == TENURE_REASON_CLOSED);
+  CHECK(tenure_gate_clock_slow_v2() != 0);
+  CHECK(tenure_shared_gate_check(memory, NULL) != TENURE_REASON_NONE);
+  BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_share(g, memory, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_share(gate, NULL, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_gate_share(gate, memory, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shared_gate_reap(memory, 0, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shared_gate_init(NULL, 1, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shared_gate_init(memory + 8, 1, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shared_gate_init(memory, 0, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shared_gate_init(memory, UINT32_MAX, err));
+  OK(tenure_shared_gate_init(memory, 1, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shared_gate_reap(memory, 1, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_drain(g, 0, err));
   REJECTED(TENURE_ERR_MISUSE, tenure_gate_cancel_drain(gate, err));
   BAD_HANDLE(tenure_gate, g, gate, stale_gate, tenure_gate_cancel_drain(g, err));

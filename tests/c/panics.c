@@ -110,6 +110,7 @@ int main(void) {
   POISONS(tenure_node_close(node, 0, err));
   POISONS(tenure_node_session(node, &s, err));
   POISONS(tenure_node_id(node, fresh(&buf), &needed, err));
+  POISONS(tenure_node_setting(node, key, fresh(&buf), &needed, err));
   POISONS(tenure_node_status(node, fresh(&buf), &needed, err));
   POISONS(tenure_node_locks(node, empty, empty, 10, NULL, &needed, err));
   POISONS(tenure_node_once(node, key, 1, &number, err));
@@ -176,6 +177,14 @@ int main(void) {
   POISONS(tenure_node_ping_watchdog(node, err));
   POISONS(tenure_gate_hold(gate, key, 1000, key, err));
   POISONS(tenure_gate_leader(gate, NULL, err));
+  POISONS(tenure_gate_campaign(gate, key, 1000, key, err));
+  POISONS(tenure_gate_wait_for_grant(gate, 0, NULL, err));
+  POISONS(tenure_gate_accept(gate, 1, key, err));
+  POISONS(tenure_gate_decline(gate, 1, err));
+  POISONS(tenure_gate_record(gate, fresh(&buf), &needed, err));
+  POISONS(tenure_gate_set_record(gate, 1, key, err));
+  POISONS(tenure_gate_preempt(gate, key, err));
+  POISONS(tenure_gate_share(gate, NULL, err));
   POISONS(tenure_gate_drain(gate, 0, err));
   POISONS(tenure_gate_cancel_drain(gate, err));
   POISONS(tenure_gate_grace(gate, 0, err));
@@ -197,6 +206,12 @@ int main(void) {
   CHECK(!tenure_status_is(TENURE_ERR_BUSY, TENURE_IS_RETRIABLE));
   tenure_test_inject(1, 0);
   CHECK(tenure_version_number() == 0);
+  tenure_test_inject(1, 0);
+  CHECK(tenure_shared_gate_size(1) == 0);
+  tenure_test_inject(1, 0);
+  CHECK(tenure_shared_gate_init(NULL, 1, NULL) == TENURE_ERR_PANIC);
+  tenure_test_inject(1, 0);
+  CHECK(tenure_shared_gate_reap(NULL, 0, NULL) == TENURE_ERR_PANIC);
   tenure_test_inject(1, 0);
   CHECK(tenure_version_string()[0] == 0);
   tenure_test_inject(1, 0);

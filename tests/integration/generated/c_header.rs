@@ -6,13 +6,15 @@ use std::path::Path;
 
 /// Each generated header, the headers it includes, and its modules in `src/ffi`. The first module's
 /// comment becomes the header's introduction.
-const HEADERS: [(&str, &str, &str); 15] = [
+const HEADERS: [(&str, &str, &str); 17] = [
     ("base", "", "base status error owned log inject"),
     ("reason", "", "reason"),
     ("node", "base reason", "node event"),
     ("session", "node", "session"),
     ("lock", "session", "lock holders election"),
     ("gate", "node permit", "gate"),
+    ("handover", "gate", "handover"),
+    ("shared_gate", "gate", "shared_gate"),
     ("fence", "base", "fence"),
     ("granter", "gate", "granter"),
     ("lock_service", "node", "lock_service"),
@@ -274,7 +276,8 @@ fn every_function_documents_its_parameters_result_and_thread_rules() {
         std::fs::read_to_string(root().join(format!("include/tenure/{name}.h"))).unwrap()
     });
     let text = all_declarations() + &inline.concat();
-    let types = ["int32_t ", "uint32_t ", "uint64_t ", "int ", "void ", "bool ", "const char *"];
+    let types =
+        ["int32_t ", "uint32_t ", "uint64_t ", "int ", "void ", "size_t ", "bool ", "const char *"];
     let (mut documented, mut missing) = (0, Vec::new());
     for (doc, code) in text.split("/**").skip(1).filter_map(|block| block.split_once("*/\n")) {
         // Indented declarations are struct fields.

@@ -204,6 +204,11 @@ def test_cpp_wrapper(prefix, tmp_path, flags):
     )
 
 
+def test_shared_gate_with_worker_processes(prefix, tmp_path):
+    source, out = ["tests/cpp/shared_gate.cpp"], tmp_path / "shared_gate"
+    run([compile_program(prefix, source, out, "-std=c++17", compiler="c++")])
+
+
 def test_scope_passes_its_permit_to_storage(prefix, tmp_path):
     """``tenure::Scope`` passes a permit down to the storage layer.
 
@@ -408,5 +413,5 @@ def test_every_exported_function_is_covered(program):
     symbols = (ROOT / "tests/abi/symbols.txt").read_text().split()
     names = [symbol.removesuffix("_abi") for symbol in symbols]
     if program == "panics":
-        names = [n for n in names if not re.match(r"tenure_(gate_\w+_v\d+|reason_name)$", n)]
+        names = [n for n in names if not re.match(r"tenure_(\w+_v\d+|reason_name)$", n)]
     assert [n for n in names if not re.search(rf"\b{n}\b", text)] == []

@@ -1,0 +1,88 @@
+//! Shared gates: a gate's write path for servers with one process per worker.
+//!
+//! A shared gate lives in memory that the host maps into all its processes. One process, the owner,
+//! opens a node and a gate, obtains the lease, and calls tenure_gate_share(). The workers call
+//! tenure_shared_gate_enter() in tenure/permit.h, and need no node and no thread. The owner's
+//! drains, grace periods and counters include the workers' permits.
+//!
+//! The shared gate closes within `gate.refresh_window_ms` if its owner dies or is paused. The
+//! memory holds no pointers, so each process may map it at a different address. All processes must
+//! be in the same PID and time namespaces.
+
+use std::ffi::c_void;
+
+use super::base::tenure_error;
+use super::gate::{GateObject, tenure_gate};
+use super::guard::{guard, guard_blocking, guard_or};
+use crate::gate::SharedGate;
+
+/// Returns the size of a shared gate.
+///
+/// @param slots Number of slots.
+/// @return The size in bytes.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub extern "C" fn tenure_shared_gate_size(slots: u32) -> usize {
+    guard_or(0, || SharedGate::size(slots))
+}
+
+/// Initializes a shared gate, which rejects writes until its owner has a lease. Call it once,
+/// before any other process uses the memory. It starts no thread, so it may precede fork().
+///
+/// @param memory tenure_shared_gate_size() bytes of shared memory, aligned to 64 bytes. The host
+///   owns it.
+/// @param slots Number of slots, from 1 to 1048576. Each worker process needs its own.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or #TENURE_ERR_INVALID_ARGUMENT.
+/// @note Non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shared_gate_init(
+    memory: *mut c_void,
+    slots: u32,
+    err: *mut tenure_error,
+) -> i32 {
+    // SAFETY: guaranteed by the caller.
+    guard(err, || unsafe { SharedGate::init(memory.cast(), slots) }.map(drop))
+}
+
+/// Makes this process the owner of a shared gate, whose workers can then write under the lease of
+/// `gate`. Ownership ends when `gate` is closed or the process exits. A new owner can then take
+/// over the same memory while the workers keep running.
+///
+/// @param gate Gate handle.
+/// @param memory An initialized shared gate. It must stay mapped until this process exits.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_BUSY if the shared gate has another owner, even a zombie process (exited,
+///   but not yet collected with waitpid()); #TENURE_ERR_MISUSE if `gate` is already shared.
+///   Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_gate_share(
+    gate: tenure_gate,
+    memory: *mut c_void,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_blocking(gate.id, err, |g: GateObject| {
+        // SAFETY: guaranteed by the caller.
+        g.0.share(unsafe { SharedGate::from_raw(memory.cast()) }?)
+    })
+}
+
+/// Releases the permits of a worker that has exited, so that drains no longer wait for them. Any
+/// process may call it, and must do so before the slot is reused. Never reap the slot of a live
+/// worker: a drain could then miss its writes.
+///
+/// @param memory An initialized shared gate.
+/// @param slot The worker's slot.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or #TENURE_ERR_INVALID_ARGUMENT.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shared_gate_reap(
+    memory: *mut c_void,
+    slot: u32,
+    err: *mut tenure_error,
+) -> i32 {
+    // SAFETY: guaranteed by the caller.
+    guard(err, || unsafe { SharedGate::from_raw(memory.cast()) }?.reap(slot))
+}
