@@ -7,16 +7,32 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Callable
 from datetime import timedelta
+from typing import TypeVar
 
 from tenure._aio_threads import to_thread
 from tenure._noncopyable import NonCopyable
 from tenure._typing import Self
 from tenure.enums import GateMode, WriteClass
 from tenure.gate import Gate as _SyncGate
-from tenure.gate import Permit
+from tenure.gate import Permit, SharedGate
 from tenure.status import GateStatus
-from tenure.types import Duration, HeartbeatReply, Key, Leader
+from tenure.types import Duration, HeartbeatReply, Key, Leader, PendingGrant
+
+_T = TypeVar("_T")
+
+
+async def _wait_in_slices(wait: Callable[..., _T], timeout: Duration | None) -> _T:
+    """Repeats a short ``wait`` until it succeeds, so that cancellation leaves no thread blocked."""
+    if isinstance(timeout, timedelta):
+        timeout = timeout.total_seconds()
+    clock = asyncio.get_running_loop().time
+    deadline = clock() + (math.inf if timeout is None else timeout)
+    while True:
+        result = await to_thread(wait, timeout=min(max(deadline - clock(), 0), 0.1))
+        if result or clock() >= deadline:
+            return result
 
 
 class Gate(NonCopyable):
@@ -122,6 +138,41 @@ class Gate(NonCopyable):
         """
         await to_thread(self._sync.hold, key, ttl=ttl, metadata=metadata)
 
+    async def campaign(self, key: Key, *, ttl: Duration | None = None, metadata: Key = b"") -> None:
+        """Like :meth:`hold`, but the application accepts or declines each grant.
+
+        See :meth:`tenure.Gate.campaign`.
+        """
+        await to_thread(self._sync.campaign, key, ttl=ttl, metadata=metadata)
+
+    async def wait_for_grant(self, *, timeout: Duration | None = None) -> PendingGrant | None:
+        """Waits until a grant is pending. See :meth:`tenure.Gate.wait_for_grant`."""
+        return await _wait_in_slices(self._sync.wait_for_grant, timeout)
+
+    async def accept(self, epoch: int, record: Key) -> None:
+        """Stores the handover record, then opens the gate. See :meth:`tenure.Gate.accept`."""
+        await to_thread(self._sync.accept, epoch, record)
+
+    async def decline(self, epoch: int) -> None:
+        """Releases the pending grant ``epoch``. See :meth:`tenure.Gate.decline`."""
+        await to_thread(self._sync.decline, epoch)
+
+    async def record(self) -> bytes:
+        """Returns the lease's handover record. See :meth:`tenure.Gate.record`."""
+        return await to_thread(self._sync.record)
+
+    async def set_record(self, epoch: int, record: Key) -> None:
+        """Replaces the handover record. See :meth:`tenure.Gate.set_record`."""
+        await to_thread(self._sync.set_record, epoch, record)
+
+    async def preempt(self, record: Key) -> None:
+        """Deposes the lease's holder. See :meth:`tenure.Gate.preempt`."""
+        await to_thread(self._sync.preempt, record)
+
+    async def share(self, shared: SharedGate) -> None:
+        """Makes this process the owner of ``shared``. See :meth:`tenure.Gate.share`."""
+        await to_thread(self._sync.share, shared)
+
     def leader(self) -> Leader | None:
         """Returns the holder of the lease passed to :meth:`hold`, which may be this node.
 
@@ -146,15 +197,7 @@ class Gate(NonCopyable):
 
     async def wait(self, *, timeout: Duration | None = None) -> bool:
         """Waits until the gate admits writes. See :meth:`tenure.Gate.wait`."""
-        if isinstance(timeout, timedelta):
-            timeout = timeout.total_seconds()
-        clock = asyncio.get_running_loop().time
-        deadline = clock() + (math.inf if timeout is None else timeout)
-        # Wait in slices, so that a cancelled call does not leave a thread blocked.
-        while not await to_thread(self._sync.wait, timeout=min(max(deadline - clock(), 0), 0.1)):
-            if clock() >= deadline:
-                return False
-        return True
+        return await _wait_in_slices(self._sync.wait, timeout)
 
     async def grace(self, *, timeout: Duration = 10.0) -> None:
         """Waits for the writes that are currently in flight, while still admitting new ones.

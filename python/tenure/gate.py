@@ -12,6 +12,7 @@ the heartbeats of a *controller*: the application's own service that chooses the
 from __future__ import annotations
 
 import json
+from typing import NoReturn
 
 from tenure import _core
 from tenure._core import Permit, Verdict
@@ -20,9 +21,60 @@ from tenure._noncopyable import NonCopyable
 from tenure._typing import Self
 from tenure.enums import GateMode, WriteClass
 from tenure.status import GateStatus, _gate_status
-from tenure.types import Duration, HeartbeatReply, Key, Leader
+from tenure.types import Duration, HeartbeatReply, Key, Leader, PendingGrant
 
-__all__ = ["Gate", "Permit", "Verdict"]
+__all__ = ["Gate", "Permit", "SharedGate", "Verdict"]
+
+
+class SharedGate:
+    """A gate's write path for servers with one process per worker, such as gunicorn.
+
+    Create it before forking. One process, the *owner*, then opens a node and calls
+    :meth:`Gate.share`. Workers call :meth:`write`, and need no node. Writes are rejected until the
+    owner has a lease. If the owner dies or is paused, the gate closes within
+    ``gate.refresh_window_ms``.
+
+    ``slots`` is the maximum number of workers. Each needs its own slot, numbered from 0, which any
+    of its threads or tasks may use. No method blocks. The memory is freed when the last process
+    exits.
+    """
+
+    def __init__(self, slots: int) -> None:
+        self._core = _core.SharedGate(slots)
+
+    @property
+    def slots(self) -> int:
+        """Number of slots."""
+        return self._core.slots
+
+    def write(self, slot: int) -> Permit:
+        """Admits a write and returns its permit: ``with shared.write(slot) as permit:``.
+
+        Raises ``DeniedError``, with a ``reason``, if the gate is closed. Otherwise see
+        :meth:`Gate.write`.
+        """
+        return self._core.enter(slot)
+
+    def check(self) -> bool:
+        """Returns whether a write would be admitted now. It takes no permit."""
+        return self._core.is_open()
+
+    def reap(self, slot: int) -> None:
+        """Releases the permits of a worker that has exited, so that drains stop waiting for them.
+
+        Call it before the slot is reused. Never reap the slot of a live worker: a drain could then
+        miss its writes.
+        """
+        self._core.reap(slot)
+
+    def __reduce_ex__(self, _protocol: object) -> NoReturn:
+        raise TypeError(
+            "cannot copy or pickle a tenure.gate.SharedGate: create it before forking, and use "
+            'the multiprocessing start method "fork"'
+        )
+
+    def __repr__(self) -> str:
+        return f"<tenure.gate.SharedGate with {self.slots} slots>"
 
 
 class Gate(NonCopyable):
@@ -148,7 +200,76 @@ class Gate(NonCopyable):
         ``metadata``, up to 1024 bytes, is reported by :meth:`leader` on other nodes while this node
         holds the lease. A typical value is the service's address.
         """
-        self._core.hold(key, ttl, metadata)
+        self._core.hold(key, ttl, metadata, asks_host=False)
+
+    def campaign(self, key: Key, *, ttl: Duration | None = None, metadata: Key = b"") -> None:
+        """Like :meth:`hold`, but the application accepts or declines each grant.
+
+        Use it if failover is managed outside Tenure. Each grant carries the lease's *handover
+        record*: up to 256 bytes, such as a timeline ID, stored by the last holder that accepted a
+        grant. Receive the grant with :meth:`wait_for_grant`, compare the record with the local
+        data, and call :meth:`accept` or :meth:`decline`.
+
+        Every candidate for ``key`` must use this method, because :meth:`hold` ignores the record.
+        Raises ``UnsupportedError`` on a lock service other than etcd.
+        """
+        self._core.hold(key, ttl, metadata, asks_host=True)
+
+    def wait_for_grant(self, *, timeout: Duration | None = None) -> PendingGrant | None:
+        """Blocks until a grant of :meth:`campaign` is pending. Returns ``None`` after ``timeout``.
+
+        The same grant is returned until it is accepted, declined or lost. Its lease is renewed
+        meanwhile, so a successor can replay its log up to the position in the record before it
+        accepts.
+        """
+        fields = self._core.wait_for_grant(timeout)
+        return None if fields is None else PendingGrant(*fields)
+
+    def accept(self, epoch: int, record: Key) -> None:
+        """Accepts the pending grant ``epoch``: stores the handover record, then opens the gate.
+
+        Raises ``NotHolderError`` if the grant was lost. After any other error the grant stays
+        pending, and the record may have been stored.
+        """
+        self._core.accept(epoch, record)
+
+    def decline(self, epoch: int) -> None:
+        """Releases the pending grant ``epoch`` without changing the handover record.
+
+        The gate campaigns again after a third of the TTL.
+        """
+        self._core.decline(epoch)
+
+    def record(self) -> bytes:
+        """Returns the lease's handover record, which is empty if no holder has stored one."""
+        return self._core.record()
+
+    def set_record(self, epoch: int, record: Key) -> None:
+        """Replaces the handover record while this gate holds the grant ``epoch``.
+
+        In a planned handover, call it between :meth:`drain` and :meth:`resign` to pass the final
+        log position to the successor. Raises ``NotHolderError`` if the grant was lost.
+        """
+        self._core.set_record(epoch, record)
+
+    def preempt(self, record: Key) -> None:
+        """Deposes the holder of the lease passed to :meth:`campaign`, unless that is this node.
+
+        The lease passes to the next candidate only after the holder's gate has closed or the lease
+        has expired. The holder campaigns again.
+
+        ``record`` is the result of :meth:`record` on which the decision was based. The call does
+        nothing if the record has changed, because a newer primary may then hold the lease.
+        """
+        self._core.preempt(record)
+
+    def share(self, shared: SharedGate) -> None:
+        """Makes this process the owner of ``shared``, whose workers then write under this lease.
+
+        Drains, grace periods and the status include the workers' permits. Ownership ends when this
+        gate is closed or the process exits. Raises ``BusyError`` if ``shared`` has another owner.
+        """
+        self._core.share(shared._core)
 
     def leader(self) -> Leader | None:
         """Returns the holder of the lease passed to :meth:`hold`, which may be this node.

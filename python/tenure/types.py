@@ -148,6 +148,16 @@ class Leader:
 
 
 @dataclasses.dataclass(frozen=True)
+class PendingGrant:
+    """A grant of a gate's lease that the application has not yet accepted or declined."""
+
+    epoch: int
+    """The grant's fencing token, which becomes the gate's epoch."""
+    record: bytes
+    """The lease's handover record; empty if no holder has stored one."""
+
+
+@dataclasses.dataclass(frozen=True)
 class Member:
     """A cluster member, as seen by one node."""
 

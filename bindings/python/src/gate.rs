@@ -1,11 +1,11 @@
 //! The write gate and its permits.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyAny, PyBytes, PyDict};
-use tenure::base::{Error, Status};
+use tenure::base::{Error, Status, process};
 use tenure::gate::{self, DenialReason, GateEvent, GateMode, WriteClass};
 use tenure::node;
 
@@ -145,20 +145,68 @@ impl Gate {
         self.0.call(py, node::Gate::reset)
     }
 
-    /// Campaigns for the lease on `key`.
+    /// Campaigns for the lease on `key`. If `asks_host` is set, each grant stays pending until the
+    /// host accepts it.
     fn hold(
         &self,
         py: Python<'_>,
         key: &Bound<'_, PyAny>,
         ttl: &Bound<'_, PyAny>,
         metadata: &Bound<'_, PyAny>,
+        asks_host: bool,
     ) -> PyResult<()> {
         let (key, ttl, metadata) = (
             args::bytes("key", key)?,
             (!ttl.is_none()).then(|| args::duration("ttl", ttl)).transpose()?,
             args::bytes("metadata", metadata)?,
         );
-        self.0.call(py, |g| g.hold_as(key, ttl.unwrap_or_else(|| g.default_ttl()), metadata))
+        let start = if asks_host { node::Gate::campaign } else { node::Gate::hold_as };
+        self.0.call(py, |g| start(g, key, ttl.unwrap_or_else(|| g.default_ttl()), metadata))
+    }
+
+    /// Waits for a pending grant, and returns the fields of `PendingGrant`.
+    fn wait_for_grant<'py>(
+        &self,
+        py: Python<'py>,
+        timeout: &Bound<'_, PyAny>,
+    ) -> PyResult<Option<(u64, Bound<'py, PyBytes>)>> {
+        let timeout =
+            if timeout.is_none() { Duration::MAX } else { args::duration("timeout", timeout)? };
+        let grant = self.0.call(py, |g| g.wait_for_grant(timeout))?;
+        Ok(grant.map(|grant| (grant.epoch, PyBytes::new(py, &grant.record))))
+    }
+
+    /// Stores the handover record, then opens the gate.
+    fn accept(&self, py: Python<'_>, epoch: u64, record: &Bound<'_, PyAny>) -> PyResult<()> {
+        let record = args::bytes("record", record)?;
+        self.0.call(py, |g| g.accept(epoch, record))
+    }
+
+    /// Releases a pending grant.
+    fn decline(&self, py: Python<'_>, epoch: u64) -> PyResult<()> {
+        self.0.call(py, |g| g.decline(epoch))
+    }
+
+    /// Returns the handover record.
+    fn record<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
+        Ok(PyBytes::new(py, &self.0.call(py, node::Gate::record)?))
+    }
+
+    /// Replaces the handover record.
+    fn set_record(&self, py: Python<'_>, epoch: u64, record: &Bound<'_, PyAny>) -> PyResult<()> {
+        let record = args::bytes("record", record)?;
+        self.0.call(py, |g| g.set_record(epoch, record))
+    }
+
+    /// Deposes the lease's holder.
+    fn preempt(&self, py: Python<'_>, record: &Bound<'_, PyAny>) -> PyResult<()> {
+        let record = args::bytes("record", record)?;
+        self.0.call(py, |g| g.preempt(record))
+    }
+
+    /// Publishes the lease to a shared gate.
+    fn share(&self, py: Python<'_>, shared: &SharedGate) -> PyResult<()> {
+        self.0.call(py, |g| g.share(shared.0))
     }
 
     /// Returns the current holder of the lease key, as the fields of `Leader`.
@@ -218,6 +266,55 @@ impl Gate {
     }
 }
 
+/// A gate in memory that forked children inherit.
+#[pyclass(frozen, module = "tenure._core")]
+pub struct SharedGate(gate::SharedGate);
+
+impl SharedGate {
+    fn slot(&self, py: Python<'_>, slot: i64) -> PyResult<u32> {
+        let slot = u32::try_from(slot).map_err(|_| invalid(py, "slot", "is out of range"))?;
+        self.0.check_slot(slot).map(|()| slot).map_err(|e| raise(py, &e))
+    }
+}
+
+/// Like [`denied`], but a closed gate is not permanent, because another owner can take over.
+#[cold]
+fn denied_by_owner(py: Python<'_>, reason: DenialReason) -> PyErr {
+    let error = Error::new(Status::Denied, format!("the shared gate is closed: {reason}"));
+    raise_with_reason(py, &error, reason.name())
+}
+
+#[pymethods]
+impl SharedGate {
+    #[new]
+    fn new(py: Python<'_>, slots: i64) -> PyResult<SharedGate> {
+        let slots = u32::try_from(slots).map_err(|_| invalid(py, "slots", "is out of range"))?;
+        gate::SharedGate::map(slots).map(SharedGate).map_err(|e| raise(py, &e))
+    }
+
+    /// The number of slots.
+    #[getter]
+    fn slots(&self) -> u32 {
+        self.0.slots()
+    }
+
+    /// Admits a write and returns its permit.
+    fn enter(&self, py: Python<'_>, slot: i64) -> PyResult<Permit> {
+        let permit = self.0.enter(self.slot(py, slot)?);
+        permit.map(Permit::new).map_err(|reason| denied_by_owner(py, reason))
+    }
+
+    /// Returns whether a write would be admitted now.
+    fn is_open(&self) -> bool {
+        self.0.check().is_ok()
+    }
+
+    /// Releases the permits of a worker that has exited.
+    fn reap(&self, py: Python<'_>, slot: i64) -> PyResult<()> {
+        self.0.reap(self.slot(py, slot)?).map_err(|e| raise(py, &e))
+    }
+}
+
 /// The verdict on a finished write. It is truthy only if the write may be acknowledged.
 #[pyclass(frozen, eq, hash, rename_all = "UPPERCASE", module = "tenure")]
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -253,21 +350,39 @@ impl From<gate::Verdict> for Verdict {
 #[pyclass(frozen, module = "tenure")]
 pub struct Permit {
     epoch: u64,
+    /// The fork generation of the process that took the permit.
+    generation: u64,
     inner: Mutex<Option<gate::Permit>>,
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        drop(self.take());
+    }
 }
 
 impl Permit {
     pub fn new(permit: gate::Permit) -> Permit {
-        Permit { epoch: permit.epoch(), inner: Mutex::new(Some(permit)) }
+        let (epoch, generation) = (permit.epoch(), process::generation());
+        Permit { epoch, generation, inner: Mutex::new(Some(permit)) }
+    }
+
+    /// Locks the permit. In a forked child it is uncertain, and its release has no effect.
+    fn lock(&self) -> MutexGuard<'_, Option<gate::Permit>> {
+        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(permit) = inner.as_mut().filter(|_| !process::is_generation(self.generation)) {
+            permit.disown();
+        }
+        inner
     }
 
     /// Returns the gate that issued the permit, unless the permit has been released.
     pub fn gate(&self) -> Option<gate::GateRef> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?.gate()
+        self.lock().as_ref()?.gate()
     }
 
     pub fn take(&self) -> Option<gate::Permit> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.lock().take()
     }
 }
 
@@ -283,8 +398,7 @@ impl Permit {
     /// Returns whether the write could be acknowledged if it completed now. Call this immediately
     /// before the first irreversible step.
     fn precommit(&self) -> Verdict {
-        let permit = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        permit.as_ref().map_or(Verdict::Uncertain, |p| p.precommit().into())
+        self.lock().as_ref().map_or(Verdict::Uncertain, |p| p.precommit().into())
     }
 
     /// Releases the permit and returns the verdict. Call this after the write takes effect and
