@@ -22,6 +22,7 @@
 
 extern "C" {
 const tenure_gate_cell *bench_gate_open(uint32_t clock, uint32_t mode);
+void *bench_gate_share(const tenure_gate_cell *cell, uint32_t slots);
 uint64_t bench_gate_drain(const tenure_gate_cell *cell);
 int32_t bench_gate_reopen(const tenure_gate_cell *cell);
 }

@@ -7,6 +7,9 @@
 #include "common.h"
 
 static const tenure_gate_cell *g_disabled, *g_log_only, *g_boottime, *g_tsc;
+static void *g_shared;
+// Each benchmark thread stands for one worker process.
+static thread_local uint32_t worker_slot;
 
 // The design of Kvrocks's pull request 3397: an atomic deadline, compared with steady_clock twice
 // for each write.
@@ -43,6 +46,15 @@ __attribute__((always_inline)) static inline void guarded_write(const tenure_gat
   keep(verdict);
 }
 
+__attribute__((always_inline)) static inline void shared_write() {
+  tenure_gate_permit permit;
+  int entered = tenure_shared_gate_enter(g_shared, worker_slot, &permit);
+  keep(entered);
+  asm volatile("" ::: "memory");
+  int verdict = tenure_gate_finish(&permit);
+  keep(verdict);
+}
+
 __attribute__((always_inline)) static inline void check_gate(const tenure_gate_cell *cell) {
   int open = tenure_gate_check(cell, nullptr);
   keep(open);
@@ -71,6 +83,7 @@ enum Id {
   LOG_WRITE,
   BOOT_CHECK,
   BOOT_WRITE,
+  SHARED_WRITE,
   TSC_CHECK,
   TSC_WRITE,
   CASES
@@ -91,6 +104,7 @@ static const Loop loops[CASES] = {
     LOOP(guarded_write(g_log_only)),
     LOOP(check_gate(g_boottime)),
     LOOP(guarded_write(g_boottime)),
+    LOOP(shared_write()),
     LOOP(check_gate(g_tsc)),
     LOOP(guarded_write(g_tsc)),
 };
@@ -108,7 +122,8 @@ int main(int argc, char **argv) {
   g_boottime = bench_gate_open(0, 2);
   g_tsc = bench_gate_open(1, 2);
   const bool tsc = g_tsc != nullptr;
-  if (!g_disabled || !g_log_only || !g_boottime) return fprintf(stderr, "cannot open a gate\n"), 1;
+  g_shared = bench_gate_share(g_boottime, 2);
+  if (!g_disabled || !g_log_only || !g_shared) return fprintf(stderr, "cannot open a gate\n"), 1;
   if (!tsc) fprintf(stderr, "the TSC is not usable here: skipping its results\n");
   pin(0);
   std::vector<uint64_t> n(CASES);
@@ -130,6 +145,7 @@ int main(int argc, char **argv) {
   };
   std::thread second([&] {
     pin(1);
+    worker_slot = 1;
     for (;;) {
       barrier.arrive_and_wait();
       if (stop) return;
@@ -168,6 +184,10 @@ int main(int argc, char **argv) {
          "atomic deadline + steady_clock, twice (PR #3397)", m1(PR_TWICE), k);
   report("guarded write, boottime, 2 threads", "ns", m2(BOOT_WRITE), "1 thread",
          m1(BOOT_WRITE), k);
+  report("guarded write, shared gate", "ns", m1(SHARED_WRITE), "in-process gate", m1(BOOT_WRITE),
+         k);
+  report("guarded write, shared gate, 2 workers", "ns", m2(SHARED_WRITE),
+         "in-process gate, 2 threads", m2(BOOT_WRITE), k);
   if (tsc) {
     report("gate check, tsc", "ns", m1(TSC_CHECK), "rdtsc", m1(TSC_READ), k);
     report("guarded write, tsc", "ns", m1(TSC_WRITE),

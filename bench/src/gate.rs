@@ -7,14 +7,14 @@ use tenure::base::clock::{Clock, Moment, SystemClock};
 use tenure::base::{Config, Error, Status};
 use tenure::gate::{
     ClockReading, GateCell, GateEvent, GateOptions, GateRef, GateSetup, MemoryEpochs, Publisher,
-    RouteCells, RoutePublisher, RouteState,
+    RouteCells, RoutePublisher, RouteState, SharedGate,
 };
 
 const TTL_NS: u64 = 60_000_000_000;
 
-type Shared = Arc<Mutex<Publisher>>;
+type BenchGate = Arc<Mutex<Publisher>>;
 
-static GATES: Mutex<Vec<Shared>> = Mutex::new(Vec::new());
+static GATES: Mutex<Vec<BenchGate>> = Mutex::new(Vec::new());
 static RENEWER: OnceLock<()> = OnceLock::new();
 
 fn renew_forever() {
@@ -31,7 +31,7 @@ fn renew_forever() {
     }
 }
 
-fn open(mode: &str, clock: &str) -> Result<Shared, Error> {
+fn open(mode: &str, clock: &str) -> Result<BenchGate, Error> {
     let mut config = Config::new();
     config.set("gate.mode", mode)?.set("gate.clock", clock)?;
     let clocksource =
@@ -94,12 +94,24 @@ pub unsafe extern "C" fn bench_routes_open(
     publisher.routes().as_ptr()
 }
 
-fn find(cell: *const GateCell) -> Option<Shared> {
+fn find(cell: *const GateCell) -> Option<BenchGate> {
     let gates = GATES.lock().unwrap_or_else(PoisonError::into_inner);
     gates
         .iter()
         .find(|g| g.lock().unwrap_or_else(PoisonError::into_inner).cell().as_ptr() == cell)
         .cloned()
+}
+
+/// Shares the gate through a new mapping, and returns that. Returns NULL on failure.
+#[unsafe(no_mangle)]
+pub extern "C" fn bench_gate_share(cell: *const GateCell, slots: u32) -> *const GateCell {
+    let share = || {
+        let (gate, shared) = (find(cell)?, SharedGate::map(slots).ok()?);
+        let mut core = gate.lock().unwrap_or_else(PoisonError::into_inner);
+        core.share(shared, &ClockReading::now(&SystemClock, false), &mut Vec::new()).ok()?;
+        Some(shared.as_ptr())
+    };
+    share().unwrap_or(std::ptr::null())
 }
 
 /// Drains the gate. Returns the elapsed nanoseconds, or 0 on failure.
