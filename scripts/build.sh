@@ -21,8 +21,8 @@ chmod 755 "$venv/bin/tenure"
 extension=python/tenure/_core.abi3.so
 if ! cmp -s "$target/debug/lib_core.so" "$extension"; then
   # Rename, so that a running process keeps the file that it has mapped.
-  install -m 755 "$target/debug/lib_core.so" "$extension.new"
-  mv -f "$extension.new" "$extension"
+  install -m 755 "$target/debug/lib_core.so" "$extension.$$"
+  mv -f "$extension.$$" "$extension"
 fi
 # The tests compare this timestamp with the sources to detect a stale extension.
 touch "$extension"
