@@ -1,0 +1,203 @@
+// Lets an unmodified PostgreSQL server commit only while it holds a Tenure lease.
+//
+// Problem. A failover manager stops a deposed primary from outside, which fails if the manager is
+// paused or cannot reach the server. Two primaries then acknowledge commits.
+//
+// Algorithm. A background worker (worker.c) holds the lease, and publishes its deadline in a shared
+// gate. A backend takes a permit before it writes a commit record, and finishes the permit after
+// the WAL flush and the wait for synchronous replication. Without a permit, the transaction is
+// rolled back. With an uncertain verdict, the session ends without a response.
+//
+// Why it is safe. A commit is acknowledged only if it completed before the lease expired, and no
+// other server receives the lease until then. Backends compare the deadline with the clock
+// themselves, so they do not depend on the worker to stop them. record.c keeps a server with stale
+// data from using the lease.
+
+#include <postgres.h>
+
+#include <access/xact.h>
+#include <access/xlog.h>
+#include <libpq/libpq-be.h>
+#include <miscadmin.h>
+#include <postmaster/bgworker.h>
+#include <replication/logicalworker.h>
+#include <storage/ipc.h>
+#include <storage/proc.h>
+#include <storage/shmem.h>
+#include <sys/socket.h>
+#include <tcop/utility.h>
+#include <tenure/gate.h>
+#include <tenure/shared_gate.h>
+#include <utils/guc_tables.h>
+
+#include "pg_tenure.h"
+
+PG_MODULE_MAGIC;
+
+void _PG_init(void);
+
+void* shared_gate;
+char* config_file;
+char* lease_key;
+int lease_ttl_ms;
+char* override_epoch;
+
+static shmem_request_hook_type next_shmem_request;
+static shmem_startup_hook_type next_shmem_startup;
+static ProcessUtility_hook_type next_process_utility;
+static emit_log_hook_type next_emit_log;
+
+// The commit in progress. Slots need no reaping: a backend that exits, even with FATAL, first
+// aborts its transaction, and after a crash the postmaster initializes shared memory again.
+static tenure_gate_permit permit;
+static bool has_permit, is_sync_wait_cancelled;
+
+static void begin_commit(void) {
+  if (has_permit) return;
+  int reason = tenure_shared_gate_enter(shared_gate, MyProc->pgprocno, &permit);
+  if (reason != TENURE_REASON_NONE)
+    ereport(ERROR, errcode(ERRCODE_READ_ONLY_SQL_TRANSACTION),
+            errmsg("cannot commit: this server does not hold the lease \"%s\"", lease_key),
+            errdetail("The gate is closed: %s.", tenure_reason_name(reason)),
+            errhint("Connect to the current primary, or retry later."));
+  has_permit = true;
+  is_sync_wait_cancelled = false;
+}
+
+static void end_commit(void) {
+  if (!has_permit) return;
+  has_permit = false;
+  if (tenure_gate_finish(&permit) == TENURE_VERDICT_HELD && !is_sync_wait_cancelled) return;
+
+  // An error would claim a rollback, and after the commit record it would cause a PANIC. Clients
+  // treat a lost connection as an unknown outcome. A process without a client exits too, so that a
+  // logical replication worker does not confirm the transaction to its publisher.
+  if (MyProcPort) shutdown(MyProcPort->sock, SHUT_RDWR);
+  ProcDiePending = InterruptPending = true;
+  ereport(LOG_SERVER_ONLY,
+          errmsg("cannot acknowledge a commit: %s; terminating the session",
+                 is_sync_wait_cancelled ? "its wait for synchronous replication was cancelled"
+                                        : "the lease may have expired before it completed"));
+}
+
+static bool needs_permit(void) {
+  // Nobody receives an acknowledgement for autovacuum, or for dropping temporary tables at exit.
+  if (MyBackendType == B_AUTOVAC_WORKER || proc_exit_inprogress) return false;
+  // A logical replication worker applies COMMIT PREPARED without an XID or the utility hook. The
+  // error comes too late to undo it, but keeps the worker from confirming it to the publisher.
+  return TransactionIdIsValid(GetTopTransactionIdIfAny()) || IsLogicalWorker();
+}
+
+// Parallel workers raise other events, and need no permit because their leader commits for them.
+static void on_transaction_event(XactEvent event, void* argument) {
+  if (event == XACT_EVENT_PRE_PREPARE || (event == XACT_EVENT_PRE_COMMIT && needs_permit())) {
+    begin_commit();
+  } else if (event == XACT_EVENT_COMMIT || event == XACT_EVENT_PREPARE) {
+    end_commit();
+  } else if (event == XACT_EVENT_ABORT && has_permit) {
+    has_permit = false;
+    tenure_gate_leave(&permit);
+  }
+}
+
+// COMMIT PREPARED and ROLLBACK PREPARED take effect before any transaction event. The commit of the
+// transaction that runs the statement finishes their permit.
+static void process_utility(PlannedStmt* plan, const char* query, bool is_read_only_tree,
+                            ProcessUtilityContext context, ParamListInfo params,
+                            QueryEnvironment* environment, DestReceiver* destination,
+                            QueryCompletion* completion) {
+  if (IsA(plan->utilityStmt, TransactionStmt)) {
+    TransactionStmtKind kind = castNode(TransactionStmt, plan->utilityStmt)->kind;
+    if (kind == TRANS_STMT_COMMIT_PREPARED || kind == TRANS_STMT_ROLLBACK_PREPARED) begin_commit();
+  }
+  next_process_utility(plan, query, is_read_only_tree, context, params, environment, destination,
+                       completion);
+}
+
+// PostgreSQL reports a commit as successful after its synchronous wait is cancelled, and only a
+// warning reveals the cancellation. The verdict is not enough here: the standby may have been
+// promoted while this server still holds the lease.
+static void emit_log(ErrorData* data) {
+  if (has_permit && data->elevel == WARNING && data->funcname &&
+      strcmp(data->funcname, "SyncRepWaitForLSN") == 0)
+    is_sync_wait_cancelled = true;
+  if (next_emit_log) next_emit_log(data);
+}
+
+// Clients look for a writable server by reading one of two settings. Only their displayed values
+// change, so sessions have nothing to reset when the gate reopens.
+static bool is_fenced(void) {
+  return !RecoveryInProgress() && tenure_shared_gate_check(shared_gate, NULL) != TENURE_REASON_NONE;
+}
+
+static const char* show_default_read_only(void) {
+  return DefaultXactReadOnly || is_fenced() ? "on" : "off";
+}
+
+static const char* show_read_only(void) { return XactReadOnly || is_fenced() ? "on" : "off"; }
+
+static void set_show_hook(const char* name, GucShowHook hook) {
+  struct config_generic** settings = get_guc_variables();
+  for (int i = 0; i < GetNumConfigOptions(); i++)
+    if (strcmp(settings[i]->name, name) == 0) ((struct config_bool*)settings[i])->show_hook = hook;
+}
+
+// Every process that can run a transaction has one of the first MaxBackends PGPROC entries.
+static void request_shared_memory(void) {
+  if (next_shmem_request) next_shmem_request();
+  RequestAddinShmemSpace(tenure_shared_gate_size(MaxBackends));
+}
+
+static void init_shared_memory(void) {
+  if (next_shmem_startup) next_shmem_startup();
+  bool exists;
+  tenure_error error;
+  shared_gate = ShmemInitStruct("pg_tenure", tenure_shared_gate_size(MaxBackends), &exists);
+  if (!exists && tenure_shared_gate_init(shared_gate, MaxBackends, &error) != TENURE_OK)
+    ereport(FATAL, errmsg("cannot initialize the shared gate: %s", error.message));
+  set_show_hook("default_transaction_read_only", show_default_read_only);
+  set_show_hook("transaction_read_only", show_read_only);
+}
+
+static void define_settings(void) {
+  DefineCustomStringVariable("tenure.config_file", "Sets the file that contains Tenure's settings.",
+                             NULL, &config_file, "/etc/tenure/postgres.conf", PGC_POSTMASTER,
+                             GUC_SUPERUSER_ONLY, NULL, NULL, NULL);
+  DefineCustomStringVariable("tenure.lease_key", "Sets the lease that this server needs to commit.",
+                             NULL, &lease_key, "postgres/primary", PGC_POSTMASTER, 0, NULL, NULL,
+                             NULL);
+  DefineCustomIntVariable("tenure.lease_ttl", "Sets the lease TTL.", NULL, &lease_ttl_ms, 5000, 100,
+                          INT_MAX, PGC_POSTMASTER, GUC_UNIT_MS, NULL, NULL, NULL);
+  DefineCustomStringVariable("tenure.override_epoch",
+                             "Takes the lease despite the handover record of this epoch.", NULL,
+                             &override_epoch, "", PGC_SIGHUP, 0, NULL, NULL, NULL);
+  MarkGUCPrefixReserved("tenure");
+}
+
+void _PG_init(void) {
+  if (!process_shared_preload_libraries_in_progress)
+    ereport(ERROR, errmsg("cannot load pg_tenure: add it to shared_preload_libraries instead"));
+  define_settings();
+  // Single-user mode and pg_upgrade start no background workers, and serve no applications.
+  if (!IsPostmasterEnvironment || IsBinaryUpgrade) return;
+
+  next_shmem_request = shmem_request_hook;
+  shmem_request_hook = request_shared_memory;
+  next_shmem_startup = shmem_startup_hook;
+  shmem_startup_hook = init_shared_memory;
+  next_process_utility = ProcessUtility_hook ? ProcessUtility_hook : standard_ProcessUtility;
+  ProcessUtility_hook = process_utility;
+  next_emit_log = emit_log_hook;
+  emit_log_hook = emit_log;
+  RegisterXactCallback(on_transaction_event, NULL);
+
+  // The worker also runs on a standby, so that a configuration error shows before a failover.
+  BackgroundWorker worker = {.bgw_name = "pg_tenure",
+                             .bgw_type = "pg_tenure",
+                             .bgw_flags = BGWORKER_SHMEM_ACCESS,
+                             .bgw_start_time = BgWorkerStart_ConsistentState,
+                             .bgw_restart_time = 1,
+                             .bgw_library_name = "pg_tenure",
+                             .bgw_function_name = "pg_tenure_worker_main"};
+  RegisterBackgroundWorker(&worker);
+}

@@ -1,0 +1,184 @@
+"""The PostgreSQL extension on one server: what it rejects, and how it survives process failures."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import sys
+
+import psycopg
+import pytest
+
+import native
+from cluster import host
+from paths import ROOT
+from pgservers import Workload, paused, retry
+from waiting import wait_until
+
+pytestmark = pytest.mark.suite("postgres")
+
+REJECTED = [
+    "INSERT INTO t VALUES (1)",
+    "SET synchronous_commit = off; INSERT INTO t VALUES (1)",
+    "BEGIN READ WRITE; SAVEPOINT s; INSERT INTO t VALUES (1); COMMIT",
+    "DO $$ BEGIN INSERT INTO t VALUES (1); COMMIT; END $$",
+    "BEGIN; INSERT INTO t VALUES (1); PREPARE TRANSACTION 'new'",
+    "COMMIT PREPARED 'old'",
+    "ROLLBACK PREPARED 'old'",
+    "CREATE TABLE u ()",
+    "CREATE TEMPORARY TABLE u ()",
+    "CREATE INDEX CONCURRENTLY ON t (id)",
+    "CREATE DATABASE d",
+    "TRUNCATE other",
+    "SELECT * FROM t FOR UPDATE",
+    "SELECT pg_logical_emit_message(true, 'prefix', 'text')",
+    "SET force_parallel_mode = on; CREATE TABLE u AS SELECT * FROM t",
+]
+PASSING = [
+    "SELECT count(*) FROM t",
+    "SET force_parallel_mode = on; SELECT count(*) FROM t",
+    "SELECT nextval('numbers')",
+    "NOTIFY channel",
+    "VACUUM other",
+    "CHECKPOINT",
+    "ALTER SYSTEM SET work_mem = '8MB'",
+    "SELECT pg_logical_emit_message(false, 'prefix', 'text')",
+]
+
+
+@pytest.fixture
+def server(start_postgres):
+    server = start_postgres("a")
+    server.wait_writable()
+    return server
+
+
+def test_fenced_server_rejects_exactly_the_documented_statements(server):
+    server.retry("CREATE TABLE IF NOT EXISTS other (); CREATE SEQUENCE IF NOT EXISTS numbers")
+    server.retry("SELECT nextval('numbers')")
+    prepared = "SELECT gid FROM pg_prepared_xacts"
+    prepare = "BEGIN; INSERT INTO t VALUES (2); PREPARE TRANSACTION 'old'"
+    retry(lambda: server.execute(prepared) or server.execute(prepare), "a prepared transaction")
+    with paused([server.worker()]):
+        server.wait_fenced()
+        assert [query for query in REJECTED if not server.rejects(query)] == []
+        for query in PASSING:
+            server.execute(query)
+    assert server.execute(prepared) == ["old"]
+    retry(lambda: server.execute(prepared) and server.execute("COMMIT PREPARED 'old'"), "a commit")
+    assert server.rows() & {1, 2} == {2}
+
+
+def test_session_from_a_fenced_period_can_write_after_the_gate_reopens(server):
+    insert = "INSERT INTO t VALUES (1)"
+
+    def write_in_old_session():
+        with paused([server.worker()]):
+            server.wait_fenced()
+            session = server.connect()
+        with session:
+
+            def is_committed():
+                try:
+                    return session.execute(insert)
+                except psycopg.errors.ReadOnlySqlTransaction:
+                    return None
+
+            wait_until(is_committed)
+
+    # An uncertain commit ends the session.
+    retry(write_in_old_session, "a commit")
+
+
+@pytest.mark.parametrize("lease_service", ["tenure", "etcd"], indirect=True)
+def test_gate_reopens_after_an_outage_of_the_lease_service(server):
+    with server.disconnected("lease"):
+        wait_until(lambda: server.log.count("cannot read the handover record"))
+        server.wait_fenced()
+    server.wait_writable()
+
+
+@pytest.mark.parametrize(
+    ("process", "how"),
+    [("worker", signal.SIGTERM), ("worker", signal.SIGKILL), ("backend", signal.SIGKILL)],
+    ids=["worker-restart", "worker-crash", "backend-crash"],
+)
+def test_gate_reopens_after_a_process_is_killed(server, process, how):
+    worker = server.worker()
+    with Workload(server) as load, server.connect() as victim:
+        load.wait(server, acknowledged=True)
+        os.kill(worker if process == "worker" else victim.info.backend_pid, how)
+        wait_until(lambda: server.worker() != worker)
+        load.wait(server, acknowledged=True)
+    assert not load.lost(server)
+
+
+def test_backend_that_is_terminated_with_a_permit_does_not_block_the_drain(start_postgres):
+    server = start_postgres("a", synchronous_standby_names="absent", **{"tenure.lease_ttl": "10s"})
+    terminate = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event='SyncRep'"
+    with Workload(server) as load:
+        wait_until(lambda: server.execute(terminate))
+        server.wait_logged("cannot acknowledge a commit")
+        server.stop()
+    assert not load.acknowledged(server)
+    assert "releasing the lease" in server.log
+
+
+def test_commit_that_fails_after_it_took_a_permit_does_not_block_the_drain(start_postgres):
+    server = start_postgres("a", max_prepared_transactions=0, **{"tenure.lease_ttl": "10s"})
+
+    def prepare():
+        with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState) as failure:
+            server.execute("BEGIN; INSERT INTO t VALUES (1); PREPARE TRANSACTION 'p'")
+        return failure
+
+    retry(prepare, "an error after the permit")
+    server.stop()
+    assert "releasing the lease" in server.log
+
+
+@pytest.mark.parametrize("is_prepared", [False, True])
+def test_logical_replication_stops_while_fenced(server, start_postgres, is_prepared):
+    publisher = start_postgres("publisher", stock=True, wal_level="logical")
+    create = "CREATE TABLE IF NOT EXISTS published (id int)"
+    server.retry(create)
+    publisher.execute(f"{create}; CREATE PUBLICATION p FOR TABLE published")
+    publisher.execute("SELECT pg_create_logical_replication_slot('s', 'pgoutput', false, true)")
+    source = f"host={publisher.host} port={publisher.port} user=postgres"
+    subscribe = (
+        f"CREATE SUBSCRIPTION s CONNECTION '{source}' PUBLICATION p "
+        "WITH (create_slot = false, copy_data = false, two_phase = true)"
+    )
+    exists = "SELECT 1 FROM pg_subscription"
+    retry(lambda: server.execute(exists) or server.execute(subscribe), "a subscription")
+    publisher.execute("BEGIN; INSERT INTO published VALUES (1); PREPARE TRANSACTION 'p'")
+    wait_until(lambda: server.execute("SELECT 1 FROM pg_prepared_xacts"))
+    with paused([server.worker()]):
+        server.wait_fenced()
+        start = len(server.log)
+        publisher.execute(
+            "COMMIT PREPARED 'p'" if is_prepared else "INSERT INTO published VALUES (2)"
+        )
+        wait_until(lambda: "does not hold the lease" in server.log[start:])
+        assert 2 not in server.execute("SELECT id FROM published")
+    wait_until(lambda: server.execute("SELECT id FROM published") == [1 if is_prepared else 2])
+
+
+@pytest.mark.parametrize("config", ["node_id = a\n", "connect = 127.0.0.1:1\n"])
+def test_incomplete_configuration_keeps_the_gate_closed(server, config):
+    server.stop()
+    server.config_file.write_text(config)
+    server.start()
+    server.wait_logged("set node_id, and either connect or etcd")
+    assert server.rejects()
+
+
+@pytest.mark.parametrize("service_name", ["tenure", "etcd"])
+def test_demo_fails_over(installation, service_name):
+    if service_name == "etcd" and not shutil.which("etcd"):
+        pytest.skip("no etcd (scripts/setup.sh VENV etcd)")
+    path = os.pathsep.join([os.path.dirname(sys.executable), os.environ["PATH"]])
+    script = ROOT / "examples/postgres/demo.sh"
+    result = native.run([script, service_name], env={**os.environ, "PATH": path, "HOST": host()})
+    assert "does not hold the lease" in result.stdout

@@ -1,0 +1,315 @@
+"""Real PostgreSQL servers with the extension of ``examples/postgres``, and a write workload.
+
+A server reaches its lease service and its primary through TCP proxies, so partitions need no
+privileges. Test clients bypass the proxies. Tests play the part of the failover manager.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import shutil
+import signal
+import subprocess
+import tempfile
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import psycopg
+
+import native
+from cluster import free_address, state_of
+from proxy import Proxy
+from waiting import LIMIT, scaled_ms, wait_until
+
+# PostgreSQL does not run as root.
+AS_OWNER = {"user": "postgres", "extra_groups": []} if os.geteuid() == 0 else {}
+SETTINGS = {
+    "unix_socket_directories": "",
+    "shared_buffers": "16MB",
+    "fsync": "off",
+    "log_min_messages": "debug1",
+    "wal_keep_size": "64MB",
+    "wal_retrieve_retry_interval": "200ms",
+    "max_prepared_transactions": 4,
+}
+
+
+@contextlib.contextmanager
+def owned_directory() -> Iterator[Path]:
+    """Yields a directory for the servers' user, who cannot enter pytest's temporary directories."""
+    with tempfile.TemporaryDirectory(prefix="tenure-postgres-") as directory:
+        if AS_OWNER:
+            shutil.chown(directory, AS_OWNER["user"])
+        yield Path(directory)
+
+
+@dataclass(frozen=True)
+class Installation:
+    programs: Path
+    libraries: Path
+    # A cleanly stopped database with an empty table `t`. A copy can start as primary or standby.
+    template: Path
+
+
+@dataclass(frozen=True)
+class LeaseService:
+    setting: str
+    address: str
+
+    def config(self, address: str) -> str:
+        return f"etcd = http://{address}" if self.setting == "etcd" else f"connect = {address}"
+
+
+class Server:
+    """A server, which runs without the extension if ``service`` is None."""
+
+    def __init__(
+        self,
+        installation: Installation,
+        root: Path,
+        name: str,
+        service: LeaseService | None,
+        primary: Server | None,
+        settings: dict[str, object],
+    ) -> None:
+        self.name, self._installation = name, installation
+        self.data, self._log = root / name, root / f"{name}.log"
+        self.config_file = root / f"{name}.conf"
+        self.address = free_address()
+        self.host, self.port = self.address.split(":")
+        self.links: dict[str, Proxy] = {}
+        self.process: subprocess.Popen[bytes] | None = None
+        native.run(["cp", "-a", installation.template, self.data])
+        self.configure({**SETTINGS, "listen_addresses": self.host, "port": self.port})
+        if service:
+            self.links["lease"] = Proxy(service.address)
+            config = service.config(self.links["lease"].address)
+            self.config_file.write_text(f"node_id = {name}\n{config}\n")
+            self.config_file.chmod(0o644)
+            self.configure(
+                {
+                    "shared_preload_libraries": "pg_tenure",
+                    "dynamic_library_path": f"{installation.libraries}:$libdir",
+                    "tenure.config_file": self.config_file,
+                    "tenure.lease_ttl": min(scaled_ms(3000), 10000),
+                }
+            )
+        if primary:
+            self.links["replication"] = Proxy(primary.address)
+            host, port = self.links["replication"].address.split(":")
+            self.configure({"primary_conninfo": f"host={host} port={port} user=postgres"})
+            (self.data / "standby.signal").touch()
+        self.configure(settings)
+
+    def configure(self, settings: dict[str, object]) -> None:
+        """Changes settings, and reloads them if the server is running."""
+        with (self.data / "postgresql.conf").open("a") as file:
+            file.writelines(f"{name} = '{value}'\n" for name, value in settings.items())
+        if self.process:
+            self.process.send_signal(signal.SIGHUP)
+
+    @property
+    def log(self) -> str:
+        return self._log.read_text(errors="replace")
+
+    def wait_logged(self, text: str) -> None:
+        wait_until(lambda: text in self.log, f"{self.name} logs {text!r}")
+
+    # Processes
+
+    def start(self) -> None:
+        with self._log.open("ab") as log:
+            self.process = subprocess.Popen(
+                [self._installation.programs / "postgres", "-D", self.data],
+                stdout=log,
+                stderr=log,
+                cwd=self.data,
+                env={**os.environ, "LD_LIBRARY_PATH": str(self._installation.libraries)},
+                **AS_OWNER,
+            )
+        self.retry("SELECT 1")
+
+    def stop(self, how: signal.Signals = signal.SIGINT) -> None:
+        """Stops the server: cleanly with SIGINT, or like a crash with SIGQUIT."""
+        if self.process:
+            self.process.send_signal(how)
+            self.process.wait(LIMIT)
+            self.process = None
+
+    def close(self) -> None:
+        self.stop(signal.SIGQUIT)
+        for link in self.links.values():
+            link.close()
+
+    def children(self) -> dict[int, str]:
+        """Returns the titles of the postmaster's children, by PID."""
+        titles = {}
+        for process in Path("/proc").glob("[0-9]*"):
+            with contextlib.suppress(OSError):
+                if f"\nPPid:\t{self.process.pid}\n" in (process / "status").read_text():
+                    titles[int(process.name)] = (process / "cmdline").read_text(errors="replace")
+        return titles
+
+    def worker(self) -> int:
+        """Returns the PID of the extension's background worker."""
+        return wait_until(
+            lambda: [pid for pid, title in self.children().items() if ": pg_tenure" in title]
+        )[0]
+
+    # Faults
+
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        # The postmaster comes first, so that it starts no further children.
+        with paused([self.process.pid]), paused(list(self.children())):
+            yield
+
+    @contextlib.contextmanager
+    def disconnected(self, link: str) -> Iterator[None]:
+        """Drops all traffic of the link ``lease`` or ``replication``."""
+        self.links[link].partitioned = True
+        try:
+            yield
+        finally:
+            # The open connections have lost data.
+            self.links[link].disconnect()
+            self.links[link].partitioned = False
+            self.links[link].disconnect()
+
+    # SQL
+
+    def connect(self) -> psycopg.Connection:
+        return psycopg.connect(host=self.host, port=self.port, user="postgres", autocommit=True)
+
+    def execute(self, query: str) -> list[object]:
+        """Runs a query in a new session, and returns the first column of its result."""
+        with self.connect() as connection:
+            cursor = connection.execute(query)
+            return [row[0] for row in cursor] if cursor.description else []
+
+    def retry(self, query: str) -> list[object]:
+        """Repeats an idempotent query until it succeeds. Overload can close a gate at any time."""
+        return retry(lambda: self.execute(query), f"{self.name} executes {query}")
+
+    def promote(self) -> None:
+        assert self.execute(f"SELECT pg_promote(true, {int(LIMIT)})") == [True]
+
+    def rows(self) -> set[object]:
+        return set(self.retry("SELECT id FROM t"))
+
+    def rejects(self, query: str = "INSERT INTO t VALUES (-1)") -> bool:
+        """Returns whether the extension rolls the query back."""
+        try:
+            self.execute(query)
+        except psycopg.errors.ReadOnlySqlTransaction as error:
+            return "does not hold the lease" in str(error)
+        except psycopg.OperationalError:
+            pass
+        return False
+
+    def wait_writable(self) -> None:
+        self.retry("INSERT INTO t VALUES (0)")
+
+    def wait_fenced(self) -> None:
+        wait_until(self.rejects, f"{self.name} rejects commits")
+
+    def wait_streaming(self) -> None:
+        query = "SELECT 1 FROM pg_stat_replication WHERE state = 'streaming'"
+        wait_until(lambda: self.execute(query), f"{self.name} has a standby")
+
+
+def retry(action, what: str):
+    """Repeats ``action`` until it is neither rejected nor disconnected, and returns its result."""
+
+    def attempt():
+        with contextlib.suppress(psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction):
+            return [action()]
+
+    return wait_until(attempt, what)[0]
+
+
+@contextlib.contextmanager
+def paused(pids: Sequence[int]) -> Iterator[None]:
+    try:
+        for pid in pids:
+            with contextlib.suppress(ProcessLookupError, FileNotFoundError):
+                os.kill(pid, signal.SIGSTOP)
+                wait_until(lambda pid=pid: state_of(pid) in "TZ", f"process {pid} is paused")
+        yield
+    finally:
+        for pid in pids:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGCONT)
+
+
+@dataclass(frozen=True)
+class Attempt:
+    """An INSERT that was acknowledged or rejected. Lost connections are not recorded."""
+
+    row: int
+    server: Server
+    is_acknowledged: bool
+    sent: float
+    completed: float
+
+
+class Workload:
+    """One client per server. Each stays with its server, as if it had not noticed a failover."""
+
+    def __init__(self, *servers: Server) -> None:
+        self.attempts: list[Attempt] = []
+        self._rows = itertools.count(1)
+        self._stopped = threading.Event()
+        self._clients = [threading.Thread(target=self._run, args=[s], daemon=True) for s in servers]
+
+    def __enter__(self) -> Workload:
+        for client in self._clients:
+            client.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stopped.set()
+        for client in self._clients:
+            client.join(LIMIT)
+
+    def _run(self, server: Server) -> None:
+        while not self._stopped.wait(0.05):
+            with contextlib.suppress(psycopg.OperationalError), server.connect() as connection:
+                while not self._stopped.wait(0.01):
+                    row, sent, is_acknowledged = next(self._rows), time.monotonic(), False
+                    with contextlib.suppress(psycopg.errors.ReadOnlySqlTransaction):
+                        connection.execute(f"INSERT INTO t VALUES ({row})")
+                        is_acknowledged = True
+                    attempt = Attempt(row, server, is_acknowledged, sent, time.monotonic())
+                    self.attempts.append(attempt)
+
+    def wait(self, server: Server, *, acknowledged: bool) -> None:
+        """Waits until ``server`` has acknowledged, or rejected, 20 more commits."""
+        start, wanted = time.monotonic(), (server, acknowledged)
+
+        def count() -> int:
+            recent = (a for a in self.attempts.copy() if a.sent > start)
+            return sum((a.server, a.is_acknowledged) == wanted for a in recent)
+
+        wait_until(lambda: count() >= 20, f"commits on {server.name} with {acknowledged=}")
+
+    def acknowledged(self, server: Server) -> list[Attempt]:
+        return [a for a in self.attempts.copy() if a.server is server and a.is_acknowledged]
+
+    def late(self, old: Server, new: Server) -> list[Attempt]:
+        """Returns the commits that ``old`` acknowledged after ``new`` had acknowledged one.
+
+        Only commits *sent* after that count, so a delayed response cannot look like split brain.
+        """
+        takeover = self.acknowledged(new)[0].completed
+        return [attempt for attempt in self.acknowledged(old) if attempt.sent > takeover]
+
+    def lost(self, survivor: Server) -> set[int]:
+        """Returns the acknowledged rows that ``survivor`` lacks."""
+        acknowledged = {a.row for a in self.attempts.copy() if a.is_acknowledged}
+        return acknowledged - survivor.rows()
