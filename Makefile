@@ -28,12 +28,19 @@ help: ## list the targets
 
 ##@ Demos
 
-.PHONY: demo demo-orchestrator demo-shards demo-sql
+.PHONY: demo demo-orchestrator demo-postgres demo-redis demo-shards demo-sql
 demo: server ## split brain in a real database, without the gate and with it
 	@$(PY) examples/demo/demo.py
 
 demo-orchestrator: server ## one schedule on three nodes with clock skew and a killed runner
 	@$(PY) examples/demo/orchestrator.py
+
+demo-postgres: postgres-extension ## two PostgreSQL primaries, of which one commits; SERVICE=etcd
+	@$(SETUP) $(filter etcd,$(SERVICE))
+	@PATH="$(VENV)/bin:$$PATH" examples/postgres/demo.sh $(SERVICE)
+
+demo-redis: redis-module ## the same faults in real Redis, under Sentinel and under the module
+	@$(PY) examples/demo/redis_failover.py
 
 demo-shards: server ## shard migrations and failovers under load
 	@$(PY) examples/demo/shards.py
@@ -50,16 +57,18 @@ check: verify python ## format, lints, unit, virtual-time and in-process Python 
 	@$(PYTEST) --suite unit
 	@echo "make check: passed"
 
-test: verify server ## `check`, plus C, C++, the simulator and real processes
+test: verify server redis-module ## `check`, plus C, C++, the simulator and real processes
 	@echo "test: linting the feature sets that make install ships"
 	@$(CARGO) clippy --features capi -- -D warnings
 	@$(CARGO) clippy -p tenure --no-default-features --features capi -- -D warnings
+	@$(SETUP) etcd
 	@scripts/rust-tests.sh test
 	@$(PYTEST) --suite unit,integration
 	@echo "make test: passed"
 
 PARTS ?= test test-slow test-faults test-etcd test-sql test-browser test-valgrind test-asan \
-  test-tsan test-dist test-upgrade test-sim test-mutants test-fuzz test-bench
+  test-tsan test-dist test-upgrade test-sim test-mutants test-fuzz test-bench test-redis \
+  test-postgres
 
 test-all: ## `test`, plus every part below; PARTS="test-etcd test-sql" selects some
 	@scripts/test-all.sh $(PARTS)
@@ -67,7 +76,7 @@ test-all: ## `test`, plus every part below; PARTS="test-etcd test-sql" selects s
 ##@ Parts of test-all
 
 .PHONY: test-slow test-faults test-etcd test-sql test-browser test-valgrind test-asan test-tsan
-.PHONY: test-dist test-upgrade test-sim test-mutants test-fuzz test-bench
+.PHONY: test-postgres test-redis test-dist test-upgrade test-sim test-mutants test-fuzz test-bench
 test-slow: server ## long simulations, and long-running variants of the real-process tests
 	@$(SETUP) clang celery promtool web
 	@scripts/rust-tests.sh slow
@@ -83,6 +92,13 @@ test-etcd: python ## the etcd backend against a real etcd
 	@$(SETUP) etcd
 	@scripts/rust-tests.sh etcd
 	@$(PYTEST) --suite etcd
+
+test-postgres: postgres-extension ## the PostgreSQL extension against real servers
+	@$(SETUP) etcd
+	@$(PYTEST) --suite postgres
+
+test-redis: redis-module ## the Redis module against real servers
+	@$(PYTEST) --suite redis
 
 test-sql: python ## PostgreSQL views, JDBC, asyncpg, pg8000, SQLAlchemy and pgbouncer
 	@$(SETUP) postgresql drivers
@@ -106,7 +122,7 @@ test-tsan: ## C and C++ under ThreadSanitizer (needs rustup)
 	@tests/c/tsan.sh $(CARGO_TARGET_DIR)/tsan
 
 test-dist: python ## the published library: symbols, link flags and instruction counts
-	@$(SETUP) native valgrind
+	@$(SETUP) native etcd valgrind
 	@scripts/dist-library.sh
 	@scripts/dist-library.sh minimal
 	@$(PYTEST) --suite dist
@@ -163,7 +179,7 @@ bench: ## print one JSON line per result; SUITE=gate,lock (docs/performance.md l
 
 ##@ Development
 
-.PHONY: python lib server verify fix screenshots
+.PHONY: python lib server postgres-extension redis-module verify fix screenshots
 python: ## development build; puts the package and the tenure command into .venv
 	@$(SETUP)
 	@scripts/build.sh $(VENV)
@@ -174,6 +190,13 @@ lib: python ## `python`, and the C library installed under target/prefix/debug
 
 server: lib ## `lib`, and the example server kvgate
 	@scripts/server.sh debug
+
+postgres-extension: lib ## `lib`, and the PostgreSQL extension
+	@$(SETUP) postgresql-dev
+	@scripts/postgres-extension.sh debug
+
+redis-module: lib ## `lib`, and the Redis module
+	@scripts/redis-module.sh debug
 
 verify: ## read-only checks: format, lints, types and licenses
 	@$(SETUP)
@@ -209,5 +232,5 @@ install-minimal: ## install a library with only the gate, the epoch fence and in
 	@LIBDIR=$(LIBDIR) COMMAND= bindings/cpp/install.sh $(PREFIX) $(CARGO_TARGET_DIR)/dist-minimal
 
 wheel: ## build the Python wheel into dist/
-	@$(SETUP) wheel
+	@$(SETUP)
 	@$(VENV)/bin/maturin build --profile $(or $(PROFILE),release) --strip -o dist

@@ -38,6 +38,7 @@ CARGO_ARTIFACTS = {
 CPP_PROGRAMS = {
     "hot": ("libtenure_bench", ["gate/hot.cpp"]),
     "drain": ("libtenure_bench", ["gate/drain.cpp"]),
+    "shared": ("libtenure_bench", ["gate/shared.cpp"]),
     "routed": ("libtenure_bench", ["shards/routed.cpp"]),
     "capi": ("libtenure", ["lock/capi.cpp", "lock/reference.cpp"]),
     "catalog": ("libtenure", ["catalog/catalog.cpp"]),
@@ -82,6 +83,7 @@ SUITES = {
     "gate": {
         "hot": Benchmark("hot", (rounds(301),)),
         "drain": Benchmark("drain", (os.environ.get("DRAINS", "4000"),)),
+        "shared": Benchmark("shared", (os.environ.get("DRAINS", "1000"),)),
     },
     "lock": {
         "memory": lock("all"),
@@ -101,6 +103,12 @@ SUITES = {
         "all": Benchmark("envelope/envelope.py", needs=("extension",), servers=("etcd", "faults"))
     },
     "server": {"all": Benchmark("server/throughput.py", (rounds(21),), ("kvgate",))},
+    "redis": {
+        "faults": Benchmark("redis_module/faults.py", needs=("redis-module", "extension")),
+        "throughput": Benchmark(
+            "redis_module/throughput.py", (rounds(15),), ("redis-module", "extension")
+        ),
+    },
     "orchestrator": {"all": Benchmark("orchestrator/scheduling.py", needs=("extension",))},
     "shards": {
         "routed": Benchmark("routed", (rounds(301),)),
@@ -170,7 +178,7 @@ class Build:
         """Builds each artifact that the benchmarks need, once."""
         needs = {name for b in benchmarks for name in (b.program, *b.needs)}
         needs |= {library for name, (library, _) in CPP_PROGRAMS.items() if name in needs}
-        if "kvgate" in needs:
+        if needs & {"kvgate", "redis-module"}:
             needs.add("libtenure")
         self.out.mkdir(parents=True, exist_ok=True)
 
@@ -183,6 +191,7 @@ class Build:
             execute("scripts/dev-prefix.sh", self.folder)
         steps = {
             "kvgate": self.build_kvgate,
+            "redis-module": self.build_redis_module,
             "extension": self.assemble_package,
             "tenure-sql": self.strip_sql,
             "own_disk": self.build_own_disk,
@@ -220,6 +229,10 @@ class Build:
         execute("scripts/server.sh", self.folder)
         folder = "kvgate" if self.profile == "dev" else f"kvgate-{self.folder}"
         self.env["KVGATE"] = str(TARGET / folder / "kvgate")
+
+    def build_redis_module(self) -> None:
+        execute("scripts/redis-module.sh", self.folder)
+        self.env["REDIS_MODULE"] = str(TARGET / "redis" / self.folder / "tenure_redis.so")
 
     def assemble_package(self) -> None:
         """Copies the Python package, so that the tests keep their development extension."""

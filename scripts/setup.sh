@@ -21,13 +21,6 @@ need_file() { compgen -G "$1" >/dev/null || missing+=("$2"); }
 can_install() { [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; }
 
 need_command c++ g++
-# The development build includes the etcd backend, which needs protoc. The wheel does not.
-if [ "$*" != wheel ]; then
-  need_command protoc protobuf-compiler
-  # Debian packages the standard .proto files separately.
-  ! command -v dpkg >/dev/null ||
-    need_file /usr/include/google/protobuf/descriptor.proto libprotobuf-dev
-fi
 [ -x "$venv/bin/python" ] || python3 -c 'import venv, ensurepip' 2>/dev/null ||
   missing+=(python3-venv)
 if [[ " $* " = *" native "* ]]; then
@@ -35,6 +28,7 @@ if [[ " $* " = *" native "* ]]; then
   need_command musl-gcc musl-tools
   need_command pkg-config pkg-config
   need_command redis-cli redis-tools
+  need_command redis-server redis-server # It is also the Sentinel program.
   need_command openssl openssl
   need_file /usr/include/rocksdb/db.h librocksdb-dev
 fi
@@ -45,7 +39,7 @@ fi
 
 for group in "$@"; do
   case $group in
-    native | wheel) ;;
+    native) ;;
     celery) pip_packages+=(celery==5.7.0) ;;
     web) pip_packages+=(django==5.2.20 fastapi==0.168.5 uvicorn==0.58.0 uvicorn-worker==0.4.0) ;;
     clang) need_command clang clang ;;
@@ -71,6 +65,11 @@ for group in "$@"; do
     postgresql)
       need_command psql postgresql-client
       need_file '/usr/lib/postgresql/*/lib/plpython3.so' postgresql-plpython3
+      ;;
+    postgresql-dev)
+      need_file '/usr/lib/postgresql/*/bin/postgres' postgresql
+      need_file '/usr/include/postgresql/*/server/postgres.h' postgresql-server-dev
+      need_file /usr/include/gssapi/gssapi.h libkrb5-dev
       ;;
     drivers)
       need_command psql postgresql-client
@@ -100,8 +99,9 @@ apt_install() (
     chmod +x $policy
   fi
   apt-get -qq update >/dev/null
-  # The name of the PL/Python package includes the distribution's PostgreSQL version.
+  # The names of two packages include the distribution's PostgreSQL version.
   version=$(apt-cache depends postgresql | sed -n 's/.*Depends: postgresql-\([0-9]\+\)$/\1/p')
+  set -- "${@/postgresql-server-dev/postgresql-server-dev-$version}"
   apt-get -qq -o DPkg::Lock::Timeout=300 install -y --no-install-recommends \
     "${@/postgresql-plpython3/postgresql-plpython3-$version}" >/dev/null
 )

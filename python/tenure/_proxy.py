@@ -56,6 +56,7 @@ class Network:
         self.private: dict[str, str] = {}
         self.pids: dict[str, int] = {}
         self.isolated: frozenset[str] = frozenset()
+        self._stalled: frozenset[tuple[str, str]] = frozenset()
         self._changed = threading.Condition()
         self._closed = False
         self._sockets: set[socket.socket] = set()
@@ -72,6 +73,12 @@ class Network:
         """Stalls all traffic between these members and everyone else."""
         with self._changed:
             self.isolated = names
+            self._changed.notify_all()
+
+    def stall(self, links: Iterable[tuple[str, str]]) -> None:
+        """Stalls only the connections of these (caller, callee) pairs, instead of earlier ones."""
+        with self._changed:
+            self._stalled = frozenset(links)
             self._changed.notify_all()
 
     def close(self) -> None:
@@ -103,9 +110,11 @@ class Network:
 
         def is_connected() -> bool:
             isolated = self.isolated
-            return (
-                self._closed or not isolated or (name in isolated) == (calling_member() in isolated)
-            )
+            stalled = {source for source, target in self._stalled if target == name}
+            if self._closed or not (isolated or stalled):
+                return True
+            peer = calling_member()
+            return (name in isolated) == (peer in isolated) and peer not in stalled
 
         with caller, contextlib.suppress(OSError), socket.create_connection(upstream) as member:
             ends = {caller, member}
@@ -126,8 +135,10 @@ class Network:
         with contextlib.suppress(OSError):
             while not self._closed:
                 data = source.recv(1 << 16)
-                with self._changed:
-                    self._changed.wait_for(is_connected)
+                # The first call may read /proc. Under the lock, that would stall every connection.
+                if not is_connected():
+                    with self._changed:
+                        self._changed.wait_for(is_connected)
                 if not data:
                     break
                 sink.sendall(data)

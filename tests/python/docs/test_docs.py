@@ -53,7 +53,13 @@ def test_documented_partition_test_passes(tmp_path):
 
 @pytest.mark.parametrize(
     ("page", "language"),
-    [("README.md", "c"), ("README.md", "cpp"), ("docs/c-api.md", "c"), ("docs/catalog.md", "cpp")],
+    [
+        ("README.md", "c"),
+        ("README.md", "cpp"),
+        ("docs/c-api.md", "c"),
+        ("docs/catalog.md", "cpp"),
+        ("docs/shared-gates.md", "c"),
+    ],
 )
 def test_native_snippets_compile_and_run(prefix, tmp_path, monkeypatch, page, language):
     compiler, standard = {"c": ("cc", "-std=c11"), "cpp": ("c++", "-std=c++17")}[language]

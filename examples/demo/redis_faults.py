@@ -1,0 +1,237 @@
+"""Faults for a `RedisGroup`, and a workload that counts lost writes and detects split brain."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import tempfile
+import threading
+import time
+import uuid
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+import redis
+from redis_group import NAMES, Manager, RedisGroup, connect, parse_info, wait_for
+from typing_extensions import Self
+
+KEY = "writes"
+WRITE_INTERVAL_S = 0.01
+RETRY_INTERVAL_S = 0.05
+# The number of acknowledged writes that counts as progress.
+BATCH = 20
+# Long enough for a careless switchover to complete, and below the lag limit.
+LAG_S = 2.0
+
+
+@dataclass
+class Write:
+    """An acknowledged write."""
+
+    value: str
+    server: str
+    # The server's replication ID, which changes with every promotion.
+    term: str
+    sent: float
+    acknowledged: float
+    # Whether WAIT 1 succeeded.
+    is_confirmed: bool = False
+
+
+@dataclass(frozen=True)
+class Outcome:
+    acknowledged: int
+    lost: int
+    confirmed: int
+    confirmed_lost: int
+    two_primaries_s: float
+
+
+def two_primaries_s(writes: Sequence[Write]) -> float:
+    """Returns how long primaries kept acknowledging writes after a successor had acknowledged one.
+
+    Only writes that were *sent* after the successor's acknowledgement count, so a delayed reply or
+    a slow client cannot look like split brain.
+    """
+    by_term = defaultdict(list)
+    for write in sorted(writes, key=lambda write: write.acknowledged):
+        by_term[write.term].append(write)
+    total = 0.0
+    for old, new in itertools.combinations(by_term.values(), 2):
+        late = [write for write in old if write.sent > new[0].acknowledged]
+        if late and any(write.sent > old[0].acknowledged for write in new):
+            total += late[-1].acknowledged - late[0].sent
+    return total
+
+
+class Workload:
+    """Two clients per server, one of which follows each write with WAIT 1.
+
+    Each client stays with its server, like an application that has not noticed a failover, and
+    writes at most 100 times a second while that server claims to be a primary.
+    """
+
+    def __init__(self, group: RedisGroup) -> None:
+        self.group = group
+        # Other threads read this list while the clients append to it.
+        self.writes: list[Write] = []
+        self._stopped = threading.Event()
+        self._clients = [
+            threading.Thread(target=self._run, args=(name, waits), daemon=True)
+            for name in NAMES
+            for waits in (False, True)
+        ]
+
+    def __enter__(self) -> Self:
+        for client in self._clients:
+            client.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stopped.set()
+        for client in self._clients:
+            client.join()
+
+    def _run(self, name: str, waits: bool) -> None:
+        while not self._stopped.wait(RETRY_INTERVAL_S):
+            with contextlib.suppress(redis.RedisError), connect(self.group.address(name)) as client:
+                while not self._is_primary(client) and not self._stopped.is_set():
+                    time.sleep(RETRY_INTERVAL_S)
+                while not self._stopped.wait(WRITE_INTERVAL_S):
+                    self._write(client, name, waits)
+
+    @staticmethod
+    def _is_primary(client: redis.Connection) -> bool:
+        client.send_command("ROLE")
+        return client.read_response()[0] == "master"
+
+    def _write(self, client: redis.Connection, name: str, waits: bool) -> None:
+        value, sent = uuid.uuid4().hex, time.monotonic()
+        commands = [("MULTI",), ("SADD", KEY, value), ("INFO", "replication"), ("EXEC",)]
+        client.send_packed_command(client.pack_commands(commands))
+        *_, (added, info) = [client.read_response() for _ in commands]
+        if added != 1:
+            raise redis.ResponseError(added)
+        write = Write(value, name, parse_info(info)["master_replid"], sent, time.monotonic())
+        self.writes.append(write)
+        if waits:
+            client.send_command("WAIT", 1, 500)
+            write.is_confirmed = client.read_response() >= 1
+
+    def wait_progress(self, servers: Sequence[str] = NAMES, confirmed: bool = True) -> None:
+        """Waits until these servers have acknowledged more writes, by default with WAIT 1."""
+        start = len(self.writes)
+
+        def count() -> int:
+            recent = self.writes[start:]
+            return sum(w.server in servers and (w.is_confirmed or not confirmed) for w in recent)
+
+        wait_for(lambda: count() >= BATCH, f"writes on {' or '.join(servers)}")
+
+
+def _outlast_failover(load: Workload, primary: str, seconds: float) -> None:
+    end = time.monotonic() + seconds
+    load.wait_progress(load.group.others(primary))
+    time.sleep(max(0.0, end - time.monotonic()))
+
+
+# A fault takes the workload, the current primary and the minimum duration of an outage.
+Fault = Callable[[Workload, str, float], None]
+
+
+def partition(load: Workload, primary: str, seconds: float) -> None:
+    with load.group.partitioned(primary):
+        _outlast_failover(load, primary, seconds)
+
+
+def pause(load: Workload, primary: str, seconds: float) -> None:
+    with load.group.paused(primary):
+        _outlast_failover(load, primary, seconds)
+
+
+def switchover(load: Workload, primary: str, _: float) -> None:
+    replicas = load.group.others(primary)
+    load.group.switch_over(replicas[0])
+    load.wait_progress(replicas)
+
+
+def lagging_switchover(load: Workload, primary: str, _: float) -> None:
+    # Both replicas lag, because Sentinel chooses the successor itself.
+    replicas = load.group.others(primary)
+    with ThreadPoolExecutor() as pool:
+        with load.group.lagging(replicas, primary):
+            load.wait_progress(confirmed=False)
+            request = pool.submit(load.group.switch_over, replicas[0])
+            time.sleep(LAG_S)
+        request.result()
+    load.wait_progress(replicas)
+
+
+def empty_restart(load: Workload, primary: str, _: float) -> None:
+    load.group.kill(primary)
+    load.group.wipe(primary)
+    load.group.start(primary)
+
+
+def crash_with_lagging_replica(load: Workload, primary: str, _: float) -> None:
+    # The first replica lags, because it would win an election that ignored the positions.
+    replicas = load.group.others(primary)
+    with load.group.lagging(replicas[:1], primary):
+        load.wait_progress()
+        load.group.kill(primary)
+        load.wait_progress(replicas)
+
+
+FAULTS: dict[str, Fault] = {
+    "primary partitioned": partition,
+    "primary paused": pause,
+    "planned switchover": switchover,
+    "switchover to a lagging replica": lagging_switchover,
+    "primary restarts empty": empty_restart,
+    "replica lags, primary dies": crash_with_lagging_replica,
+}
+
+
+def measure(group: RedisGroup, fault: Fault, seconds: float = 0.0) -> Outcome:
+    """Injects a fault under load, waits for recovery, and reads every acknowledged write back."""
+    with Workload(group) as load:
+        load.wait_progress()
+        fault(load, group.wait_converged(), seconds)
+        group.wait_converged()
+        load.wait_progress()
+    kept = wait_for(lambda: set(group.call(group.wait_converged(), "SMEMBERS", KEY)), "the data")
+    lost = [write for write in load.writes if write.value not in kept]
+    return Outcome(
+        acknowledged=len(load.writes),
+        lost=len(lost),
+        confirmed=sum(write.is_confirmed for write in load.writes),
+        confirmed_lost=sum(write.is_confirmed for write in lost),
+        two_primaries_s=two_primaries_s(load.writes),
+    )
+
+
+def _measure_new_group(manager: Manager, fault: str, seconds: float) -> Outcome:
+    with (
+        tempfile.TemporaryDirectory(prefix="tenure-redis-") as directory,
+        RedisGroup(Path(directory), manager) as group,
+    ):
+        return measure(group, FAULTS[fault], seconds)
+
+
+def compare(
+    managers: Sequence[Manager], seconds: float
+) -> Iterator[tuple[str, dict[Manager, Outcome]]]:
+    """Yields the name of each fault with its outcomes. The managers are measured concurrently."""
+    with ProcessPoolExecutor(len(managers)) as pool:
+        runs = {
+            fault: {m: pool.submit(_measure_new_group, m, fault, seconds) for m in managers}
+            for fault in FAULTS
+        }
+        try:
+            for fault, outcomes in runs.items():
+                yield fault, {manager: run.result() for manager, run in outcomes.items()}
+        finally:
+            pool.shutdown(cancel_futures=True)
