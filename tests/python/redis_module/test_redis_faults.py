@@ -101,7 +101,9 @@ def leave_reply_pending(address, client, other):
             return "events=rw" in observer.read_response()
 
         # The kernel may still enlarge its buffers when they first fill up.
+        deadline = time.monotonic() + LIMIT
         while not (is_pending(0) and is_pending(0.3)):
+            assert time.monotonic() < deadline, "the client's socket never filled up"
             client.sendall(b"GET big\r\n")
     other.sendall(b"DEBUG SLEEP 1\r\n")
     time.sleep(0.2)
