@@ -53,13 +53,16 @@ class OnceScheduler(PersistentScheduler):  # type: ignore[misc]  # The library h
 
 def _tick(entry: ScheduleEntry) -> datetime:
     """Returns the time at which an entry became due, which is the same in all processes."""
+    # Durations are added in UTC. In a local time zone, the sum is off by an hour if it crosses a
+    # daylight saving transition.
     schedule = entry.schedule
     last = schedule.maybe_make_aware(entry.last_run_at)
     if isinstance(schedule, interval):
         # Intervals start at a different time in each process. Round to a multiple of the interval
         # since the Unix epoch, so that all processes claim the same time.
-        return tenure.due(schedule.run_every, now=last + schedule.run_every)
-    now = schedule.maybe_make_aware(schedule.now())
+        due = last.astimezone(timezone.utc) + schedule.run_every
+        return tenure.due(schedule.run_every, now=due)
+    now = schedule.maybe_make_aware(schedule.now()).astimezone(timezone.utc)
     due = now + schedule.remaining_estimate(last)
     # Round away the time that elapsed between the two clock reads.
     return datetime.fromtimestamp(round(due.timestamp()), timezone.utc)
