@@ -12,15 +12,14 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from datetime import datetime, timedelta, timezone
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from apscheduler.events import EVENT_JOB_MISSED, JobExecutionEvent
 from apscheduler.executors.base import BaseExecutor
+from apscheduler.job import Job
 from apscheduler.triggers.interval import IntervalTrigger
 
 import tenure
-
-if TYPE_CHECKING:
-    from apscheduler.job import Job
 
 
 class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no types.
@@ -28,7 +27,7 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
 
     Every process tries to *claim* each run with ``Node.once``, and at most one succeeds. Each claim
     blocks the scheduler for one write to the cluster. Without a quorum, no run starts and a warning
-    is logged.
+    is logged. ``misfire_grace_time`` applies only until the claim: a claimed run always starts.
     """
 
     def __init__(self, inner: BaseExecutor, node: tenure.Node) -> None:
@@ -62,14 +61,24 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
         self._inner.submit_job(job, run_times)
 
     def _do_submit_job(self, job: Job, run_times: Sequence[datetime]) -> None:
-        # A missed run needs no claim: the inner executor only reports it and does not start it.
-        started = [at for at in run_times if _is_missed(job, at) or self._claims(job, at)]
-        if started:
-            self._submit(job, started)
+        claimed = []
+        for run_time in run_times:
+            if _is_missed(job, run_time):
+                self._report_missed(job, run_time)
+            elif self._claims(job, run_time):
+                claimed.append(run_time)
+        if claimed:
+            # No other process can start a claimed run, so it must start however late it now is.
+            self._submit(_without_misfires(job), claimed)
         else:
             # APScheduler increments the job's count of running instances after this call, even
             # though nothing started. Report a completion, which decrements the count.
             self._inner._run_job_success(job.id, [])
+
+    def _report_missed(self, job: Job, run_time: datetime) -> None:
+        self._logger.warning("missed the run of %s for %s", job.id, run_time)
+        event = JobExecutionEvent(EVENT_JOB_MISSED, job.id, job._jobstore_alias, run_time)
+        self._scheduler._dispatch_event(event)
 
     def _claims(self, job: Job, run_time: datetime) -> bool:
         tick = run_time
@@ -85,6 +94,17 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
 
 
 def _is_missed(job: Job, run_time: datetime) -> bool:
-    """Returns whether the inner executor will report the run as missed and not start it."""
+    """Returns whether the run is later than the job's ``misfire_grace_time`` allows."""
     grace = job.misfire_grace_time
     return grace is not None and datetime.now(timezone.utc) - run_time > timedelta(seconds=grace)
+
+
+def _without_misfires(job: Job) -> Job:
+    """Returns a copy of the job that has no ``misfire_grace_time``."""
+    # `copy.copy` would serialize the job, which fails for a lambda or a bound method.
+    copy = Job.__new__(Job)
+    for name in Job.__slots__:
+        if name != "__weakref__" and hasattr(job, name):
+            setattr(copy, name, getattr(job, name))
+    copy.misfire_grace_time = None
+    return copy

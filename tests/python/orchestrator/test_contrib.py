@@ -138,9 +138,10 @@ def test_apscheduler_starts_only_claimed_ticks(submit_job, caplog):
     hour = timedelta(hours=1)
     assert submit_job("cron", [TICK, TICK + hour], hour="*") == [TICK, TICK + hour]
     assert submit_job("cron", [TICK + hour, TICK + 2 * hour], hour="*") == [TICK + 2 * hour]
-    # A misfired tick is not claimed. It is passed on so that APScheduler reports it as missed.
+    # A misfired tick is not claimed. It is reported as missed.
     late = [TICK + 3 * hour]
-    assert submit_job("cron", late, hour="*", misfire_grace_time=1) == late
+    assert submit_job("cron", late, hour="*", misfire_grace_time=1) == []
+    assert "missed the run of job" in caplog.text
     assert submit_job("cron", late, hour="*") == late
     # Without a start_date, each process starts its intervals at a different time.
     minute = timedelta(minutes=1)
@@ -153,6 +154,54 @@ def test_apscheduler_starts_only_claimed_ticks(submit_job, caplog):
     with tenure.connect(free_address(), request_timeout=0.1) as disconnected:
         assert submit_job("cron", [TICK + 9 * hour], disconnected, hour="*") == []
     assert "cannot start job for" in caplog.text
+
+
+def test_apscheduler_starts_a_tick_whose_claim_outlasts_the_misfire_grace_time(monkeypatch):
+    pytest.importorskip("apscheduler", reason="APScheduler is not installed")
+    from apscheduler.executors import base, debug
+    from apscheduler.schedulers.background import BackgroundScheduler
+
+    from tenure.contrib.apscheduler import OnceExecutor
+
+    class OneDayLater(datetime):
+        @classmethod
+        def now(cls, tz=None):
+            return datetime.now(tz) + timedelta(days=1)
+
+    class SlowNode:
+        def once(self, *_):
+            monkeypatch.setattr(base, "datetime", OneDayLater)
+            return 1
+
+    ran = []
+    scheduler = BackgroundScheduler(timezone=timezone.utc)
+    scheduler.start(paused=True)
+    executor = OnceExecutor(debug.DebugExecutor(), SlowNode())
+    executor.start(scheduler, "test")
+    job = scheduler.add_job(lambda: ran.append(1), "cron", hour=3, id="j", misfire_grace_time=3600)
+    executor.submit_job(job, [datetime.now(timezone.utc)])
+    scheduler.shutdown()
+    assert (ran, job.misfire_grace_time) == ([1], 3600)
+
+
+@pytest.mark.suite("slow")
+def test_celery_sends_every_interval_when_the_clocks_go_back(node, tmp_path):
+    celery = pytest.importorskip("celery", reason="Celery is not installed")
+    from tenure.contrib.celery import OnceScheduler
+
+    app = celery.Celery(broker="memory://", set_as_current=False)
+    app.conf.timezone = "Europe/Berlin"
+    scheduler = OnceScheduler(app, schedule_filename=str(tmp_path / "beat"))
+    sent = []
+    scheduler.apply_async = lambda entry, **_: sent.append(entry.last_run_at)
+    scheduler.node = node
+    every, start = timedelta(minutes=20), datetime(2025, 10, 25, 23, tzinfo=timezone.utc)
+    runs = [(start + n * every).astimezone(app.timezone) for n in range(12)]
+    for last in runs:
+        entry = scheduler.Entry(name="job", task="t", schedule=every, last_run_at=last, app=app)
+        scheduler.apply_entry(entry)
+    scheduler.close()
+    assert sent == runs
 
 
 @pytest.mark.suite("slow")
