@@ -33,6 +33,8 @@ void tenure_gate_leave_slow_v2(tenure_gate_permit *permit) { lib.leave_slow(perm
 int32_t tenure_gate_check_slow_v2(const tenure_gate_cell *cell, uint64_t *out_epoch) {
   return lib.check_slow(cell, out_epoch);
 }
+/* Only shared gates use this, and these programs have none. */
+uint64_t tenure_gate_clock_slow_v2(void) { return 0; }
 
 void gate_bind(const library *functions) { lib = *functions; }
 

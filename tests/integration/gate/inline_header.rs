@@ -143,6 +143,7 @@ fn fast_path_links_only_against_the_library() {
         needed.sort_unstable();
         let slow = [
             "tenure_gate_check_slow_v2",
+            "tenure_gate_clock_slow_v2",
             "tenure_gate_enter_slow_v2",
             "tenure_gate_finish_slow_v2",
             "tenure_gate_leave_slow_v2",
