@@ -12,6 +12,9 @@ export RUST_BACKTRACE=0
 flags="-g -O0 -fsanitize=address,undefined -fno-sanitize-recover=all -fno-omit-frame-pointer"
 flags="$flags -D_GNU_SOURCE -DTENURE_ENABLE_INJECT -I$root/include"
 system="-lgcc_s -lutil -lrt -lpthread -lm -ldl -lc"
+# A routing table is never freed, so that the host's pointer to it cannot dangle.
+echo "leak:GroupGates3new" > "$out/permanent"
+export LSAN_OPTIONS="suppressions=$out/permanent"
 check() {
   name=$1
   program=$out/$name

@@ -18,8 +18,8 @@ KNOWN_LEAKS = (
     "create_type_object",
     # A forked child abandons the inbox of its parent, whose lock may be held.
     "inbox5reset",
-    # Two 24-byte callbacks for each opened shard service; see "Open defects" in docs/evidence.md.
-    "ShardsCore3news_",
+    # A routing table is never freed, so that the host's pointer to it cannot dangle.
+    "GroupGates3new",
 )
 """Substrings of function names that identify a known leak by its allocation stack."""
 
