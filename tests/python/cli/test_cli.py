@@ -200,9 +200,11 @@ def test_lock_loss_terminates_the_program(cluster, at):
 
 
 def test_sigterm_is_forwarded_and_the_lock_is_released(cluster, at):
+    # Not a Python handler: one whose signal arrives just before a sleep runs only after the sleep.
     code = (
-        "import signal, sys, time; signal.signal(signal.SIGTERM, lambda *_: sys.exit(3)); "
-        "print('ready', flush=True); time.sleep(600)"
+        "import signal, sys; signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM]); "
+        "print('ready', flush=True); "
+        "sys.exit(3 if signal.sigtimedwait([signal.SIGTERM], 600) else 0)"
     )
     command = start("lock", *at, "signalled", sys.executable, "-c", code)
     assert command.stdout.readline() == "ready\n"
