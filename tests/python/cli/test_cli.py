@@ -200,7 +200,7 @@ def test_lock_loss_terminates_the_program(cluster, at):
 
 
 def test_sigterm_is_forwarded_and_the_lock_is_released(cluster, at):
-    # Not a Python handler: one whose signal arrives just before a sleep runs only after the sleep.
+    # A Python signal handler would be racy: a signal just before sleep() does not interrupt it.
     code = (
         "import signal, sys; signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM]); "
         "print('ready', flush=True); "
