@@ -6,7 +6,7 @@ The data is stored in ``examples/kvgate`` servers. This program is their Tenure 
     kvgate --port 7001 --dir a --shards yes --indexes yes \
         --tenure node_id=a --tenure connect=127.0.0.1:7101
     export TENURE_CONNECT=127.0.0.1:7101
-    tenure shards define 16384
+    tenure shard define 16384
     tenure group create g1 --replicas a --shards 0-16383
     redis-cli -p 7001 INDEX.CREATE by_city ON city
     redis-cli -p 7001 INDEX.GET by_city Oslo

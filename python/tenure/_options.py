@@ -18,7 +18,7 @@ class NodeOptions(TypedDict, total=False):
 
     acl_file: Path | None
     """File that contains this member's ACL for clients. It applies only while the cluster has no
-    ACL of its own (`tenure acl`).
+    ACL of its own (`tenure acl set`).
     """
     advertise: str | None
     """Address that other members use to reach this member. Defaults to this node's entry in

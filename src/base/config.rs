@@ -47,7 +47,7 @@ pub const SETTINGS: &[Setting] = &[
         value_type: SettingType::Text("path"),
         default: "",
         description: "File that contains this member's ACL for clients. It applies only while the \
-                      cluster has no ACL of its own (`tenure acl`).",
+                      cluster has no ACL of its own (`tenure acl set`).",
     },
     Setting {
         name: "advertise",

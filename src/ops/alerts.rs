@@ -297,7 +297,7 @@ fn writes_rejected(status: &StatusView) -> Vec<Finding> {
             gate.reason.as_deref().unwrap_or("reason unknown"),
             count(gate.rejected_recent, "write"),
         ),
-        fix: "tenure locks --waiters".to_owned(),
+        fix: "tenure locks list --waiters".to_owned(),
     };
     rejecting.map(finding).collect()
 }
@@ -358,7 +358,7 @@ fn no_fault_tolerance(status: &StatusView) -> Vec<Finding> {
             "{healthy} of {total} voters are healthy, and a quorum requires {quorum}. One more \
              failure makes the cluster unavailable."
         ),
-        fix: if healthy == total { "tenure members --join-token NAME" } else { "tenure members" }
+        fix: if healthy == total { "tenure member join-token NAME" } else { "tenure member list" }
             .to_owned(),
     }]
 }
@@ -478,7 +478,7 @@ fn last_run_findings(
         subject: schedule.id.clone(),
         title: title(&schedule.id),
         text: schedule.error.clone().unwrap_or_else(|| "No reason was given.".to_owned()),
-        fix: format!("tenure schedules history {}", shell_quote(&schedule.id)),
+        fix: format!("tenure schedule history {}", shell_quote(&schedule.id)),
     };
     affected.map(finding).collect()
 }
@@ -503,7 +503,7 @@ fn schedule_missed(status: &StatusView) -> Vec<Finding> {
         subject: schedule.id.clone(),
         title: format!("{} has no worker", schedule.id),
         text: format!("Its runs cannot start: {}.", schedule.blocked_reason),
-        fix: format!("tenure schedules show {}", shell_quote(&schedule.id)),
+        fix: format!("tenure schedule show {}", shell_quote(&schedule.id)),
     }));
     findings
 }
@@ -517,7 +517,7 @@ fn migration_stalled(status: &StatusView) -> Vec<Finding> {
             "The migration from {} to {} has made no progress for a minute. {}",
             migration.from, migration.to, migration.text
         ),
-        fix: "tenure shards explain".to_owned(),
+        fix: "tenure shard explain".to_owned(),
     };
     stuck.map(finding).collect()
 }

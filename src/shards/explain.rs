@@ -98,7 +98,7 @@ pub fn explain_group(
         }
         GroupPhase::Electing if table.settings.frozen => {
             let reason = "no primary: the routing table is frozen after a cluster recovery; \
-                 compare it with the data on the servers, then run `tenure shards confirm`";
+                 compare it with the data on the servers, then run `tenure shard confirm`";
             reasons.push(reason.to_owned());
         }
         GroupPhase::Electing => reasons.push(explain_election(table, group, progress)),

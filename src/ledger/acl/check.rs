@@ -307,7 +307,7 @@ fn forbidden(client: Option<&str>, reason: &str) -> Error {
         client.map_or("a client without a certificate".to_owned(), |c| format!("client {c}"));
     Error::new(
         Status::Forbidden,
-        format!("{subject} {reason}; an admin can change the ACL with `tenure acl --replace`"),
+        format!("{subject} {reason}; an admin can change the ACL with `tenure acl set FILE`"),
     )
 }
 

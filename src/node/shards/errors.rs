@@ -226,7 +226,7 @@ pub(super) fn rejection_error(
         RouteRejection::Frozen => error(
             Status::Unsafe,
             "the routing table is frozen after a cluster recovery; compare it with the data on \
-             the servers, then run `tenure shards confirm`"
+             the servers, then run `tenure shard confirm`"
                 .to_owned(),
         ),
         RouteRejection::NotFrozen => {

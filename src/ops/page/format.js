@@ -47,3 +47,8 @@ export function quoted(name) {
   const code = (c) => `\\U${c.codePointAt(0).toString(16).padStart(8, "0")}`;
   return `$'${name.replace(/[\p{Cc}\p{Cf}'\\]/gu, code)}'`;
 }
+
+/** Quotes a command's last argument, which the command must not mistake for an option. */
+export function positional(name) {
+  return name.startsWith("-") ? `-- ${quoted(name)}` : quoted(name);
+}

@@ -5,7 +5,7 @@ import { repeat } from "./lit-html/directives/repeat.js";
 import { card, list, table } from "./card.js";
 import { change, command, detailRow, toggle, matches, expander, ui } from "./controls.js";
 import { lease, state } from "./graphics.js";
-import { count, plural, quoted, duration } from "./format.js";
+import { count, plural, positional, duration } from "./format.js";
 
 const PHASES = {
   open: ["ok", "open"],
@@ -60,7 +60,7 @@ const waiter = ([name, metadata, ms], i) => html`<li><span class="num">${i + 1}<
 const lockDetails = (lock, waiters) => html`<div><h3>Wait queue</h3>${waiters.length
     ? html`<ol>${waiters.map(waiter)}</ol>` : html`<p class="soft">No waiters.</p>`}</div>
   <div><h3>Force-release from <bdi>${lock.holder ?? "its holder"}</bdi></h3>
-    ${command(`tenure locks --force-release=${quoted(String(lock.key))}`)}
+    ${command(`tenure locks release ${positional(String(lock.key))}`)}
     <p class="soft small">The holder is notified. Its later writes carry a stale token.</p></div>`;
 
 function lockRow(lock) {

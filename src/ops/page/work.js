@@ -4,7 +4,7 @@ import { html, nothing } from "./lit-html/lit-html.js";
 import { card, list, placeholder, table } from "./card.js";
 import { command, detailRow, toggle, matches, expander } from "./controls.js";
 import { day, dayScale, runs, shardLegend, shardRow, shardScale, state } from "./graphics.js";
-import { count, quoted, duration } from "./format.js";
+import { count, positional, duration } from "./format.js";
 
 function scheduleState({ paused, run, error }) {
   if (paused) return state("paused", "paused");
@@ -27,7 +27,7 @@ const scheduleDetails = (s) => html`<div><h3>Tasks</h3><p>${s.tasks ?? "Unknown"
     s.paused ? html`<p>Paused: ${s.paused}.</p>` : nothing}${
     s.error ? html`<p class="critical">Last run ${s.error}</p>` : nothing}</div>
   <div><h3>${s.paused ? "Resume" : "Run now"}</h3>${command(
-    `tenure schedules ${s.paused ? "resume" : "run --wait"} ${quoted(String(s.id))}`)}</div>`;
+    `tenure schedule ${s.paused ? "resume" : "run --wait"} ${positional(String(s.id))}`)}</div>`;
 
 function scheduleRow(s, now) {
   const id = `schedule ${s.id}`;
@@ -104,5 +104,5 @@ export function shards(map, migrations, all) {
         names.map((name, m) => nodeRow(map, m, down.has(name)))}</tbody></table>
       ${shardLegend(down.size > 0, Boolean(map.load))}${list(migrations).map(migrationRow)}`
     : placeholder(map.owner
-      ? html`No shards yet. ${command("tenure shards define 16384")}` : "Unknown."));
+      ? html`No shards yet. ${command("tenure shard define 16384")}` : "Unknown."));
 }

@@ -44,16 +44,28 @@ def at(cluster):
         ([], 64, "usage: tenure"),
         (["nonsense"], 64, "invalid choice: 'nonsense'"),
         (["stauts"], 64, "did you mean 'status'?"),
-        (["--connect", "127.0.0.1:1", "--set", "no.such=1", "locks"], 64, "no.such"),
-        (["locks"], 64, "--connect"),
-        (["locks", "--connect", "127.0.0.1:1", "--set", "nonsense"], 64, "expected KEY=VALUE"),
-        (["locks", "--connect", "127.0.0.1:1", "--set", "no.such=1"], 64, "no.such"),
-        (["locks", "--connect", "127.0.0.1:1", "--set", "heartbeat=1"], 64, "heartbeat_ms"),
+        (["--connect", "127.0.0.1:1", "--set", "no.such=1", "locks", "list"], 64, "no.such"),
+        (["locks", "list"], 64, "--connect"),
+        (
+            ["locks", "list", "--connect", "127.0.0.1:1", "--set", "nonsense"],
+            64,
+            "expected KEY=VALUE",
+        ),
+        (["locks", "list", "--connect", "127.0.0.1:1", "--set", "no.such=1"], 64, "no.such"),
+        (["locks", "list", "--connect", "127.0.0.1:1", "--set", "heartbeat=1"], 64, "heartbeat_ms"),
         (["lock", "--connect", "127.0.0.1:1", "k"], 64, "no command"),
         (["lock", "--connect", "127.0.0.1:1", "-n", "-w", "1", "k", "true"], 64, "not allowed"),
         (["node", "--node-id", "a"], 64, "--data-dir"),
         (
-            ["transfer", "a", "--connect", "127.0.0.1:1", "--set", "request_timeout_ms=100"],
+            [
+                "member",
+                "transfer-leadership",
+                "a",
+                "--connect",
+                "127.0.0.1:1",
+                "--set",
+                "request_timeout_ms=100",
+            ],
             69,
             "timed out",
         ),
@@ -74,7 +86,7 @@ def test_status_suggests_starting_stopped_members():
 
 def test_json_option_applies_to_errors():
     result = tenure_command(
-        "locks", "--json", "--connect", "127.0.0.1:1", "--set", "request_timeout_ms=100"
+        "locks", "list", "--json", "--connect", "127.0.0.1:1", "--set", "request_timeout_ms=100"
     )
     assert result.returncode == 69
     assert values(result.stderr)[-1]["error"] == "UNAVAILABLE"
@@ -102,7 +114,9 @@ def test_status_and_leadership_transfer(cluster, at):
     to = cluster.others(int(wait_until(agreed_leader, "the status names the leader")[1:]))[0]
 
     def transferred():
-        transfer = run_until(lambda done: done.returncode != 69, "transfer", *at, f"n{to}")
+        transfer = run_until(
+            lambda done: done.returncode != 69, "member", "transfer-leadership", *at, f"n{to}"
+        )
         assert (transfer.returncode, transfer.stdout) == (0, f"n{to} is the leader\n"), (
             transfer.stderr
         )
@@ -110,11 +124,13 @@ def test_status_and_leadership_transfer(cluster, at):
 
     # Another member may win the election if this one is slow.
     wait_until(transferred, "the target becomes the leader")
-    assert tenure_command("transfer", *at, "nobody").returncode == 64
+    assert tenure_command("member", "transfer-leadership", *at, "nobody").returncode == 64
     assert (
         sorted(
             row["name"]
-            for row in values(tenure_command("members", "--json", *STATUS_TIMEOUT, *at).stdout)
+            for row in values(
+                tenure_command("member", "list", "--json", *STATUS_TIMEOUT, *at).stdout
+            )
         )
         == cluster.names
     )
@@ -124,21 +140,21 @@ def test_locks_are_listed_and_force_released(cluster, at):
     token = cluster[0].try_acquire("jobs/one", ttl=600)
     waiter = cluster[1].start("acquire", "jobs/one")
     wait_until(lambda: cluster[2].holder("jobs/one")["waiters"] == 1, "the waiter is queued")
-    rows = values(tenure_command("locks", "jobs/", "--json", "--waiters", *at).stdout)
+    rows = values(tenure_command("locks", "list", "jobs/", "--json", "--waiters", *at).stdout)
     assert [(r["key"], r["holder"], r.get("waiter")) for r in rows] == [
         ("jobs/one", "n0", None),
         ("jobs/one", None, "n1"),
     ]
     assert rows[0]["token"] == token
-    assert "no locks with prefix none/" in tenure_command("locks", "none/", *at).stdout
-    released = tenure_command("locks", "--force-release", "jobs/one", *at)
+    assert "no locks with prefix none/" in tenure_command("locks", "list", "none/", *at).stdout
+    released = tenure_command("locks", "release", "jobs/one", *at)
     assert "force-released" in released.stdout, released.stderr
     cluster[1].release(waiter.result(LIMIT))
-    free = tenure_command("locks", "--force-release", "jobs/one", *at)
+    free = tenure_command("locks", "release", "jobs/one", *at)
     assert (free.returncode, free.stdout) == (1, "")
     assert "cannot force-release jobs/one: the lock is not held" in free.stderr
     token = cluster[0].try_acquire("jobs/two", ttl=600)
-    misspelt = tenure_command("locks", "--force-release", "job/two", *at)
+    misspelt = tenure_command("locks", "release", "job/two", *at)
     assert misspelt.returncode == 1
     assert 'did you mean "jobs/two"?' in misspelt.stderr
     cluster[0].release(token)
@@ -193,7 +209,7 @@ def wait_for_holder(key, cluster):
 def test_lock_loss_terminates_the_program(cluster, at):
     command = start("lock", *at, "forced", "sleep", "600")
     wait_for_holder("forced", cluster)
-    assert "force-released" in tenure_command("locks", "--force-release", "forced", *at).stdout
+    assert "force-released" in tenure_command("locks", "release", "forced", *at).stdout
     _, err = command.communicate(timeout=LIMIT)
     assert command.returncode == 75, err
     assert "forced was lost" in err
@@ -272,7 +288,7 @@ def test_node_command_runs_a_member(tmp_path):
         assert elected.wait(LIMIT), command.poll()
         at = ["--connect", address, *LONG_TIMEOUTS]
         assert tenure_command("lock", *at, "k", "true").returncode == 0
-        created = tenure_command("members", *at, "--join-token", "other", "--json")
+        created = tenure_command("member", "join-token", "other", *at, "--json")
         assert len(values(created.stdout)[0]["token"]) == 64
     finally:
         command.send_signal(signal.SIGTERM)
@@ -299,42 +315,42 @@ def test_schedules_command_inspects_and_controls_schedules(member):
         orch.schedule(
             "nightly", "compaction", cron="0 3 * * *", zone="Europe/Berlin", scope="singleton"
         )
-        (row,) = values(run_in_process("schedules", "--json", *at, "list").stdout)
+        (row,) = values(run_in_process("schedule", "--json", *at, "list").stdout)
         assert (row["id"], row["fires"], row["tasks"], row["paused"]) == (
             "nightly",
             "0 3 * * *",
             "compaction",
             False,
         )
-        fires = run_in_process("schedules", *at, "next", "nightly", "-n", "3").stdout.split()
+        fires = run_in_process("schedule", *at, "next", "nightly", "-n", "3").stdout.split()
         assert fires == sorted(fires)
         assert len(fires) == 3
         assert fires[0] == orch.next_fires("nightly", 1)[0].isoformat()
-        assert "cron: 0 3 * * *" in run_in_process("schedules", *at, "show", "nightly").stdout
-        done = run_in_process("schedules", *at, "run", "nightly", "--wait")
+        assert "cron: 0 3 * * *" in run_in_process("schedule", *at, "show", "nightly").stdout
+        done = run_in_process("schedule", *at, "run", "nightly", "--wait")
         assert (done.returncode, done.stdout.splitlines()[-1].split(": ")[1]) == (
             0,
             "succeeded",
         ), done.stderr
         fail.set()
-        failed = run_in_process("schedules", *at, "run", "nightly", "--wait")
+        failed = run_in_process("schedule", *at, "run", "nightly", "--wait")
         assert failed.returncode == 1
         assert "disk full" in failed.stdout
         states = [
             row["state"]
             for row in values(
-                run_in_process("schedules", "--json", *at, "history", "nightly").stdout
+                run_in_process("schedule", "--json", *at, "history", "nightly").stdout
             )
         ]
         assert states == ["succeeded", "failed"]
         assert (
-            run_in_process("schedules", *at, "pause", "nightly", "--note", "repair").returncode == 0
+            run_in_process("schedule", *at, "pause", "nightly", "--note", "repair").returncode == 0
         )
         assert orch.get("nightly")["paused"]["note"] == "repair"
-        assert "repair" in run_in_process("schedules", *at, "show", "nightly").stdout
-        assert run_in_process("schedules", *at, "resume", "nightly").returncode == 0
+        assert "repair" in run_in_process("schedule", *at, "show", "nightly").stdout
+        assert run_in_process("schedule", *at, "resume", "nightly").returncode == 0
         assert orch.get("nightly")["paused"] is None
-        unknown = run_in_process("schedules", *at, "show", "nothing")
+        unknown = run_in_process("schedule", *at, "show", "nothing")
         assert unknown.returncode == 64
         assert "unknown schedule nothing" in unknown.stderr
     with (

@@ -163,7 +163,7 @@ def test_killed_and_stopped_members_are_reported_unreachable(tmp_path):
         cluster.kill(killed)
         # Status 69 means that an election is in progress.
         one = run_until(
-            lambda result: result.returncode != 69, "members", "--json", *STATUS_TIMEOUT, *at
+            lambda result: result.returncode != 69, "member", "list", "--json", *STATUS_TIMEOUT, *at
         )
         states = {row["name"]: row["state"] for row in values(one.stdout)}
         assert (one.returncode, states.pop(f"n{killed}"), set(states.values())) == (
@@ -187,10 +187,10 @@ def test_killed_and_stopped_members_are_reported_unreachable(tmp_path):
             unreachable = {name: " unreachable " in row for name, row in rows}
             return result.returncode == 69 and unreachable == expected
 
-        for subcommand in ("status", "members"):
+        for subcommand in (["status"], ["member", "list"]):
             # The stopped member uses up the whole timeout. A short one needs retries, because the
             # healthy member may miss it too.
-            two = run_until(shows_both_unreachable, subcommand, *at, "--timeout", scaled(1.0))
+            two = run_until(shows_both_unreachable, *subcommand, *at, "--timeout", scaled(1.0))
             assert "no quorum" in two.stderr
         cluster.kill(cluster.others(killed)[0])
         cluster.kill(cluster.others(killed)[1])
@@ -204,9 +204,9 @@ def test_killed_and_stopped_members_are_reported_unreachable(tmp_path):
 def test_options_are_accepted_before_and_after_the_subcommand(at):
     for line in (["status", "--json"], ["--json", "status"]):
         assert json.loads(run_in_process(*line, *STATUS_TIMEOUT, *at).stdout)["leader"] == "n0"
-    assert run_in_process("--json", "schedules", "list", *at).returncode == 0
-    assert run_in_process("schedules", *at, "list", "--json").returncode == 0
-    both = run_in_process("schedules", *at, "--set", "no.such=1", "list", "--set", "node_id=a")
+    assert run_in_process("--json", "schedule", "list", *at).returncode == 0
+    assert run_in_process("schedule", *at, "list", "--json").returncode == 0
+    both = run_in_process("schedule", *at, "--set", "no.such=1", "list", "--set", "node_id=a")
     assert (both.returncode, "no.such" in both.stderr) == (64, True)
     assert run_in_process("--version").stdout == run_in_process("version").stdout != ""
 
@@ -248,9 +248,7 @@ def test_schedule_is_shown_as_plain_text(member):
         )
         run = orch.run_now("s")
         wait_until(lambda: (orch.run(run) or {}).get("state") == "running", "the run starts")
-        shown = tenure_command(
-            "schedules", "show", "s", "--connect", address, *LONG_TIMEOUTS
-        ).stdout
+        shown = tenure_command("schedule", "show", "s", "--connect", address, *LONG_TIMEOUTS).stdout
         finish.set()
         assert re.search(r"^tasks: compact, after .*flush", shown, re.MULTILINE), shown
         assert not re.search(r"[{'\[]", shown), shown

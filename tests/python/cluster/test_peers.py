@@ -280,14 +280,14 @@ def test_cli_lists_peers_and_rotates_the_gossip_key(tmp_path, capsys):
         connect += ["--set", f"request_timeout_ms={scaled_ms(30_000)}"]
 
         def peers():
-            assert main(["peers", "--wait", "0.5", *connect]) == 0
+            assert main(["gossip", "peers", "--wait", "0.5", *connect]) == 0
             return [json.loads(line) for line in capsys.readouterr().out.splitlines()]
 
         rows = wait_until(peers, "the member is listed")
         assert [(row["node"], row["state"]) for row in rows] == [("n0", "alive")]
-        assert main(["gossip-key", "rotate", *connect]) == 0
+        assert main(["gossip", "rotate-key", *connect]) == 0
         assert json.loads(capsys.readouterr().out) == {"key": 2}
         wait_until(
             lambda: cluster[0].status()["gossip"]["keys"] == [1, 2], "the member has the new key"
         )
-        assert main(["gossip-key", "remove", "9", *connect]) == 64
+        assert main(["gossip", "remove-key", "9", *connect]) == 64

@@ -33,9 +33,9 @@ def run(blocks: list[str], tmp_path: Path) -> str:
     for port in sorted(set(re.findall(r"127\.0\.0\.1:\d+", script))):
         script = script.replace(port, free_address())
     # Lengthen the timeouts, because members respond slowly on a busy machine.
-    script = re.sub(r"tenure (status|members)", rf"tenure \1 --timeout {LIMIT / 2}", script)
+    script = re.sub(r"tenure (status|member list)", rf"tenure \1 --timeout {LIMIT / 2}", script)
     script = re.sub(
-        r"tenure (locks?|members|transfer|acl)\b",
+        r"tenure (locks?|member|acl)\b",
         rf"tenure \1 --set request_timeout_ms={scaled_ms(30_000)}",
         script,
     )

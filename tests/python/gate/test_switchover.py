@@ -1,4 +1,4 @@
-"""``tenure switchover`` and ``tenure gates``: planned transfer of a gate's lease."""
+"""``tenure gate switchover`` and ``tenure gate list``: planned transfer of a gate's lease."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def test_switchover_under_load_rejects_writes_only_during_the_drain(cluster, con
     with first.node, second.node:
 
         def listed():
-            rows = values(tenure_command("gates", "--json", *connect_args).stdout)
+            rows = values(tenure_command("gate", "list", "--json", *connect_args).stdout)
             return [
                 row for row in rows if row["lease_key"] == LEASE_KEY and row["candidates"] == ["b"]
             ]
@@ -104,7 +104,9 @@ def test_switchover_under_load_rejects_writes_only_during_the_drain(cluster, con
         try:
             wait_until(lambda: all(writer.epochs for writer in writers), "every writer has written")
             requested_at = time.monotonic()
-            result = tenure_command("switchover", "--json", "orders", "--to", "b", *connect_args)
+            result = tenure_command(
+                "gate", "switchover", "--json", "orders", "--to", "b", *connect_args
+            )
             assert result.returncode == 0, result.stderr
             wait_until(second.gate.check, "b holds the lease")
             wait_until(
@@ -138,10 +140,10 @@ def test_switchover_without_a_candidate_keeps_the_holder(cluster, connect_args):
     alone = Server(cluster[0].address, "alone", "lonely/primary")
     with alone.node:
         epoch = wait_until(lambda: alone.gate.check() and alone.gate.require(), "the gate opens")
-        rejected = tenure_command("switchover", "lonely", *connect_args)
+        rejected = tenure_command("gate", "switchover", "lonely", *connect_args)
         assert (rejected.returncode, rejected.stdout) == (1, "")
         assert "it has no candidate; alone keeps the lease" in rejected.stderr
-        unknown = tenure_command("switchover", "no-such-gate", *connect_args)
+        unknown = tenure_command("gate", "switchover", "no-such-gate", *connect_args)
         assert unknown.returncode == 64
         assert "no-such-gate" in unknown.stderr
         assert alone.gate.require() == epoch
@@ -157,12 +159,12 @@ def test_resumed_holder_ignores_an_expired_switchover_command(cluster, connect_a
             wait_until(
                 lambda: other.node.holder("slow/primary").waiters == 1, "the candidate is queued"
             )
-            wrong = tenure_command("switchover", "slow", "--to", "nobody", *connect_args)
+            wrong = tenure_command("gate", "switchover", "slow", "--to", "nobody", *connect_args)
             assert wrong.returncode == 64
             assert "nobody is not a candidate for slow/primary; candidates: other" in wrong.stderr
             holder.signal(signal.SIGSTOP)
             wait_until(lambda: state_of(holder.process.pid) == "T", "the holder is stopped")
-            late = tenure_command("switchover", "slow", "--timeout", "0.5", *connect_args)
+            late = tenure_command("gate", "switchover", "slow", "--timeout", "0.5", *connect_args)
             assert late.returncode == 1
             assert "the command has expired" in late.stderr
             holder.signal(signal.SIGCONT)

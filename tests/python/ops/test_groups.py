@@ -139,7 +139,7 @@ def group(tmp_path):
 
 
 def test_position_and_lag_are_shown_everywhere(group):
-    assert group.ok("group") == "no groups; create one with `tenure group create`\n"
+    assert group.ok("group", "status") == "no groups; create one with `tenure group create`\n"
     group.create()
     group.servers["c"].is_paused = True
     group.servers["a"].write(30)
@@ -148,7 +148,7 @@ def test_position_and_lag_are_shown_everywhere(group):
     assert "c is not in sync" in alert["text"]
     wait_until(lambda: group.rows("GROUPS")[0]["floor_offset"] == 30, "the floor has risen")
 
-    summary, _, *lines = group.ok("group", "orders").splitlines()
+    summary, _, *lines = group.ok("group", "status", "orders").splitlines()
     assert summary == (
         f"group orders: async, primary a, epoch {epoch}, 2 of 3 in sync, a failover may lose "
         f"{5 + LEASE_TTL:g} s, floor {epoch}:30"
@@ -173,7 +173,7 @@ def test_position_and_lag_are_shown_everywhere(group):
 
     rejected = group.run("group", "switchover", "orders", "--to", "c")
     assert (rejected.returncode, "not in sync" in rejected.stderr) == (1, True)
-    assert "cannot roll a: c is not in sync" in group.run("roll", "true", "{node}").stderr
+    assert "cannot roll a: c is not in sync" in group.run("server", "roll", "true", "{node}").stderr
     group.servers["c"].is_paused = False
     group.wait_for_alerts()
 
@@ -190,22 +190,24 @@ def test_every_failover_states_its_loss(group):
     event = group.wait_for_failovers(1)
     assert (event["holder"], event["max_loss_ms"]) == ("a", 1000 * (5 + LEASE_TTL))
     assert f"at most {5 + LEASE_TTL:g} s of writes were lost" in group.ok("events")
-    assert "a: callback position is failing: " in group.ok("group")
+    assert "a: callback position is failing: " in group.ok("group", "status")
     (error,) = group.rows("CALLBACK_ERRORS")
     assert (error["node"], error["callback"], error["failing"]) == ("a", "position", True)
     _, alert = group.wait_for_alerts("group_under_replicated", "callback_failing")
     assert "the disk is broken" in alert["text"]
     group.servers["a"].failing.clear()
     group.wait_for_alerts()
-    assert "a: callback position failed earlier: " in group.ok("group")
+    assert "a: callback position failed earlier: " in group.ok("group", "status")
 
     # Every server returns with an empty disk.
     for name in "abc":
         group.stop(name)
     for name in "abc":
         group.start(name)
-    wait_until(lambda: "no reporting replica has reached" in group.run("group").stdout, "blocked")
-    assert group.run("group").returncode == 1
+    wait_until(
+        lambda: "no reporting replica has reached" in group.run("group", "status").stdout, "blocked"
+    )
+    assert group.run("group", "status").returncode == 1
     wait_until(
         lambda: "c no data (unproven)" in group.wait_for_alerts("group_no_primary")[0]["text"],
         "the alert lists the positions",
@@ -221,11 +223,13 @@ def test_group_is_administered_from_the_command_line(group):
     group.start("a", Position(0, 7))
     group.start("b")
     group.ok("group", "create", "orders", "--replicas", "b,a", "--mode", "async")
-    wait_until(lambda: "name the first primary" in group.run("group").stdout, "a has reported")
+    wait_until(
+        lambda: "name the first primary" in group.run("group", "status").stdout, "a has reported"
+    )
     assert group.ok("group", "switchover", "orders", "--to", "a").startswith("a is the primary")
     group.wait_healthy()
     for name, primary in (("orders", "b"), ("g/orders", "a")):
-        (value,) = values(group.ok("switchover", name, "--json"))
+        (value,) = values(group.ok("gate", "switchover", name, "--json"))
         assert (value["group"], value["primary"]) == ("orders", primary)
         group.wait_healthy()
     assert "Switchover of group orders from b to a completed" in group.ok("events")
@@ -243,12 +247,12 @@ def test_group_is_administered_from_the_command_line(group):
     group.ok("group", "add", "orders", "c", "--replaces", "b", "--wait", "--timeout", LIMIT)
     group.ok("group", "alter", "orders", "--size", 1)
     group.ok("group", "remove", "orders", "c", "--wait", "--timeout", LIMIT)
-    (shown,) = values(group.ok("group", "--json", "orders"))
+    (shown,) = values(group.ok("group", "status", "--json", "orders"))
     assert [replica["node"] for replica in shown["replicas"]] == ["a"]
 
     assert group.run("group", "alter", "orders").returncode == 64
     assert group.run("group", "accept-loss", "orders", "b").returncode == 64
-    for typo in (["ordres"], ["drop", "ordres"]):
+    for typo in (["status", "ordres"], ["drop", "ordres"]):
         assert 'did you mean "orders"?' in group.run("group", *typo).stderr
     group.ok("group", "drop", "orders")
     assert group.rows("GROUPS") == []
@@ -262,7 +266,9 @@ def test_roll_does_not_restart_a_primary_whose_switchover_failed(group, tmp_path
         group.servers["a"].write(1)
     else:
         group.servers["b"].failing.add("promote")
-    rolled = group.run("roll", "--nodes", "a", "--timeout", 2, "touch", tmp_path / "ran-{node}")
+    rolled = group.run(
+        "server", "roll", "--nodes", "a", "--timeout", 2, "touch", tmp_path / "ran-{node}"
+    )
     assert (rolled.returncode, "a remains evacuated" in rolled.stderr) == (1, True), rolled
     assert not (tmp_path / "ran-a").exists()
 
@@ -270,12 +276,12 @@ def test_roll_does_not_restart_a_primary_whose_switchover_failed(group, tmp_path
 def test_roll_waits_for_a_new_process_that_is_proven(group, tmp_path):
     group.create("ab")
     options = ["--nodes", "b", "--settle", "0"]
-    not_restarted = group.run("roll", *options, "--timeout", 0.5, "true", "{node}")
+    not_restarted = group.run("server", "roll", *options, "--timeout", 0.5, "true", "{node}")
     assert "no new process has registered" in not_restarted.stderr
-    group.ok("restore", "b")
+    group.ok("server", "restore", "b")
 
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
-        command = ["roll", "--connect", group.address, *LONG_TIMEOUTS, *options]
+        command = ["server", "roll", "--connect", group.address, *LONG_TIMEOUTS, *options]
         rolling = pool.submit(tenure_command, *command, "touch", tmp_path / "ran-{node}")
         wait_until((tmp_path / "ran-b").exists, "the command has run")
         group.stop("b")

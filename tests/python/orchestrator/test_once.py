@@ -102,7 +102,9 @@ def test_once_command_runs_a_program_on_one_host_per_tick(cluster):
     assert (
         tenure_command("once", "job", "--cron", "* * * * *", *options, "--", "true").returncode == 0
     )
-    (row,) = values(tenure_command("jobs", "job", "--json", "--connect", options[1]).stdout)
+    (row,) = values(
+        tenure_command("schedule", "jobs", "job", "--json", "--connect", options[1]).stdout
+    )
     assert int(row["token"]) > int(token)
 
 

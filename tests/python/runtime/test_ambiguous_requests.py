@@ -121,7 +121,7 @@ def api(member: tuple[tenure.Node, str]) -> Iterator[SimpleNamespace]:
 
 
 def cli(api: SimpleNamespace, action: str, text: str) -> None:
-    result = run_in_process("shards", action, text, "--connect", api.address)
+    result = run_in_process("shard", action, text, "--connect", api.address)
     if result.returncode == EX_USAGE:
         raise tenure.InvalidArgumentError(result.stderr)
 

@@ -88,12 +88,12 @@ def test_cli_lists_non_utf8_and_non_ascii_keys(service):
         client.lock("sch\N{SNOWMAN}n"),
     ):
         grant = client.acquire(NAME)
-        (row,) = values(command("locks", "--json", *options, NAME).stdout.decode())
+        (row,) = values(command("locks", "list", "--json", *options, NAME).stdout.decode())
         assert row["key"] == "old\\xff"
-        shown = command("locks", *options, PYTHONIOENCODING="ascii")
+        shown = command("locks", "list", *options, PYTHONIOENCODING="ascii")
         assert (shown.returncode, shown.stderr) == (0, b"")
         assert b"\nsch\\u2603n " in shown.stdout
-        assert b"force-released" in command("locks", *options, "--force-release", NAME).stdout
+        assert b"force-released" in command("locks", "release", *options, NAME).stdout
         assert grant.lost.wait(LIMIT)
 
 
@@ -101,7 +101,7 @@ def test_cli_lists_non_utf8_and_non_ascii_keys(service):
 def test_non_utf8_file_is_named_in_the_error(tmp_path):
     settings = tmp_path / "settings"
     settings.write_bytes(b"node_id = " + NAME)
-    for arguments in (["status", "--config"], ["acl", "--replace"]):
+    for arguments in (["status", "--config"], ["acl", "set"]):
         result = command(*arguments, str(settings), "--connect", "127.0.0.1:1")
         expected = f"tenure: {settings}: byte 13 is not UTF-8\n".encode()
         assert (result.returncode, result.stderr) == (64, expected)

@@ -1,4 +1,4 @@
-"""``tenure certs``. The documentation tests start a cluster with its certificates."""
+"""``tenure cert``. The documentation tests start a cluster with its certificates."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def certs(tmp_path, capsys):
     """Runs a subcommand in a temporary directory. Returns its exit status, stdout and stderr."""
 
     def run(action, *arguments):
-        status = main(["certs", action, "--dir", str(tmp_path / "certs"), *arguments])
+        status = main(["cert", action, "--dir", str(tmp_path / "certs"), *arguments])
         return status, *capsys.readouterr()
 
     return run

@@ -324,18 +324,18 @@ def test_acl_command(cluster: TlsCluster, tmp_path: Path) -> None:
     }
     config.write_text("".join(f"{name} = {value}\n" for name, value in files.items()))
     at = ["--connect", ",".join(cluster.addresses), "--config", config]
-    empty = tenure_command("acl", *at)
+    empty = tenure_command("acl", "show", *at)
     assert (empty.returncode, empty.stdout) == (0, "")
     assert "no ACL is set" in empty.stderr
-    assert tenure_command("acl", "--json", *at).stdout == "null\n"
+    assert tenure_command("acl", "show", "--json", *at).stdout == "null\n"
     acl_file = tmp_path / "acl"
     acl_file.write_text(ACL)
-    replaced = tenure_command("acl", "--replace", acl_file, *at)
+    replaced = tenure_command("acl", "set", acl_file, *at)
     assert (replaced.returncode, replaced.stdout) == (0, "ACL replaced\n"), replaced.stderr
-    assert tenure_command("acl", *at).stdout == ACL
-    assert json.loads(tenure_command("acl", "--json", *at).stdout) == ACL
+    assert tenure_command("acl", "show", *at).stdout == ACL
+    assert json.loads(tenure_command("acl", "show", "--json", *at).stdout) == ACL
     acl_file.write_text("web * fly")
-    rejected = tenure_command("acl", "--replace", acl_file, *at)
+    rejected = tenure_command("acl", "set", acl_file, *at)
     assert (rejected.returncode, "line 1" in rejected.stderr) == (64, True)
     with connect(cluster, "locker-of-one") as client, client.lock("x"):
         shown = tenure_command("status", "--clients", "--timeout", LIMIT / 2, *at).stdout
@@ -346,12 +346,12 @@ def test_acl_command(cluster: TlsCluster, tmp_path: Path) -> None:
         assert {"client": "locker-of-one", "sessions": 1, "locks": 1} in value["clients"]
     # An empty file is probably a mistake, so it must not remove the ACL.
     acl_file.write_text("\n")
-    rejected = tenure_command("acl", "--replace", acl_file, *at)
-    assert (rejected.returncode, "--remove" in rejected.stderr) == (64, True), rejected.stderr
-    assert tenure_command("acl", *at).stdout == ACL
-    removed = tenure_command("acl", "--remove", *at)
+    rejected = tenure_command("acl", "set", acl_file, *at)
+    assert (rejected.returncode, "acl remove" in rejected.stderr) == (64, True), rejected.stderr
+    assert tenure_command("acl", "show", *at).stdout == ACL
+    removed = tenure_command("acl", "remove", *at)
     assert (removed.returncode, "no ACL is set" in removed.stdout) == (0, True), removed.stderr
-    assert tenure_command("acl", "--json", *at).stdout == "null\n"
+    assert tenure_command("acl", "show", "--json", *at).stdout == "null\n"
 
 
 def test_watch_fails_on_reconnect_after_losing_the_permission(acl_cluster: TlsCluster) -> None:

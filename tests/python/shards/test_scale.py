@@ -94,7 +94,7 @@ def test_second_concurrent_decommission_is_rejected(tmp_path):
 
 @pytest.mark.suite("slow")
 def test_roll_three_nodes_under_load(tmp_path):
-    """``tenure roll`` restarts each server in turn without losing a write."""
+    """``tenure server roll`` restarts each server in turn without losing a write."""
     with one_group(tmp_path, ["s1", "s2", "s3"]) as db, Writers(db, ["a", "b"]) as writers:
         restarted = []
 
@@ -114,7 +114,9 @@ def test_roll_three_nodes_under_load(tmp_path):
             restarts = pool.submit(restart)
             wait = "touch {node}; until test -e {node}.done; do sleep .1; done"
             options = ["--connect", db.addresses[0], "--settle", "0.1"]
-            rolled = tenure_command("roll", *options, "--", "sh", "-c", f"cd {tmp_path}; {wait}")
+            rolled = tenure_command(
+                "server", "roll", *options, "--", "sh", "-c", f"cd {tmp_path}; {wait}"
+            )
             assert rolled.returncode == 0, rolled.stderr
             restarts.result(LIMIT)
         writers.wait_for_progress()

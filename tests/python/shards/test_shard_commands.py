@@ -37,7 +37,7 @@ def run(db):
 
 
 def test_shards_command_lists_groups(db, run):
-    shown = run("shards")
+    shown = run("shard", "list")
     assert shown.returncode == 0, shown.stderr
     rows = [line.split() for line in shown.stdout.splitlines()[:3]]
     primary_of = primaries(db["s1"].shards)
@@ -46,25 +46,25 @@ def test_shards_command_lists_groups(db, run):
         ["g1", primary_of["g1"], "s1", "s2", "8192", f"0-{HALF}"],
         ["g2", primary_of["g2"], "s3", "s4", "8192", f"{HALF + 1}-16383"],
     ]
-    (found,) = values(run("shards", "--json").stdout)
+    (found,) = values(run("shard", "list", "--json").stdout)
     assert [r["group"] for r in found["ranges"]] == ["g1", "g2"]
     assert sorted(node["name"] for node in found["nodes"]) == ["s1", "s2", "s3", "s4"]
     assert (found["migrations"], found["explain"]) == ([], [])
-    assert run("shards", "explain").stdout == "nothing is pending\n"
-    assert run("shards", "explain", "g9").returncode == 64
+    assert run("shard", "explain").stdout == "nothing is pending\n"
+    assert run("shard", "explain", "g9").returncode == 64
 
 
 def test_shards_are_migrated(db, run):
     even_slots = ",".join(map(str, range(0, 120, 2)))
-    moved = run("migrate", even_slots, "g2", "--wait")
+    moved = run("shard", "migrate", even_slots, "g2", "--wait")
     assert (moved.returncode, moved.stdout.splitlines()[-1][-8:]) == (0, "complete"), moved.stderr
-    table = run("shards").stdout
+    table = run("shard", "list").stdout
     assert "8132" in table
     assert max(map(len, table.splitlines())) <= 100
-    rejected = run("migrate", f"1,{HALF + 1}", "g2")
+    rejected = run("shard", "migrate", f"1,{HALF + 1}", "g2")
     assert rejected.returncode == 64
     assert "one command per group" in rejected.stderr
-    back = run("migrate", even_slots, "g1", "--wait", "--json")
+    back = run("shard", "migrate", even_slots, "g1", "--wait", "--json")
     assert [list(value) for value in values(back.stdout)] == [["migration"], ["migration", "end"]]
 
 
@@ -72,15 +72,15 @@ def test_switchover_changes_the_primary_of_a_group(db, run):
     """For a group, switchover is a shard command, so it considers only in-sync replicas."""
     first = primaries(db["s1"].shards)["g1"]
     (other,) = {"s1", "s2"} - {first}
-    switched = run("switchover", "tenure/group/g1", "--json")
+    switched = run("gate", "switchover", "tenure/group/g1", "--json")
     assert switched.returncode == 0, switched.stderr
     (value,) = values(switched.stdout)
     assert value["primary"] == other
     wait_until(lambda: primaries(db["s1"].shards)["g1"] == other, "the routing table is updated")
-    back = run("switchover", "tenure/group/g1", "--to", first)
+    back = run("gate", "switchover", "tenure/group/g1", "--to", first)
     assert back.stdout.startswith(f"{first} is the primary of g1, epoch "), back.stderr
     assert int(back.stdout.split()[-1]) > value["epoch"]
-    unknown_node = run("switchover", "tenure/group/g1", "--to", "s9")
+    unknown_node = run("gate", "switchover", "tenure/group/g1", "--to", "s9")
     assert unknown_node.returncode == 64
     assert " is not in the group" in unknown_node.stderr
 
@@ -88,38 +88,41 @@ def test_switchover_changes_the_primary_of_a_group(db, run):
 def test_node_is_evacuated_and_restored(db, run):
     first = primaries(db["s1"].shards)["g1"]
     (other,) = {"s1", "s2"} - {first}
-    evacuated = run("evacuate", first)
+    evacuated = run("server", "evacuate", first)
     assert (evacuated.returncode, evacuated.stdout) == (0, f"{first} is evacuated\n"), (
         evacuated.stderr
     )
-    assert f"{first} is evacuating" in run("shards").stdout
+    assert f"{first} is evacuating" in run("shard", "list").stdout
     wait_until(lambda: primaries(db["s1"].shards)["g1"] == other, "the other replica is primary")
-    stuck = run("evacuate", other, "--timeout", "0.1")
+    stuck = run("server", "evacuate", other, "--timeout", "0.1")
     assert stuck.returncode == 1
     assert "primary of group g1, which has no available in-sync replica" in stuck.stderr
-    assert run("restore", other).returncode == run("restore", first).returncode == 0
+    for node in (other, first):
+        assert run("server", "restore", node).returncode == 0
 
 
 def test_decommission_names_the_groups_that_need_the_node(run):
-    rejected = run("decommission", "s1", "s2", "s3")
+    rejected = run("server", "decommission", "s1", "s2", "s3")
     assert (rejected.returncode, rejected.stdout) == (1, "")
     assert "g1" in rejected.stderr
     assert "g2" in rejected.stderr
-    planned = run("shards", "plan", '{"decommission": ["s1", "s2", "s3"]}')
+    planned = run("shard", "plan", '{"decommission": ["s1", "s2", "s3"]}')
     assert planned.returncode == 1
     assert "rejected: " in planned.stdout
-    assert run("shards", "plan").returncode == 0
+    assert run("shard", "plan").returncode == 0
 
 
 def test_roll_restarts_all_nodes_in_turn(db, run, tmp_path):
     """The command runs once per node, while that node is not the primary of any group."""
     seen = tmp_path / "seen"
-    show_shards = " ".join([*COMMAND, "shards", "--json", "--connect", db.addresses[0]])
+    show_shards = " ".join([*COMMAND, "shard", "list", "--json", "--connect", db.addresses[0]])
     script = f"echo '\"{{node}}\"' >> {seen}; {show_shards} >> {seen}"
     script += f"; cd {tmp_path}; touch {{node}}"
     wait_until(lambda: not any(g["problems"] for g in db["s1"].shards.groups()), "all are in sync")
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
-        rolling = pool.submit(run, "roll", "--settle", "0.1", "--json", "--", "sh", "-c", script)
+        rolling = pool.submit(
+            run, "server", "roll", "--settle", "0.1", "--json", "--", "sh", "-c", script
+        )
         for name in ("s1", "s2", "s3", "s4"):
             wait_until((tmp_path / name).exists, f"the command has run for {name}")
             db.start(name, db.stop(name))
@@ -137,16 +140,18 @@ def test_roll_restarts_all_nodes_in_turn(db, run, tmp_path):
 
 
 def test_roll_stops_at_the_first_failure(db, run):
-    no_placeholder = run("roll", "--", "true")
+    no_placeholder = run("server", "roll", "--", "true")
     assert no_placeholder.returncode == 64
     assert "{node}" in no_placeholder.stderr
-    failed = run("roll", "--nodes", "s2,s1", "--", sys.executable, "-c", "exit(3)", "{node}")
+    failed = run(
+        "server", "roll", "--nodes", "s2,s1", "--", sys.executable, "-c", "exit(3)", "{node}"
+    )
     assert failed.returncode == 3
-    assert "s2 remains evacuated: fix it, then run `tenure restore s2`" in failed.stderr
-    rejected = run("roll", "true", "{node}")
+    assert "s2 remains evacuated: fix it, then run `tenure server restore s2`" in failed.stderr
+    rejected = run("server", "roll", "true", "{node}")
     assert rejected.returncode == 64
     assert "s2: it is evacuating" in rejected.stderr
-    assert run("restore", "s2").returncode == 0
+    assert run("server", "restore", "s2").returncode == 0
 
 
 def test_sharding_is_set_up_from_the_cli(tmp_path):
@@ -155,16 +160,16 @@ def test_sharding_is_set_up_from_the_cli(tmp_path):
         Database(cluster.addresses, ["s1"]) as db,
     ):
         options = ["--connect", cluster.addresses[0]]
-        empty = tenure_command("shards", *options)
+        empty = tenure_command("shard", "list", *options)
         assert "no groups; create one with `tenure group create`" in empty.stdout, empty.stderr
-        assert tenure_command("shards", "define", "16384", *options).returncode == 0
-        assert "unassigned shards: 0-16383" in tenure_command("shards", *options).stdout
+        assert tenure_command("shard", "define", "16384", *options).returncode == 0
+        assert "unassigned shards: 0-16383" in tenure_command("shard", "list", *options).stdout
         wait_until(db["s1"].shards.nodes, "the server is registered")
         created = tenure_command(
             "group", "create", "g1", "--replicas", "s1", "--shards", "0-16383", *options
         )
         assert created.returncode == 0, created.stderr
         db.put("key", 1)
-        executed = tenure_command("shards", "execute", '{"primary": "s9", "group": "g1"}', *options)
+        executed = tenure_command("shard", "execute", '{"primary": "s9", "group": "g1"}', *options)
         assert executed.returncode == 64
         assert "replica" in executed.stderr
