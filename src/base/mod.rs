@@ -8,6 +8,7 @@ pub mod codec;
 pub mod config;
 pub mod descriptor;
 pub mod error;
+pub mod escape;
 pub mod histogram;
 pub mod ids;
 pub mod interrupt;

@@ -18,8 +18,14 @@ fn distance(a: &str, b: &str) -> usize {
 }
 
 /// Returns `; did you mean "word"?` if one of `words` is similar to `input`, or an empty string
-/// otherwise. A one-letter word matches only if it differs in case alone.
+/// otherwise.
 pub fn did_you_mean<'a>(input: &str, words: impl IntoIterator<Item = &'a str>) -> String {
+    nearest(input, words).map_or_else(String::new, |word| format!("; did you mean {word:?}?"))
+}
+
+/// Returns the word that is most similar to `input`, if any is similar. A one-letter word matches
+/// only if it differs in case alone.
+pub fn nearest<'a>(input: &str, words: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let near = |word: &'a str| {
         let (short, long) = (word.len().min(input.len()), word.len().max(input.len()));
         let max_distance = (1 + short / 4).min(short.saturating_sub(1));
@@ -28,8 +34,7 @@ pub fn did_you_mean<'a>(input: &str, words: impl IntoIterator<Item = &'a str>) -
         }
         Some((distance(input, word), word)).filter(|(distance, _)| *distance <= max_distance)
     };
-    let nearest = words.into_iter().filter_map(near).min();
-    nearest.map_or_else(String::new, |(_, word)| format!("; did you mean {word:?}?"))
+    words.into_iter().filter_map(near).min().map(|(_, word)| word)
 }
 
 #[cfg(test)]
