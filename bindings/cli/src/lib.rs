@@ -1,1 +1,59 @@
-//! The `tenure` command.
+//! The `tenure` command, as a library. The native program and the Python wheel both call [`run`].
+//!
+//! Each module in `commands` defines the arguments of one command and a function that runs it.
+//! The other modules are shared, so that all commands treat settings, names, output, errors and
+//! signals alike.
+
+mod commands;
+pub mod context;
+pub mod error;
+mod logging;
+pub mod name;
+mod os;
+pub mod output;
+mod parser;
+pub mod settings;
+pub mod signals;
+pub mod time;
+
+use std::ffi::OsString;
+
+use crate::context::Context;
+use crate::error::{Error, Exit, Result};
+use crate::output::Output;
+use crate::parser::Invocation;
+
+/// Runs a command line, whose first element is the program's name, and returns the exit status.
+///
+/// Call it once, from a process that has no other threads. It installs signal handlers and may
+/// fork. If a signal interrupts the command, the process terminates with that signal.
+pub fn run(arguments: impl IntoIterator<Item = OsString>) -> u8 {
+    let invocation = match Invocation::parse(arguments) {
+        Ok(invocation) => invocation,
+        Err(error) => return parser::report(&error).0,
+    };
+    let json = invocation.options.json;
+    let result = execute(invocation);
+    logging::flush();
+    // An interrupted call into the library returns an ordinary error, which is not worth printing.
+    if let Some(signal) = signals::received() {
+        os::die_by(signal);
+    }
+    result.unwrap_or_else(|error| report(&error, &Output::new(json))).0
+}
+
+fn execute(Invocation { options, command }: Invocation) -> Result<Exit> {
+    logging::install(&options.logging, command.is_server())?;
+    let context = Context::new(options.settings, Output::new(options.json));
+    if !command.handles_signals() {
+        signals::watch()?;
+    }
+    signals::interruptible(|| command.run(&context))
+}
+
+fn report(error: &Error, out: &Output) -> Exit {
+    if !matches!(error, Error::BrokenPipe) {
+        out.error(error.code(), &error.to_string());
+    }
+    error.exit()
+}

@@ -1,3 +1,7 @@
 //! The `tenure` program.
 
-fn main() {}
+use std::process::ExitCode;
+
+fn main() -> ExitCode {
+    tenure_cli::run(std::env::args_os()).into()
+}

@@ -1,0 +1,108 @@
+//! What every command is given: its output, its settings and a way to reach the cluster.
+
+use std::ops::Deref;
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io};
+
+use tenure::base::interrupt::uninterruptible;
+use tenure::node::Node;
+
+use crate::error::{Error, Result};
+use crate::output::Output;
+use crate::settings::{Settings, Sources};
+
+/// How long a client waits for the cluster to close its session. After that, the session expires.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The environment of one command. Settings are read on demand, so that an invalid one does not
+/// break the commands that need none.
+pub struct Context {
+    /// Standard output and standard error.
+    pub out: Output,
+    sources: Sources,
+}
+
+impl Context {
+    pub(crate) fn new(sources: Sources, out: Output) -> Context {
+        Context { out, sources }
+    }
+
+    /// Returns the settings for a member, or for a command that works on its data directory.
+    ///
+    /// # Errors
+    /// A usage error that names the source of an invalid setting.
+    pub fn member_settings(&self) -> Result<Settings> {
+        self.sources.for_member()
+    }
+
+    /// Returns the settings for a client of the cluster.
+    ///
+    /// # Errors
+    /// A usage error that names the source of an invalid setting.
+    pub fn client_settings(&self) -> Result<Settings> {
+        self.sources.for_client()
+    }
+
+    /// Opens a client of the cluster, without waiting for a connection.
+    ///
+    /// # Errors
+    /// See [`Client::open`].
+    pub fn connect(&self) -> Result<Client> {
+        Client::open(&self.client_settings()?)
+    }
+}
+
+/// A client of the cluster, which closes its session when it is dropped.
+pub struct Client(Node);
+
+impl Client {
+    /// Opens a client, without waiting for a connection.
+    ///
+    /// # Errors
+    /// A usage error if `connect` is not set; any error from [`Node::open`].
+    pub fn open(settings: &Settings) -> Result<Client> {
+        if settings.get("connect").is_none() {
+            return Err(Error::usage(
+                "no cluster address; pass --connect HOST:PORT,... or set TENURE_CONNECT",
+            ));
+        }
+        Ok(Client(Node::open(&settings.to_config()?)?))
+    }
+}
+
+impl Deref for Client {
+    type Target = Node;
+
+    fn deref(&self) -> &Node {
+        &self.0
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        // An interrupted command must still release its locks and leave the wait queues.
+        if let Err(error) = uninterruptible(|| self.0.close(CLOSE_TIMEOUT)) {
+            tracing::debug!(%error, "cannot close the client");
+        }
+    }
+}
+
+/// Reads a UTF-8 file that is named on the command line. `-` is standard input.
+///
+/// # Errors
+/// An I/O error, or a usage error if the file is not UTF-8.
+pub fn read_text(path: &Path) -> Result<String> {
+    let mut bytes = Vec::new();
+    let read = if path == Path::new("-") {
+        io::copy(&mut io::stdin(), &mut bytes)
+    } else {
+        fs::File::open(path).and_then(|mut file| io::copy(&mut file, &mut bytes))
+    };
+    let path = path.display();
+    read.map_err(|error| Error::io(format_args!("read {path}"), &error))?;
+    String::from_utf8(bytes).map_err(|error| {
+        let offset = error.utf8_error().valid_up_to();
+        Error::usage(format!("cannot read {path}: byte {offset} is not UTF-8"))
+    })
+}

@@ -1,0 +1,105 @@
+//! The top level of the command line, and the options that all commands accept.
+
+use std::ffi::OsString;
+
+use clap::error::ErrorKind;
+use clap::{Arg, ArgAction, ArgMatches, CommandFactory, FromArgMatches};
+
+use crate::commands::Command;
+use crate::error::Exit;
+use crate::{logging, settings};
+
+const COMMON_OPTIONS: &str = "Common options";
+
+const EXIT_STATUSES: &str = "\
+Exit statuses:
+  0   Success
+  1   The operation failed
+  64  Usage error
+  69  The cluster is unavailable
+  75  The lock was lost while the program was running";
+
+/// Run, inspect and administer a Tenure cluster, and run programs under its locks
+#[derive(clap::Parser)]
+#[command(name = "tenure", bin_name = "tenure", max_term_width = 100)]
+#[command(arg_required_else_help = true, after_help = EXIT_STATUSES)]
+struct CommandLine {
+    /// Print version information
+    #[arg(long)]
+    version: bool,
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    options: CommonOptions,
+}
+
+#[derive(clap::Args)]
+#[command(next_help_heading = COMMON_OPTIONS)]
+pub struct CommonOptions {
+    #[command(flatten)]
+    pub settings: settings::Sources,
+    /// Print JSON, one value per line
+    #[arg(long, global = true)]
+    pub json: bool,
+    #[command(flatten)]
+    pub logging: logging::LogOptions,
+}
+
+/// A parsed command line.
+pub struct Invocation {
+    pub options: CommonOptions,
+    pub command: Command,
+}
+
+impl Invocation {
+    pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
+        let mut parser = definition();
+        let matches = parser.try_get_matches_from_mut(arguments)?;
+        let CommandLine { version, command, mut options } =
+            CommandLine::from_arg_matches(&matches)?;
+        options.settings.assignments = assignments(&matches);
+        let command = if version { Some(Command::Version) } else { command };
+        let command = command
+            .ok_or_else(|| parser.error(ErrorKind::MissingSubcommand, "a command is required"))?;
+        Ok(Invocation { options, command })
+    }
+}
+
+/// Returns the definition of the whole command line.
+pub fn definition() -> clap::Command {
+    with_set_option(CommandLine::command())
+}
+
+/// Adds `--set` at every level. As a global option, its values after a subcommand would replace
+/// those before it.
+fn with_set_option(command: clap::Command) -> clap::Command {
+    let set = Arg::new("set")
+        .long("set")
+        .value_name("KEY=VALUE")
+        .action(ArgAction::Append)
+        .help_heading(COMMON_OPTIONS)
+        .help("Set one setting; takes precedence over TENURE_* variables and the file");
+    command.arg(set).mut_subcommands(with_set_option)
+}
+
+fn assignments(matches: &ArgMatches) -> Vec<String> {
+    std::iter::successors(Some(matches), |level| level.subcommand().map(|(_, inner)| inner))
+        .flat_map(|level| level.get_many::<String>("set").unwrap_or_default())
+        .cloned()
+        .collect()
+}
+
+/// Prints a usage error or the requested help.
+pub fn report(error: &clap::Error) -> Exit {
+    // There is nowhere to report a failure to print.
+    let _ = error.print();
+    if error.use_stderr() { Exit::USAGE } else { Exit::SUCCESS }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn definition_is_consistent() {
+        super::definition().debug_assert();
+    }
+}

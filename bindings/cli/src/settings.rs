@@ -1,0 +1,216 @@
+//! The library's settings, from a file, from `TENURE_*` variables and from flags, in increasing
+//! order of precedence.
+//!
+//! Only variables that are named after a setting are read. Others with the same prefix are common:
+//! `tenure lock` sets some, and Kubernetes sets several for a service named `tenure`.
+
+use std::collections::BTreeMap;
+use std::env::{self, VarError};
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+
+use tenure::base::Config;
+use tenure::base::config::SETTINGS;
+use tenure::base::suggestions::did_you_mean;
+
+use crate::context::read_text;
+use crate::error::{Error, Result};
+
+/// Settings that only a member has.
+const MEMBER_ROLE: [&str; 4] = ["data_dir", "listen", "peers", "seeds"];
+
+/// Further settings that belong to one member. A client that applied them would claim that
+/// member's name or ports.
+const MEMBER_DETAILS: [&str; 11] = [
+    "acl_file",
+    "advertise",
+    "advertise_clients",
+    "first_token",
+    "gossip_advertise",
+    "gossip_listen",
+    "join_token",
+    "listen_clients",
+    "node_id",
+    "ops_listen",
+    "take_over",
+];
+
+/// The options that select settings.
+#[derive(clap::Args)]
+pub struct Sources {
+    /// Addresses of one or more cluster members [env: TENURE_CONNECT]
+    #[arg(long, global = true, value_name = "HOST:PORT,...")]
+    connect: Option<String>,
+    /// Read settings from FILE, one `key = value` per line [env: TENURE_CONFIG]
+    #[arg(long, global = true, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// The values of `--set`.
+    #[arg(skip)]
+    pub(crate) assignments: Vec<String>,
+}
+
+impl Sources {
+    /// Returns the settings for a member. `connect` is omitted, so that a member and the commands
+    /// that administer it can share a file or an environment.
+    pub(crate) fn for_member(&self) -> Result<Settings> {
+        let mut settings = self.ambient()?;
+        settings.remove("connect");
+        self.apply_flags(settings)
+    }
+
+    /// Returns the settings for a client. If the file and the environment describe a member, those
+    /// that belong to that member are omitted.
+    pub(crate) fn for_client(&self) -> Result<Settings> {
+        let mut settings = self.ambient()?;
+        if MEMBER_ROLE.iter().any(|name| settings.get(name).is_some()) {
+            MEMBER_ROLE.iter().chain(&MEMBER_DETAILS).for_each(|name| settings.remove(name));
+        }
+        self.apply_flags(settings)
+    }
+
+    /// Returns the settings from the file and the environment.
+    fn ambient(&self) -> Result<Settings> {
+        let mut settings = Settings::default();
+        let from_environment = env::var_os("TENURE_CONFIG").filter(|path| !path.is_empty());
+        if let Some(path) = self.config.clone().or(from_environment.map(PathBuf::from)) {
+            settings.load(&path)?;
+        }
+        for setting in SETTINGS {
+            let name = variable_name(setting.name);
+            if let Some(value) = variable(&name)? {
+                settings.set(setting.name, &value).map_err(|error| located(&name, &error))?;
+            }
+        }
+        Ok(settings)
+    }
+
+    fn apply_flags(&self, mut settings: Settings) -> Result<Settings> {
+        for assignment in &self.assignments {
+            settings.assign(assignment).map_err(|error| located("--set", &error))?;
+        }
+        if let Some(addresses) = &self.connect {
+            settings.set("connect", addresses)?;
+        }
+        Ok(settings)
+    }
+}
+
+/// The settings that were given explicitly. All values have been validated.
+#[derive(Clone, Debug, Default)]
+pub struct Settings(BTreeMap<String, String>);
+
+impl Settings {
+    /// Returns a setting's value, if one was given.
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    /// Sets a value.
+    ///
+    /// # Errors
+    /// A usage error for an unknown setting or an invalid value.
+    pub fn set(&mut self, name: &str, value: &str) -> Result<()> {
+        if !is_setting(name) {
+            return Err(unknown(name));
+        }
+        Config::new().set(name, value)?;
+        self.0.insert(name.to_owned(), value.to_owned());
+        Ok(())
+    }
+
+    /// Sets a value unless one was given.
+    ///
+    /// # Errors
+    /// See [`Settings::set`].
+    pub fn set_default(&mut self, name: &str, value: &str) -> Result<()> {
+        if self.0.contains_key(name) { Ok(()) } else { self.set(name, value) }
+    }
+
+    /// Returns the configuration for opening a node.
+    ///
+    /// # Errors
+    /// See [`Config::set`].
+    pub fn to_config(&self) -> Result<Config> {
+        let mut config = Config::new();
+        for (name, value) in &self.0 {
+            config.set(name, value)?;
+        }
+        Ok(config)
+    }
+
+    fn remove(&mut self, name: &str) {
+        self.0.remove(name);
+    }
+
+    fn assign(&mut self, assignment: &str) -> Result<()> {
+        let (name, value) =
+            assignment.split_once('=').ok_or_else(|| Error::usage("expected key = value"))?;
+        self.set(name.trim(), value.trim())
+    }
+
+    fn load(&mut self, path: &Path) -> Result<()> {
+        for (line, number) in read_text(path)?.lines().map(str::trim).zip(1..) {
+            if !line.is_empty() && !line.starts_with('#') {
+                self.assign(line).map_err(|error| {
+                    located(format_args!("{}, line {number}", path.display()), &error)
+                })?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the value of an environment variable. An empty variable counts as unset.
+pub(crate) fn variable(name: &str) -> Result<Option<String>> {
+    match env::var(name) {
+        Ok(value) => Ok(Some(value).filter(|value| !value.is_empty())),
+        Err(VarError::NotPresent) => Ok(None),
+        Err(VarError::NotUnicode(_)) => {
+            Err(Error::usage(format!("cannot read {name}: it is not UTF-8")))
+        }
+    }
+}
+
+fn variable_name(setting: &str) -> String {
+    format!("TENURE_{}", setting.replace('.', "_").to_ascii_uppercase())
+}
+
+fn is_setting(name: &str) -> bool {
+    SETTINGS.iter().any(|setting| setting.name == name)
+}
+
+fn unknown(name: &str) -> Error {
+    let hint = if is_setting(&format!("{name}_ms")) {
+        format!("; did you mean {name}_ms (in milliseconds)?")
+    } else {
+        did_you_mean(name, SETTINGS.iter().map(|setting| setting.name))
+    };
+    Error::usage(format!("unknown setting {name}{hint}"))
+}
+
+fn located(source: impl Display, error: &Error) -> Error {
+    Error::usage(format!("{source}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn member_settings_exist() {
+        assert!(MEMBER_ROLE.iter().chain(&MEMBER_DETAILS).all(|name| is_setting(name)));
+    }
+
+    #[test]
+    fn no_variable_has_two_meanings() {
+        let others = "CONFIG LOG_LEVEL LOG_FORMAT LOCK_KEY LOCK_TOKEN JOB TICK TOKEN";
+        let mut names: BTreeSet<_> = others.split(' ').map(variable_name).collect();
+        for name in SETTINGS.iter().map(|setting| variable_name(setting.name)) {
+            // Kubernetes derives these from the name of every service in the namespace.
+            assert!(!name.ends_with("_PORT") && !name.ends_with("_SERVICE_HOST"), "{name}");
+            assert!(names.insert(name.clone()), "{name}");
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Interruption by SIGINT, SIGTERM and SIGHUP.
+//!
+//! A signal makes the command's current wait fail. The command then unwinds, which closes its
+//! session and restores the terminal, and the process terminates with that signal.
+
+use std::sync::OnceLock;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use libc::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+use tenure::base::interrupt::{self, InterruptPoll};
+
+use crate::error::{Error, Result};
+use crate::os;
+
+/// How long an interrupted command may take to unwind. It may be blocked in a read or a write.
+const UNWIND_TIMEOUT: Duration = Duration::from_secs(2);
+
+static RECEIVED: OnceLock<i32> = OnceLock::new();
+
+/// Returns the termination signals that this process does not ignore. nohup(1), and `&` in a shell
+/// script, start a process with some of them ignored.
+pub(crate) fn termination_signals() -> impl Iterator<Item = i32> {
+    [SIGINT, SIGTERM, SIGHUP].into_iter().filter(|&signal| !os::is_ignored(signal))
+}
+
+/// Calls `handler` on a new thread for each of `signals` that arrives.
+pub(crate) fn handle(
+    signals: impl Iterator<Item = i32>,
+    handler: impl FnMut(i32) + Send + 'static,
+) -> Result<()> {
+    Signals::new(signals)
+        .and_then(|mut signals| {
+            let thread = thread::Builder::new().name("tenure-signals".to_owned());
+            thread.spawn(move || signals.forever().for_each(handler))
+        })
+        .map(drop)
+        .map_err(|error| Error::io("install signal handlers", &error))
+}
+
+/// Makes termination signals interrupt the calling thread.
+pub(crate) fn watch() -> Result<()> {
+    let command = thread::current();
+    handle(termination_signals(), move |signal| {
+        RECEIVED.get_or_init(|| signal);
+        command.unpark();
+        thread::sleep(UNWIND_TIMEOUT);
+        os::die_by(signal);
+    })
+}
+
+/// Returns the signal that interrupted the command, if any.
+pub(crate) fn received() -> Option<i32> {
+    RECEIVED.get().copied()
+}
+
+/// Runs `command` so that an interruption makes its calls into the library fail.
+pub(crate) fn interruptible<T>(command: impl FnOnce() -> T) -> T {
+    let poll = || if received().is_some() { InterruptPoll::Stop } else { InterruptPoll::Continue };
+    interrupt::interruptible(poll, command)
+}
+
+/// Checks whether a termination signal has arrived.
+///
+/// # Errors
+/// [`Error::Interrupted`].
+pub fn check() -> Result<()> {
+    received().map_or(Ok(()), |_| Err(Error::Interrupted))
+}
+
+/// Sleeps for `duration`, or until a termination signal arrives.
+///
+/// # Errors
+/// [`Error::Interrupted`].
+pub fn sleep(duration: Duration) -> Result<()> {
+    let start = Instant::now();
+    while received().is_none() && start.elapsed() < duration {
+        thread::park_timeout(duration.saturating_sub(start.elapsed()));
+    }
+    check()
+}
