@@ -244,7 +244,7 @@ fn datagram_seeds() -> Vec<Vec<u8>> {
 fn themis(data: &[u8]) {
     let Ok(value) = crate::base::json::parse_object("schedule", data) else { return };
     if let Ok(schedule) = crate::orchestrator::themis::from_json(&value) {
-        let _ = crate::orchestrator::calendar::Calendar::new(&schedule);
+        let _ = crate::ledger::schedules::calendar::Calendar::new(&schedule);
         let _ = crate::orchestrator::themis::apply_patch(&schedule, value);
     }
 }

@@ -73,7 +73,7 @@ impl Request {
         codec::length(self)
     }
 
-    /// Checks the size limit of every field. The check does not depend on the ledger's state.
+    /// Validates every field. The check does not depend on the ledger's state.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`], naming the field and its limit.

@@ -82,6 +82,12 @@ fn text(length: usize) -> String {
     "x".repeat(length)
 }
 
+/// Returns a valid cron expression, padded with spaces to `length` bytes.
+fn padded_cron(length: usize) -> String {
+    let expression = "@daily";
+    expression.to_owned() + &" ".repeat(length.saturating_sub(expression.len()))
+}
+
 #[allow(clippy::unwrap_used)]
 fn key(number: usize) -> Key {
     Key::new(format!("k{number}").as_bytes()).unwrap()
@@ -488,12 +494,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     BoundedField {
         name: "cron",
         max: CRON_MAX,
-        op: |n| define_schedule(Schedule { cron: text(n), ..schedule("cron") }),
-    },
-    BoundedField {
-        name: "zone",
-        max: NAME_MAX,
-        op: |n| define_schedule(Schedule { zone: text(n), ..schedule("zone") }),
+        op: |n| define_schedule(Schedule { cron: padded_cron(n), ..schedule("cron") }),
     },
     BoundedField {
         name: "params",

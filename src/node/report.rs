@@ -30,9 +30,9 @@ use crate::ledger::catalog::CatalogHostRow;
 use crate::ledger::routes::{
     CallbackError, GroupReplica, GroupRow, Migration, MigrationKind, RouteTable,
 };
+use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{HistoryRecord, OrchestratorStatus, Schedule, ScheduleInfo};
 use crate::ledger::{BusiestLocks, PAGE_MAX, Permission, Query, QueryResult};
-use crate::orchestrator::calendar::Calendar;
 
 /// Maximum number of gates in a report sent to another process.
 const REPORT_GATES_MAX: usize = 500;

@@ -4,9 +4,8 @@
 //! schedule tracks its ticks separately for each *target*, such as a node. A target's *watermark*
 //! is the time up to which its ticks have been started, buffered or skipped.
 
+use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{MisfirePolicy, Schedule, SkipReason};
-
-use super::calendar::Calendar;
 
 /// Default start deadline under [`MisfirePolicy::Skip`], in ms.
 const SKIP_TOLERANCE_MS: i64 = 60_000;

@@ -5,9 +5,8 @@
 use std::cmp::Reverse;
 
 use crate::base::SessionId;
+use crate::ledger::schedules::calendar::hash;
 use crate::ledger::schedules::{PlacementPolicy, Schedule, Worker};
-
-use super::calendar::hash;
 
 /// Placement constraints of a run.
 #[derive(Clone, Copy, Debug)]

@@ -19,13 +19,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::base::SessionId;
+use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
     OrchOp, OrchOutcome, OrchestratorState, Pause, RunBudget, Schedule, ScheduleEntry, SkipReason,
     Worker,
 };
 
 use super::backlog::{AvailableCapacity, ProposalBacklog};
-use super::calendar::Calendar;
 use super::proposals::{
     CachedSchedule, ScheduleProposals, TargetLookup, UNAVAILABLE_POLL_MS, schedule_proposals,
 };

@@ -11,12 +11,12 @@ use std::sync::Arc;
 
 use crate::base::SessionId;
 use crate::base::mutant::mutant;
+use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
     Claim, OrchOp, OrchestratorState, OverlapPolicy, Pause, Run, RunScope, RunState, Schedule,
     ScheduleEntry, SkipReason, WindowStatus, Worker,
 };
 
-use super::calendar::Calendar;
 use super::misfire::due_ticks;
 use super::place::PlacementRequest;
 

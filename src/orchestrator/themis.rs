@@ -191,8 +191,7 @@ impl ThemisSchedule {
             attributes: attributes.map(|(key, value)| (format!("{PREFIX}{key}"), value)).collect(),
             ..Schedule::default()
         };
-        schedule.check()?;
-        super::calendar::Calendar::new(&schedule)?;
+        schedule.validate()?;
         Ok(schedule)
     }
 
@@ -389,8 +388,8 @@ mod tests {
             apply_patch(&schedule, &json!({"enabled": false, "frequency": "daily"})).unwrap();
         assert_eq!((patched.enabled, patched.cron.as_str()), (false, "0 22 * * *"));
         assert_eq!(
-            apply_patch(&schedule, &json!({"cron_expression": "5 4 * * *"})).unwrap().cron,
-            "5 4 * * *"
+            apply_patch(&schedule, &json!({"cron_expression": "5 3 * * *"})).unwrap().cron,
+            "5 3 * * *"
         );
         for (patch, named) in [
             (json!({"id": "other"}), "id"),

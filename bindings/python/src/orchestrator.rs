@@ -9,11 +9,11 @@ use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use tenure::base::Result;
 use tenure::ledger::schedules::Schedule;
+use tenure::ledger::schedules::calendar::Calendar;
 use tenure::node::orchestrator::{
     Handler, HostTopology, Orchestrator as Core, OrchestratorOptions, RunNow, TaskContext,
 };
 use tenure::node::{self, Simulation as CoreSimulation};
-use tenure::orchestrator::calendar::Calendar;
 
 use crate::args::{self, HostText};
 use crate::errors::{guard, raise};

@@ -1,4 +1,4 @@
-//! Size limits for the fields of orchestrator operations.
+//! Validation of orchestrator operations before they enter the log.
 
 use crate::base::Result;
 use crate::base::mutant::mutant;
@@ -9,48 +9,51 @@ use super::super::bounds::{
 use super::op::{CHECKPOINT_MAX, OrchOp};
 use super::schedule::{NAME_MAX, PARAMS_MAX, Schedule, TASKS_MAX};
 
-/// Maximum number of budgets per schedule.
-const BUDGETS_MAX: usize = 16;
-
 fn names<'a>(field: &str, texts: impl IntoIterator<Item = &'a String>) -> Result<()> {
     texts.into_iter().try_for_each(|text| check_bytes(field, text, NAME_MAX))
 }
 
-fn schedule(s: &Schedule) -> Result<()> {
+impl Schedule {
+    /// Validates every field of a definition that is about to be written. Every front end reaches
+    /// this function, because the log admits no definition without it.
+    ///
+    /// # Errors
+    /// [`crate::base::Status::InvalidArgument`], naming the field.
+    pub fn validate(&self) -> Result<()> {
+        check_sizes(self)?;
+        self.check()?;
+        #[cfg(feature = "cluster")]
+        super::calendar::Calendar::new_strict(self)?;
+        Ok(())
+    }
+}
+
+fn check_sizes(s: &Schedule) -> Result<()> {
     names("id", [&s.id])?;
     check_bytes("cron", &s.cron, CRON_MAX)?;
-    check_bytes(
-        "zone",
-        &s.zone,
-        if mutant!("field-without-bound") { usize::MAX } else { NAME_MAX },
-    )?;
-    check_bytes("params", &s.params, PARAMS_MAX)?;
+    names("zone", [&s.zone])?;
     check_count("tasks", s.tasks.len(), TASKS_MAX)?;
     for task in &s.tasks {
         names("tasks", [&task.name, &task.kind])?;
         check_count("after", task.after.len(), TASKS_MAX)?;
         names("after", task.after.iter().map(|after| &after.task))?;
         check_count("retry_on", task.retry_on.len(), RETRY_ON_MAX.0)?;
-        task.retry_on
-            .iter()
-            .try_for_each(|prefix| check_bytes("retry_on", prefix, RETRY_ON_MAX.1))?;
+        let prefix_max = if mutant!("field-without-bound") { usize::MAX } else { RETRY_ON_MAX.1 };
+        task.retry_on.iter().try_for_each(|prefix| check_bytes("retry_on", prefix, prefix_max))?;
         check_bytes("tasks: params", &task.params, PARAMS_MAX)?;
     }
-    check_count("budgets", s.budgets.len(), BUDGETS_MAX)?;
     names("budgets", s.budgets.keys())?;
-    check_count("requires", s.requires.len(), LABELS_MAX)?;
-    names("requires", s.requires.iter().flat_map(|(label, value)| [label, value]))?;
     // The remaining fields are numbers, or collections whose size `Schedule::check` limits.
-    s.check()
+    Ok(())
 }
 
-/// Checks the field sizes of an operation.
+/// Validates the fields of an operation.
 ///
 /// # Errors
 /// [`crate::base::Status::InvalidArgument`], naming the field and its limit.
 pub(super) fn check(op: &OrchOp) -> Result<()> {
     match op {
-        OrchOp::Define { schedule: s, .. } => schedule(s),
+        OrchOp::Define { schedule, .. } => schedule.validate(),
         OrchOp::Remove { schedule, .. } => names("schedule", [schedule]),
         OrchOp::Join { kinds, labels, .. } => {
             check_count("kinds", kinds.len(), KINDS_MAX)?;

@@ -40,6 +40,8 @@
 mod apply;
 mod batch;
 mod bounds;
+#[cfg(feature = "cluster")]
+pub mod calendar;
 mod claim;
 mod component;
 mod op;

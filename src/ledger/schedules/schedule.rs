@@ -27,6 +27,12 @@ pub const LEASE_MAX_MS: u32 = 3_600_000;
 /// Minimum run lease TTL, in ms.
 pub const LEASE_MIN_MS: u32 = 100;
 
+/// Maximum number of budgets per schedule.
+const BUDGETS_MAX: usize = 16;
+/// Maximum interval between ticks, and maximum jitter, in ms: 366 days.
+const INTERVAL_MAX_MS: u64 = 366 * 86_400_000;
+/// Maximum distance of an interval's origin from 1970, in ms: 10,000 years.
+const ANCHOR_MAX_MS: u64 = 10_000 * INTERVAL_MAX_MS;
 const MINUTES_PER_DAY: u16 = 1440;
 
 /// How to handle a tick whose local time does not exist because the clocks go forward (DST gap).
@@ -388,12 +394,38 @@ fn name(field: &str, text: &str) -> Result<()> {
 /// [`crate::base::Status::InvalidArgument`] for too many labels, an invalid name, or a value that
 /// is too long.
 pub fn check_labels(labels: &BTreeMap<String, String>) -> Result<()> {
-    check_count("labels", labels.len(), LABELS_MAX)?;
+    check_label_map("labels", labels)
+}
+
+fn check_label_map(field: &str, labels: &BTreeMap<String, String>) -> Result<()> {
+    check_count(field, labels.len(), LABELS_MAX)?;
     for (label, value) in labels {
-        name("labels", label)?;
-        check_bytes("labels", value, NAME_MAX)?;
+        check_bytes(field, label, NAME_MAX)?;
+        name(field, label)?;
+        check_bytes(field, value, NAME_MAX)?;
     }
     Ok(())
+}
+
+fn check_windows<'a>(
+    field: &str,
+    mut windows: impl ExactSizeIterator<Item = &'a TimeWindow>,
+) -> Result<()> {
+    check_count(field, windows.len(), WINDOWS_MAX)?;
+    let is_valid = |w: &TimeWindow| {
+        w.from_min.max(w.to_min) < MINUTES_PER_DAY && (1..=every_day()).contains(&w.days)
+    };
+    if windows.all(is_valid) {
+        return Ok(());
+    }
+    Err(Error::invalid(field, "minutes must be 0 to 1439, and days 1 to 127"))
+}
+
+fn check_throttle(field: &str, throttle: &Throttle) -> Result<()> {
+    if (1..=1000).contains(&throttle.intensity) {
+        return Ok(());
+    }
+    Err(Error::invalid(field, "intensity must be 1 to 1000 per mille"))
 }
 
 impl Schedule {
@@ -402,19 +434,47 @@ impl Schedule {
         self.lost_retries.unwrap_or(if self.tasks.iter().all(|t| t.idempotent) { 3 } else { 0 })
     }
 
-    /// Validates the definition, except for the cron expression and time zone, which the ledger
-    /// does not interpret.
-    ///
-    /// # Errors
-    /// [`crate::base::Status::InvalidArgument`], naming the field.
-    pub fn check(&self) -> Result<()> {
+    /// The part of [`Schedule::validate`] that the ledger repeats when it applies a definition. It
+    /// omits the calendar, whose time zone data may differ between members.
+    pub(super) fn check(&self) -> Result<()> {
         name("id", &self.id)?;
+        self.check_interval()?;
+        self.check_policies()?;
+        check_windows("windows", self.windows.iter())?;
+        check_windows("blackouts", self.blackouts.iter())?;
+        check_windows("throttle_windows", self.throttle_windows.iter().map(|t| &t.window))?;
+        check_throttle("throttle", &self.throttle)?;
+        for window in &self.throttle_windows {
+            check_throttle("throttle_windows", &window.throttle)?;
+        }
+        self.check_budgets()?;
+        // No worker can have an invalid label, so the schedule would never run.
+        check_label_map("requires", &self.requires)?;
+        check_bytes("params", &self.params, PARAMS_MAX)?;
+        if self.attributes.iter().map(|(k, v)| k.len() + v.len()).sum::<usize>() > PARAMS_MAX {
+            let cause = format_args!("exceeds the limit of {PARAMS_MAX} bytes");
+            return Err(Error::invalid("attributes", cause));
+        }
+        self.check_tasks()
+    }
+
+    fn check_interval(&self) -> Result<()> {
         if !self.cron.is_empty() && self.every_ms != 0 {
             return Err(Error::invalid("every_ms", "cannot be combined with cron"));
         }
-        if self.every_ms != 0 && !(100..=366 * 86_400_000).contains(&self.every_ms) {
+        if self.every_ms != 0 && !(100..=INTERVAL_MAX_MS).contains(&self.every_ms) {
             return Err(Error::invalid("every_ms", "must be between 100 ms and 366 days"));
         }
+        if self.anchor_ms.unsigned_abs() > ANCHOR_MAX_MS {
+            return Err(Error::invalid("anchor_ms", "must be within 10000 years of 1970"));
+        }
+        if self.jitter_ms > INTERVAL_MAX_MS {
+            return Err(Error::invalid("jitter_ms", "must be at most 366 days"));
+        }
+        Ok(())
+    }
+
+    fn check_policies(&self) -> Result<()> {
         match self.scope {
             None => {
                 return Err(Error::invalid(
@@ -433,49 +493,17 @@ impl Schedule {
                 format_args!("{} is not between {LEASE_MIN_MS} and {LEASE_MAX_MS}", self.lease_ms),
             ));
         }
-        for (name, count) in [
-            ("windows", self.windows.len()),
-            ("blackouts", self.blackouts.len()),
-            ("throttle_windows", self.throttle_windows.len()),
-        ] {
-            if count > WINDOWS_MAX {
-                let cause = format_args!("exceeds the limit of {WINDOWS_MAX} items");
-                return Err(Error::invalid(name, cause));
-            }
-        }
-        for window in self
-            .windows
-            .iter()
-            .chain(&self.blackouts)
-            .chain(self.throttle_windows.iter().map(|t| &t.window))
-        {
-            if window.from_min >= MINUTES_PER_DAY
-                || window.to_min >= MINUTES_PER_DAY
-                || window.days == 0
-                || window.days > 0x7f
-            {
-                return Err(Error::invalid(
-                    "windows",
-                    "minutes must be 0 to 1439, and days 1 to 127",
-                ));
-            }
-        }
-        for throttle in
-            std::iter::once(&self.throttle).chain(self.throttle_windows.iter().map(|t| &t.throttle))
-        {
-            if !(1..=1000).contains(&throttle.intensity) {
-                return Err(Error::invalid("throttle", "intensity must be 1 to 1000 per mille"));
-            }
-        }
         if let OverlapPolicy::Buffer(0 | 101..) | OverlapPolicy::Allow(0 | 101..) = self.overlap {
             return Err(Error::invalid("overlap", "the count must be between 1 and 100"));
         }
         if let MisfirePolicy::RunAll(0 | 10_001..) = self.misfire {
             return Err(Error::invalid("misfire", "the count must be between 1 and 10000"));
         }
-        if self.budgets.len() > 16 {
-            return Err(Error::invalid("budgets", "exceeds the limit of 16 items"));
-        }
+        Ok(())
+    }
+
+    fn check_budgets(&self) -> Result<()> {
+        check_count("budgets", self.budgets.len(), BUDGETS_MAX)?;
         for (budget, amount) in &self.budgets {
             name("budgets", budget)?;
             if *amount == 0 {
@@ -485,15 +513,7 @@ impl Schedule {
                 ));
             }
         }
-        if self.params.len() > PARAMS_MAX
-            || self.attributes.iter().map(|(k, v)| k.len() + v.len()).sum::<usize>() > PARAMS_MAX
-        {
-            return Err(Error::invalid(
-                if self.params.len() > PARAMS_MAX { "params" } else { "attributes" },
-                format_args!("exceeds the limit of {PARAMS_MAX} bytes"),
-            ));
-        }
-        self.check_tasks()
+        Ok(())
     }
 
     fn check_tasks(&self) -> Result<()> {
@@ -511,6 +531,12 @@ impl Schedule {
                 return Err(Error::invalid(
                     "tasks",
                     format_args!("duplicate task name {}", task.name()),
+                ));
+            }
+            if task.retry.jitter_percent > 100 {
+                return Err(Error::invalid(
+                    "tasks",
+                    format_args!("{}: retry.jitter_percent must be 0 to 100", task.name()),
                 ));
             }
             if task.params.len() > PARAMS_MAX {

@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use super::{Handler, Orchestrator, OrchestratorCore};
 use crate::base::{Error, Result, Status};
+use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{
     self, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult, OrchestratorState, RunScope, Schedule,
     ScheduleInfo, is_name,
 };
-use crate::orchestrator::calendar::Calendar;
 use crate::orchestrator::{parse, themis};
 
 /// Maximum number of fire times per response.
@@ -124,8 +124,8 @@ impl Orchestrator {
     /// revision, if `expected` does not match.
     pub fn put(&self, schedule: &Schedule, expected: Option<u64>) -> Result<u64> {
         self.core()?;
-        schedule.check()?;
-        Calendar::new_strict(schedule)?;
+        // An in-memory ledger has no log, so nothing else validates its operations.
+        schedule.validate()?;
         self.check_lock(schedule)?;
         let revision = self.write(schedule, expected)?;
         self.warn_if_no_eligible_worker(schedule);

@@ -11,8 +11,8 @@ use std::time::Duration;
 use super::OrchestratorCore;
 use crate::base::clock::NS_PER_MS;
 use crate::base::{Error, Moment, Result, Status, Token};
+use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{CHECKPOINT_MAX, OrchOp, OrchOutcome, Schedule, Throttle};
-use crate::orchestrator::calendar::Calendar;
 
 const NS_PER_S: u128 = 1_000_000_000;
 /// How often a throttled handler rereads the schedule's throttle while sleeping, in ns.

@@ -137,7 +137,7 @@ impl Orchestrator {
             status[format!("{name}_p99_ms")] = json!(histogram.quantile_ms(0.99));
         }
         status["metrics"] = json!(metrics);
-        status["zone_data"] = json!(crate::orchestrator::calendar::zone_data());
+        status["zone_data"] = json!(crate::ledger::schedules::calendar::zone_data());
         status["targets"] = json!(lock(&core.targets).status());
         status["unsafe_options"] = json!(core.unsafe_options());
         status["warnings"] = json!(self.short_ttl_warnings());

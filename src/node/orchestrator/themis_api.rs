@@ -9,8 +9,8 @@ use super::Orchestrator;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status, json};
 use crate::engine::LedgerReader;
+use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{OrchQuery, OrchQueryResult, Schedule, ScheduleInfo};
-use crate::orchestrator::calendar::Calendar;
 use crate::orchestrator::themis::{self, ThemisSchedule};
 
 /// The interval of `max_schedule_changes_per_interval`, in ms.

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tenure::base::rng::SeededRng;
 use tenure::base::{Rng, SessionId, Token};
+use tenure::ledger::schedules::calendar::Calendar;
 use tenure::ledger::schedules::{
     AttemptOutcome, MisfirePolicy, OrchOp, OrchOutcome, OverlapPolicy, RunScope, RunState,
     Schedule, Task,
@@ -15,7 +16,6 @@ use tenure::ledger::schedules::{
 use tenure::ledger::{
     ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Restore, Stamp,
 };
-use tenure::orchestrator::calendar::Calendar;
 use tenure::orchestrator::planner::{LedgerChanges, Planner};
 
 /// 2026-01-01T00:00:00Z.

@@ -5,14 +5,20 @@
 //! expressions against local time, and the schedule's gap and fold policies handle the local times
 //! that a daylight saving transition skips (a gap) or repeats (a fold). The time zone database is
 //! bundled, so all builds of one library version agree; see [`zone_data`].
+//!
+//! Calendars validate a schedule before it enters the log, and let the driver compute its ticks.
+//! The ledger must never use one while it applies an entry, because members of different releases
+//! may have different time zone data.
 
 mod cron;
+mod dialect;
 mod windows;
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
 mod calendar_test;
 
+use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 use crate::base::{Error, Result, process};
@@ -35,6 +41,14 @@ const LATEST_MS: i64 = 221_845_392_000_000;
 /// cron jobs start on whole minutes. With 30 s, the due tick changes halfway between two minutes,
 /// so callers with slightly different clocks still get the same tick.
 const EARLY_MS: i64 = 30_000;
+
+/// The time from which validation looks for ticks, in Unix seconds: Sunday, 6 January 2030, 00:00
+/// UTC. It is fixed, so that a schedule's validity does not depend on a clock.
+const REFERENCE_S: i64 = 1_893_888_000;
+const MINUTE_MS: i64 = 60_000;
+const MINUTES_PER_DAY: i64 = 1440;
+/// A *minute of the week* counts from Sunday, 00:00, in local time.
+const MINUTES_PER_WEEK: i64 = 7 * MINUTES_PER_DAY;
 
 #[derive(Debug)]
 enum TickRule {
@@ -59,6 +73,27 @@ fn zone(name: &str) -> Result<TimeZone> {
     // bundled data needs a large stack.
     process::with_enough_stack(|| jiff::tz::TimeZoneDatabase::bundled().get(name))?
         .map_err(|_| Error::invalid("zone", format_args!("unknown time zone {name:?}")))
+}
+
+/// Returns the local minutes of the week on which the ticks of a fixed interval can fall.
+fn interval_minutes_of_week(period_ms: i64, anchor_ms: i64, zone: &TimeZone) -> Vec<i64> {
+    let week_ms = MINUTES_PER_WEEK * MINUTE_MS;
+    // Over many weeks, the ticks cover every multiple of gcd(period, week). Euclid's algorithm:
+    let (mut spacing_ms, mut remainder) = (week_ms, period_ms);
+    while remainder != 0 {
+        (spacing_ms, remainder) = (remainder, spacing_ms % remainder);
+    }
+    let spacing_ms = spacing_ms.max(MINUTE_MS);
+    let reference = Timestamp::constant(REFERENCE_S, 0);
+    // Two transitions cover both standard and daylight saving time.
+    let later_offsets = zone.following(reference).take(2).map(|transition| transition.offset());
+    let mut minutes = Vec::new();
+    for offset in later_offsets.chain([zone.to_offset(reference)]) {
+        let first_ms = anchor_ms % week_ms + (i64::from(offset.seconds()) - REFERENCE_S) * 1000;
+        let minute = |n: i64| (first_ms + n * spacing_ms).rem_euclid(week_ms) / MINUTE_MS;
+        minutes.extend((0..week_ms / spacing_ms).map(minute));
+    }
+    minutes
 }
 
 impl Calendar {
@@ -87,14 +122,55 @@ impl Calendar {
         })
     }
 
-    /// Builds the calendar of a schedule that is about to be written. Also rejects valid but
-    /// misleading cron steps, such as `*/90` in the minute field.
+    /// Builds the calendar of a schedule that is about to be written. Also rejects a schedule that
+    /// could never start a run.
     ///
     /// # Errors
-    /// As [`Calendar::new`].
+    /// [`crate::base::Status::InvalidArgument`], naming the field.
     pub fn new_strict(schedule: &Schedule) -> Result<Calendar> {
-        cron::check_steps(&schedule.cron)?;
-        Calendar::new(schedule)
+        let calendar = Calendar::new(schedule)?;
+        if matches!(&calendar.ticks, TickRule::Cron(cron) if cron.is_always_skipped()) {
+            let Schedule { cron, zone, .. } = schedule;
+            let cause = format_args!(
+                "{cron:?}: never fires, because daylight saving time skips that time in {zone}; \
+                 set gap to shift"
+            );
+            return Err(Error::invalid("cron", cause));
+        }
+        if !schedule.windows.is_empty() || !schedule.blackouts.is_empty() {
+            calendar.check_windows(schedule)?;
+        }
+        Ok(calendar)
+    }
+
+    /// Rejects windows and blackouts that exclude every tick. Such ticks are skipped, not deferred.
+    fn check_windows(&self, schedule: &Schedule) -> Result<()> {
+        let open = self.windows.open_minutes_of_week();
+        let Some(first_open) = open.first() else {
+            let cause =
+                "leave no time in which a run may start; shorten them or pause the schedule";
+            return Err(Error::invalid("blackouts", cause));
+        };
+        let ticks = match &self.ticks {
+            TickRule::Cron(cron) => cron.minutes_of_week(),
+            TickRule::Every { period, anchor } => {
+                interval_minutes_of_week(*period, *anchor, &zone(&schedule.zone)?)
+            }
+            TickRule::None => return Ok(()),
+        };
+        // Jitter can delay a start until a window has opened.
+        let jitter_minutes = self.jitter_ms.div_ceil(MINUTE_MS.unsigned_abs());
+        let can_start = |tick: &i64| {
+            let next_open = open.get(open.partition_point(|minute| minute < tick)).copied();
+            next_open.unwrap_or(first_open + MINUTES_PER_WEEK).abs_diff(*tick) <= jitter_minutes
+        };
+        if ticks.iter().any(can_start) {
+            return Ok(());
+        }
+        let field = if schedule.windows.is_empty() { "blackouts" } else { "windows" };
+        let cause = "every tick would be skipped, because none falls at a time when a run may \
+                     start; change the windows, the blackouts or the tick times";
+        Err(Error::invalid(field, cause))
     }
 
     /// Returns the first tick after `after_ms`.

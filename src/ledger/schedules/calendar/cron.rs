@@ -6,16 +6,20 @@
 //! The timeline is split into spans with a constant UTC offset. Within a span, every local time
 //! that the `croner` crate matches is a tick. At span boundaries, the gap and fold policies apply.
 
+use croner::Weekday;
 use croner::parser::{CronParser, Seconds, Year};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
-use jiff::tz::{Offset, TimeZone};
+use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 
+use super::{MINUTES_PER_DAY, REFERENCE_S, dialect};
 use crate::base::{Error, Result};
 use crate::ledger::schedules::{FoldPolicy, GapPolicy};
 
 /// Maximum number of spans to search: 40 years at two DST transitions per year.
 const MAX_SPANS: usize = 80;
+/// Years after which dates fall on the same weekdays again.
+const CALENDAR_CYCLE_YEARS: usize = 28;
 
 #[derive(Debug)]
 pub(super) struct ZonedCron {
@@ -44,57 +48,10 @@ fn seconds(civil: DateTime) -> Option<i64> {
     Offset::UTC.to_timestamp(civil).ok().map(Timestamp::as_second)
 }
 
-/// Returns the fields of an expression without the seconds: minutes, hours, days, months and
-/// weekdays.
-fn fields(expression: &str) -> Vec<&str> {
-    let fields: Vec<&str> = expression.split_whitespace().collect();
-    let first = fields.len().saturating_sub(5);
-    fields[first..].to_vec()
-}
-
-/// Returns whether the hour field is a wildcard rather than a list of fixed hours. By default, such
-/// an expression keeps its interval across DST transitions.
-fn is_hourly(expression: &str) -> bool {
-    expression.trim().eq_ignore_ascii_case("@hourly")
-        || fields(expression).get(1).is_some_and(|hours| hours.starts_with('*'))
-}
-
-/// Rejects a step that exceeds its field's range: `*/90` would fire hourly, not every 90 minutes.
-///
-/// # Errors
-/// [`crate::base::Status::InvalidArgument`], naming the step and suggesting an alternative.
-pub(super) fn check_steps(expression: &str) -> Result<()> {
-    let sizes = [
-        ("minutes", 60),
-        ("hours", 24),
-        ("days of the month", 31),
-        ("months", 12),
-        ("weekdays", 7),
-    ];
-    let seconds =
-        expression.split_whitespace().next().filter(|_| expression.split_whitespace().count() == 6);
-    let all = seconds
-        .map(|field| (field, ("seconds", 60)))
-        .into_iter()
-        .chain(fields(expression).into_iter().zip(sizes));
-    for (field, (name, size)) in all {
-        for part in field.split(',') {
-            if let Some(step) = part
-                .split_once('/')
-                .and_then(|(_, step)| step.parse::<u64>().ok())
-                .filter(|step| *step > size)
-            {
-                return Err(Error::invalid(
-                    "cron",
-                    format_args!(
-                        "{expression:?}: the step in {part} exceeds the range of {size} \
-                         {name}; use every_ms for a period of {step}"
-                    ),
-                ));
-            }
-        }
-    }
-    Ok(())
+/// Returns whether the hour field of a canonical expression is a wildcard rather than a list of
+/// fixed hours. By default, such an expression keeps its interval across DST transitions.
+fn is_hourly(canonical: &str) -> bool {
+    canonical.split(' ').nth(2).is_some_and(|hours| hours.starts_with('*'))
 }
 
 impl ZonedCron {
@@ -104,38 +61,73 @@ impl ZonedCron {
         gap: GapPolicy,
         fold: FoldPolicy,
     ) -> Result<ZonedCron> {
+        let invalid =
+            |cause: String| Error::invalid("cron", format_args!("{expression:?}: {cause}"));
+        let canonical = dialect::canonicalize(expression).map_err(invalid)?;
         let parser =
-            CronParser::builder().seconds(Seconds::Optional).year(Year::Disallowed).build();
-        let pattern = parser
-            .parse(expression)
-            .map_err(|e| Error::invalid("cron", format_args!("{expression:?}: {e}")))?;
-        let hourly = is_hourly(expression);
+            CronParser::builder().seconds(Seconds::Required).year(Year::Disallowed).build();
+        let pattern = parser.parse(&canonical).map_err(|e| invalid(e.to_string()))?;
+        let hourly = is_hourly(&canonical);
         let gap = match gap {
-            GapPolicy::Auto => {
-                if hourly {
-                    GapPolicy::Skip
-                } else {
-                    GapPolicy::Shift
-                }
-            }
+            GapPolicy::Auto if hourly => GapPolicy::Skip,
+            GapPolicy::Auto => GapPolicy::Shift,
             explicit => explicit,
         };
         let fold = match fold {
-            FoldPolicy::Auto => {
-                if hourly {
-                    FoldPolicy::Both
-                } else {
-                    FoldPolicy::First
-                }
-            }
+            FoldPolicy::Auto if hourly => FoldPolicy::Both,
+            FoldPolicy::Auto => FoldPolicy::First,
             explicit => explicit,
         };
         let cron = ZonedCron { pattern, zone, gap, fold };
-        // Reject expressions that never match, such as 30 February.
-        if cron.next_match(0).is_none() {
-            return Err(Error::invalid("cron", format_args!("{expression:?} never matches")));
+        if cron.weekdays().next().is_none() {
+            return Err(invalid("never matches, because no such date exists".to_owned()));
         }
         Ok(cron)
+    }
+
+    /// Returns the weekdays on which the expression can match. Sunday is 0.
+    ///
+    /// Every date falls on every weekday in some year, so it suffices to try each combination in a
+    /// common year and in a leap year. Searching for a match instead would scan thousands of years
+    /// for 30 February, and this runs on the Raft thread.
+    fn weekdays(&self) -> impl Iterator<Item = u32> {
+        let pattern = &self.pattern.pattern;
+        (0..7).filter(move |weekday| {
+            let weekday = Weekday::from_days_from_sunday(*weekday);
+            let matches_in = |year, month| {
+                (1..=31).any(|day| pattern.day_match(year, month, day, weekday).unwrap_or(false))
+            };
+            (1..=12)
+                .filter(|month| pattern.month_match(*month).unwrap_or(false))
+                .any(|month| matches_in(2027, month) || matches_in(2028, month))
+        })
+    }
+
+    /// Returns the local minutes of the week in which the expression can match.
+    pub(super) fn minutes_of_week(&self) -> Vec<i64> {
+        let pattern = &self.pattern.pattern;
+        let (hours, minutes) = (pattern.hours.values(), pattern.minutes.values());
+        let mut all = Vec::new();
+        for weekday in self.weekdays() {
+            for hour in &hours {
+                let start = i64::from(weekday) * MINUTES_PER_DAY + i64::from(*hour) * 60;
+                all.extend(minutes.iter().map(|minute| start + i64::from(*minute)));
+            }
+        }
+        all
+    }
+
+    /// Returns whether every match falls into a DST gap and is skipped.
+    pub(super) fn is_always_skipped(&self) -> bool {
+        let end_of_gap_at_next_match = |from: i64, _| {
+            let matched = self.next_match(from)?;
+            let offset = self.zone.to_ambiguous_timestamp(civil(matched)?).offset();
+            let AmbiguousOffset::Gap { before, .. } = offset else { return None };
+            let span = self.span_at(matched - i64::from(before.seconds()))?;
+            Some(span.from + span.offset)
+        };
+        self.gap == GapPolicy::Skip
+            && (0..CALENDAR_CYCLE_YEARS).try_fold(REFERENCE_S, end_of_gap_at_next_match).is_some()
     }
 
     /// Returns the first matching local time at or after `from`, in seconds as if it were UTC.

@@ -6,6 +6,7 @@
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
+use super::{MINUTES_PER_DAY, MINUTES_PER_WEEK};
 use crate::ledger::schedules::{Schedule, Throttle, TimeWindow, WindowStatus};
 
 const MINUTE: i64 = 60;
@@ -40,6 +41,20 @@ fn contains(window: &TimeWindow, civil: i64) -> bool {
     }
 }
 
+/// Sets the minutes of the week that `window` covers to `value`.
+fn fill(week: &mut [bool], window: &TimeWindow, value: bool) {
+    let day_length = MINUTES_PER_DAY as usize;
+    let (from, to) = (usize::from(window.from_min), usize::from(window.to_min));
+    let to = if from < to { to } else { to + day_length };
+    for day in (0..7).filter(|day| window.days >> day & 1 == 1) {
+        let (start, end) = (day * day_length + from, day * day_length + to);
+        let week_length = week.len();
+        week[start.min(week_length)..end.min(week_length)].fill(value);
+        // Saturday's window can continue into Sunday, at the start of the week.
+        week[..end.saturating_sub(week_length).min(week_length)].fill(value);
+    }
+}
+
 impl ScheduleWindows {
     pub(super) fn new(schedule: &Schedule, zone: TimeZone) -> ScheduleWindows {
         ScheduleWindows {
@@ -47,6 +62,14 @@ impl ScheduleWindows {
             open: schedule.windows.clone(),
             blackouts: schedule.blackouts.clone(),
         }
+    }
+
+    /// Returns the minutes of the week in which a run may start, in ascending order.
+    pub(super) fn open_minutes_of_week(&self) -> Vec<i64> {
+        let mut is_open = vec![self.open.is_empty(); MINUTES_PER_WEEK as usize];
+        self.open.iter().for_each(|window| fill(&mut is_open, window, true));
+        self.blackouts.iter().for_each(|window| fill(&mut is_open, window, false));
+        (0..).zip(is_open).filter_map(|(minute, is_open)| is_open.then_some(minute)).collect()
     }
 
     fn offset(&self, at: i64) -> i64 {
