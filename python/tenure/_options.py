@@ -62,9 +62,9 @@ class NodeOptions(TypedDict, total=False):
     closes.
     """
     data_dir_create: bool | None
-    """Whether the node may initialize a data directory that is missing or empty. A marker file
-    in the parent directory records that the directory was used before; a directory that has
-    lost its files is always rejected.
+    """Whether the node may initialize a data directory that is missing or empty. Turn it off
+    after the first start to guard against a volume that is lost or not mounted. A directory
+    that has lost only some files is always rejected.
     """
     delivery: Literal["thread", "fd"] | None
     """Where completion and event callbacks run: on the library's thread (`thread`), or inside
@@ -229,9 +229,9 @@ class NodeOptions(TypedDict, total=False):
     For `tenure node`, the default is 127.0.0.1:7080.
     """
     ops_token_file: Path | None
-    """File that contains the bearer token for `ops_listen`: at least 16 bytes, mode 0600. The
-    token is required for /health/drain, and for remote access to anything but health checks
-    and metrics. The file is read on each such request.
+    """File that contains the bearer token for `ops_listen`: at least 16 bytes, inaccessible to
+    other users. The token is required for /health/drain, and for remote access to anything
+    but health checks and metrics. The file is read on each such request.
     """
     peers: Addresses | None
     """Initial members of the cluster, including this node. The list must be the same on all of
@@ -244,8 +244,9 @@ class NodeOptions(TypedDict, total=False):
     """
     request_timeout_ms: int | None
     secret_file: Path | None
-    """File that contains a secret shared by all members and clients: at least 16 bytes, mode
-    0600. Without TLS, it prevents other users on the machine from connecting.
+    """File that contains a secret shared by all members and clients: at least 16 bytes,
+    inaccessible to other users. Without TLS, it prevents other users on the machine from
+    connecting.
     """
     seeds: Addresses | None
     """Addresses of members to join through. Nodes that start at the same time with the same
@@ -285,9 +286,7 @@ class NodeOptions(TypedDict, total=False):
     `tenure://cluster_id/node_id`. Changed files are reloaded without a restart.
     """
     tls_key: Path | None
-    """PEM file with the private key for `tls_cert`. It must be readable only by its owner and
-    group.
-    """
+    """PEM file with the private key for `tls_cert`. It must be inaccessible to other users."""
     tls_revoked: Path | None
     """File with the SHA-256 fingerprints of revoked certificates, one per line. It is reloaded
     when it changes.

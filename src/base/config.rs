@@ -127,8 +127,8 @@ pub const SETTINGS: &[Setting] = &[
         value_type: BOOL,
         default: "true",
         description: "Whether the node may initialize a data directory that is missing or empty. \
-                      A marker file in the parent directory records that the directory was used \
-                      before; a directory that has lost its files is always rejected.",
+                      Turn it off after the first start to guard against a volume that is lost or \
+                      not mounted. A directory that has lost only some files is always rejected.",
     },
     Setting {
         name: "delivery",
@@ -438,9 +438,9 @@ pub const SETTINGS: &[Setting] = &[
         value_type: SettingType::Text("path"),
         default: "",
         description: "File that contains the bearer token for `ops_listen`: at least 16 bytes, \
-                      mode 0600. The token is required for /health/drain, and for remote access to \
-                      anything but health checks and metrics. The file is read on each such \
-                      request.",
+                      inaccessible to other users. The token is required for /health/drain, and \
+                      for remote access to anything but health checks and metrics. The file is \
+                      read on each such request.",
     },
     Setting {
         name: "peers",
@@ -462,8 +462,8 @@ pub const SETTINGS: &[Setting] = &[
         value_type: SettingType::Text("path"),
         default: "",
         description: "File that contains a secret shared by all members and clients: at least 16 \
-                      bytes, mode 0600. Without TLS, it prevents other users on the machine from \
-                      connecting.",
+                      bytes, inaccessible to other users. Without TLS, it prevents other users on \
+                      the machine from connecting.",
     },
     Setting {
         name: "seeds",
@@ -534,8 +534,8 @@ pub const SETTINGS: &[Setting] = &[
         name: "tls_key",
         value_type: SettingType::Text("path"),
         default: "",
-        description: "PEM file with the private key for `tls_cert`. It must be readable only by \
-                      its owner and group.",
+        description: "PEM file with the private key for `tls_cert`. It must be inaccessible to \
+                      other users.",
     },
     Setting {
         name: "tls_revoked",

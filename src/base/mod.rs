@@ -17,6 +17,7 @@ pub mod key;
 pub mod level;
 pub mod log_level;
 pub(crate) mod mutant;
+pub mod permissions;
 pub mod process;
 pub mod rng;
 pub mod secret_file;

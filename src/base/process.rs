@@ -110,6 +110,34 @@ pub fn with_enough_stack<R: Send>(body: impl FnOnce() -> R + Send) -> Result<R> 
     })
 }
 
+/// The identity with which this process accesses files.
+pub(super) struct Credentials {
+    /// Effective user ID.
+    pub(super) user: u32,
+    /// Effective group ID and supplementary group IDs.
+    pub(super) groups: Vec<u32>,
+}
+
+impl Credentials {
+    pub(super) fn current() -> Result<Credentials> {
+        let count_of = |returned: libc::c_int| {
+            usize::try_from(returned).map_err(|_| {
+                Error::io("cannot read the process's groups", &std::io::Error::last_os_error())
+            })
+        };
+        // SAFETY: with a size of 0, `getgroups` only returns the number of groups.
+        let count = unsafe { libc::getgroups(0, std::ptr::null_mut()) };
+        let mut groups = vec![0; count_of(count)?];
+        // SAFETY: `groups` has space for `count` IDs.
+        let count = unsafe { libc::getgroups(count, groups.as_mut_ptr()) };
+        groups.truncate(count_of(count)?);
+        // SAFETY: these calls have no preconditions and cannot fail.
+        let (user, group) = unsafe { (libc::geteuid(), libc::getegid()) };
+        groups.push(group);
+        Ok(Credentials { user, groups })
+    }
+}
+
 /// Returns the remaining stack in bytes, or 0 on a foreign stack such as a coroutine's.
 fn remaining_stack() -> usize {
     thread_local! {

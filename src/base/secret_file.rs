@@ -1,10 +1,9 @@
-//! Reads secrets and tokens from files that only their owner can access.
+//! Reads secrets and tokens from files that other users cannot access.
 
-use std::fs::File;
 use std::io::Read;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use super::permissions::{self, Protection};
 use super::{Error, Result, Status};
 
 /// Allowed secret length, in bytes.
@@ -13,16 +12,13 @@ const LENGTHS: std::ops::RangeInclusive<usize> = 16..=4096;
 /// Reads a secret, stripping trailing newlines.
 ///
 /// # Errors
-/// [`Status::Io`]; [`Status::Refused`] if the file has group or world permissions, or if the secret
-/// is not 16 to 4096 bytes long.
+/// [`Status::Io`]; [`Status::Refused`] if other users have access to the file, or if the secret is
+/// not 16 to 4096 bytes long.
 pub fn read(path: &Path) -> Result<Vec<u8>> {
     let io_error = |e: std::io::Error| Error::io(path.display(), &e);
     let rejected =
         |reason: &str| Error::new(Status::Refused, format!("{}: {reason}", path.display()));
-    let file = File::open(path).map_err(io_error)?;
-    if file.metadata().map_err(io_error)?.permissions().mode() & 0o077 != 0 {
-        return Err(rejected("the secret file is accessible to other users; run chmod 600"));
-    }
+    let file = permissions::open(path, Protection::Secret)?;
     let mut bytes = Vec::new();
     file.take(*LENGTHS.end() as u64 + 1).read_to_end(&mut bytes).map_err(io_error)?;
     while bytes.last().is_some_and(|b| matches!(b, b'\n' | b'\r')) {
@@ -38,6 +34,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use std::fs;
+    use std::os::unix::fs::PermissionsExt;
 
     use super::*;
 
@@ -46,7 +43,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("secret");
         fs::write(&path, "0123456789abcdef\n").unwrap();
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         assert_eq!(read(&path).unwrap_err().status(), Status::Refused);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
         assert_eq!(read(&path).unwrap(), b"0123456789abcdef");

@@ -52,7 +52,12 @@ impl RaftTestCluster {
     fn open_with(&self, i: usize, timeout: Duration) -> Result<RaftEngine> {
         let (name, listen) = self.initial_members[i].clone();
         let node = NodeId::new(&name).unwrap();
-        let owner = DirectoryOwner { cluster_id: "test", node_id: Some(&node), create: true };
+        let owner = DirectoryOwner {
+            cluster_id: "test",
+            node_id: Some(&node),
+            create: true,
+            use_marker: true,
+        };
         let path = self.dir.path().join(&name);
         let dir = DataDir::open(&path, &owner, &mut SystemRng::new()?, &mut |disk, id| {
             create_files(disk, id, 1 << 20)

@@ -102,7 +102,8 @@ pub fn recover_survivor(
     pause: &mut dyn FnMut(Duration) -> Result<()>,
 ) -> Result<SurvivorReport> {
     let cluster = DataDir::inspect(path)?.identity().cluster_id.clone();
-    let owner = DirectoryOwner { cluster_id: &cluster, node_id: None, create: false };
+    let owner =
+        DirectoryOwner { cluster_id: &cluster, node_id: None, create: false, use_marker: false };
     let mut rng = SystemRng::new()?;
     let dir = DataDir::open(path, &owner, &mut rng, &mut |_, _| Ok(()))?;
     let (mut survivor, state) = read(dir.disk(), dir.identity().disk_id, true)?;

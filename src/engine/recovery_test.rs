@@ -62,7 +62,7 @@ fn inspection_does_not_modify_the_directory() {
     let temp_dir = tempfile::tempdir().unwrap();
     let path = temp_dir.path().join("data");
     assert_eq!(inspect_survivor(&path).unwrap_err().status(), Status::DataLost);
-    let owner = DirectoryOwner { cluster_id: "c", node_id: None, create: true };
+    let owner = DirectoryOwner { cluster_id: "c", node_id: None, create: true, use_marker: false };
     let mut rng = SeededRng::new(1);
     let mut fill = |disk: &Arc<dyn Disk>, id: u128| {
         let member = survivor_of_three(id);
@@ -77,7 +77,6 @@ fn inspection_does_not_modify_the_directory() {
     let files = || {
         let mut all: Vec<_> =
             std::fs::read_dir(&path).unwrap().map(|f| f.unwrap().path()).collect();
-        all.push(temp_dir.path().join(".data.tenure"));
         all.sort();
         all.into_iter().map(|f| (f.clone(), std::fs::read(f).unwrap())).collect::<Vec<_>>()
     };

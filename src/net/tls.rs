@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use std::fmt;
 use std::fs;
 use std::io::Read;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -23,6 +23,7 @@ use rustls::sign::CertifiedKey;
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
 
+use crate::base::permissions::{self, Protection};
 use crate::base::sync::lock;
 use crate::base::{Clock, Error, Result, Status};
 
@@ -40,8 +41,7 @@ pub struct TlsFiles {
     pub ca: PathBuf,
     /// This process's certificate, followed by any intermediate certificates.
     pub certificate: PathBuf,
-    /// This process's private key. The file is rejected if it grants any permission to users other
-    /// than its owner and group.
+    /// This process's private key. The file is rejected if other users have access to it.
     pub key: PathBuf,
     /// SHA-256 fingerprints of revoked certificates, one per line.
     pub revoked: Option<PathBuf>,
@@ -140,20 +140,10 @@ impl ServerCertVerifier for ChainVerifier {
     }
 }
 
-fn read(path: &Path, is_private_key: bool) -> Result<(Vec<u8>, FileStamp)> {
+fn read(path: &Path, protection: Protection) -> Result<(Vec<u8>, FileStamp)> {
     let failed = |e: std::io::Error| Error::io(format_args!("cannot read {}", path.display()), &e);
-    let file = fs::File::open(path).map_err(failed)?;
+    let file = permissions::open(path, protection)?;
     let metadata = file.metadata().map_err(failed)?;
-    if is_private_key && metadata.permissions().mode() & 0o007 != 0 {
-        return Err(Error::new(
-            Status::Refused,
-            format!(
-                "cannot use the private key {}: other users have access to it; run chmod \
-                 600 on it",
-                path.display()
-            ),
-        ));
-    }
     let mut bytes = Vec::new();
     file.take(FILE_MAX).read_to_end(&mut bytes).map_err(failed)?;
     Ok((bytes, stamp_of(&metadata)))
@@ -195,7 +185,7 @@ fn fingerprints(text: &[u8]) -> std::result::Result<HashSet<[u8; 32]>, usize> {
 
 fn load_revoked(files: &TlsFiles) -> Result<(HashSet<[u8; 32]>, Option<FileStamp>)> {
     let Some(path) = &files.revoked else { return Ok((HashSet::new(), None)) };
-    let (text, stamp) = read(path, false)?;
+    let (text, stamp) = read(path, Protection::Integrity)?;
     let revoked = fingerprints(&text).map_err(|line| {
         let cause = "expected a SHA-256 fingerprint of 64 hexadecimal digits";
         Error::new(Status::Refused, format!("cannot load {}: line {line}: {cause}", path.display()))
@@ -207,9 +197,9 @@ fn load(files: &TlsFiles, clock: &Arc<dyn Clock>) -> Result<LoadedCertificates> 
     let invalid = |path: &Path, cause: &dyn fmt::Display| {
         Error::new(Status::Refused, format!("cannot load {}: {cause}", path.display()))
     };
-    let (ca, a) = read(&files.ca, false)?;
-    let (chain, c) = read(&files.certificate, false)?;
-    let (key, k) = read(&files.key, true)?;
+    let (ca, a) = read(&files.ca, Protection::Integrity)?;
+    let (chain, c) = read(&files.certificate, Protection::Integrity)?;
+    let (key, k) = read(&files.key, Protection::Secret)?;
     let mut stamps = vec![a, c, k];
     let (revoked, stamp) = load_revoked(files)?;
     stamps.extend(stamp);

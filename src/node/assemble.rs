@@ -130,6 +130,7 @@ fn data_dir(
         cluster_id: config.get("cluster_id")?,
         node_id: configured_id,
         create: config.flag("data_dir_create")?,
+        use_marker: config.get("listen")?.is_empty(),
     };
     let (path, segment_bytes) = (config.get("data_dir")?, config.number("wal_segment_bytes")?);
     let dir = DataDir::open(Path::new(path), &owner, &mut *env.rng, &mut |disk, disk_id| {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Env;
+use crate::base::permissions::{self, Protection};
 use crate::base::{Clock, Config, Error, NodeId, Result, SystemRng};
 use crate::client;
 use crate::consensus::{ElectionTiming, NodeAddresses};
@@ -198,7 +199,9 @@ fn read_acl_file(config: &Config) -> Result<Arc<AclTable>> {
     if file.is_empty() {
         return Ok(Arc::default());
     }
-    let text = std::fs::read_to_string(file)
+    let opened = permissions::open(Path::new(file), Protection::Integrity)
+        .map_err(|e| Error::invalid("acl_file", e.message()))?;
+    let text = std::io::read_to_string(opened)
         .map_err(|e| Error::invalid("acl_file", format_args!("{file}: {e}")))?;
     let table = AclTable::parse(&text)
         .map_err(|e| Error::new(e.status(), format!("{} ({file})", e.message())))?;

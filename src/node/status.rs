@@ -72,9 +72,12 @@ pub(super) fn of(core: &NodeCore) -> NodeStatus {
     let counts = engine.and_then(|engine| engine.local_counts().ok()).unwrap_or_default();
     let gates: Vec<GateStatus> = core.gates.iter().map(|g| g.status()).collect();
     let storage = context.storage();
-    let unmarked = storage.as_ref().is_some_and(|storage| !storage.is_marked);
+    // The other members detect a member's wiped directory, so only a standalone node is at risk.
+    let unmarked = storage.as_ref().is_some_and(|storage| !storage.is_marked)
+        && context.config.get("listen").is_ok_and(str::is_empty)
+        && context.config.flag("data_dir_create").unwrap_or(true);
     let unmarked = unmarked.then(|| {
-        "data_dir: unmarked, so a wiped directory would be mistaken for a new one".to_owned()
+        "data_dir_create=true: a wiped data directory would be mistaken for a new one".to_owned()
     });
     let no_wipe_on_fork = !gates.is_empty() && !is_wiped_by_kernel();
     let no_wipe_on_fork = no_wipe_on_fork.then(|| {

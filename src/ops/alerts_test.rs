@@ -199,7 +199,7 @@ fn unsafe_option_suggests_the_safe_setting() {
         ("orders: gate.clock=tsc", "gate.clock = boottime"),
         ("orders: gate.start_open=true", "gate.start_open = false"),
         ("granter_trust_receipt=true: leases", "granter_trust_receipt = false"),
-        ("data_dir: unmarked", "tenure doctor"),
+        ("fork: gates stay open", "tenure doctor"),
     ];
     for (option, remedy) in remedies {
         assert_eq!(safe_setting(option), remedy);

@@ -62,7 +62,7 @@ fn unsafe_option_labels_have_low_cardinality() {
     let names = [
         ("orders: gate.mode=log-only", "gate.mode=log-only"),
         ("insecure=true: cluster traffic is not encrypted", "insecure=true"),
-        ("data_dir: unmarked, so a wiped directory looks new", "data_dir"),
+        ("fork: gates stay open briefly in a child", "fork"),
         ("service_unfenced_gates=true", "service_unfenced_gates=true"),
     ];
     for (option, name) in names {

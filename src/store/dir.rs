@@ -1,40 +1,31 @@
 //! Data directory identity, locking and loss detection.
 //!
-//! A node that restarts with a wiped, rolled-back or foreign directory has lost state that it
-//! already acknowledged. It must not start, but a first start must still be able to create the
-//! directory. Two records distinguish these cases:
+//! The *identity file* holds the cluster name, the node ID, a random *disk ID* that identifies this
+//! directory, and the *open count*, which is the number of times it was opened. Creation writes it
+//! first, then creates the other files, and finally sets its `complete` flag. An incomplete
+//! identity therefore means that creation was interrupted and can safely restart. Data files
+//! without an identity mean data loss. The log and the state store also record the disk ID, so
+//! files from another directory are detected. An exclusive file lock on the directory prevents
+//! concurrent use.
 //!
-//! - The *identity file* holds the cluster name, the node ID, a random *disk ID* that identifies
-//!   this directory, and the *open count*, which is the number of times it was opened. Creation
-//!   writes it first, then creates the other files, and finally sets its `complete` flag. An
-//!   incomplete identity therefore means that creation was interrupted and can safely restart. Data
-//!   files without an identity mean data loss. The log and the state store also record the disk ID,
-//!   so files from another directory are detected.
-//! - The *marker* is a copy of the identity in the parent directory (`.NAME.tenure`), where it
-//!   survives a wipe or restore of the directory itself. If the marker exists, the directory is
-//!   rejected when it is missing or empty, has a different disk ID, or has a lower open count.
-//!
-//! Each open increments the count and atomically replaces the identity file, then the marker. After
-//! a crash the marker's count can be lower than the identity file's but never higher, so a crash is
-//! never mistaken for a rollback. The count cannot detect a restored copy that was taken after the
-//! most recent open. An exclusive file lock on the directory prevents concurrent use.
-//!
-//! If the parent directory is not writable, the directory is *unmarked* and the marker checks do
-//! not apply. See [`DataDir::is_marked`].
+//! A node that restarts with a wiped, rolled-back or replaced directory has lost state that it
+//! already acknowledged, which nothing inside the directory can reveal. For a cluster member, the
+//! other members detect this by the disk ID and the open count. A standalone node relies on a
+//! marker file; see [`super::marker`].
 
-use crate::base::mutant::mutant;
 use std::io::ErrorKind;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::disk::{Disk, OsDisk, read_all, replace};
 use super::in_file;
+use super::marker::{Marker, is_denied};
 use super::overlay::DiskOverlay;
 use super::reserve::{BALLAST, is_out_of_space};
 use crate::base::close_on_fork::CloseOnFork;
 use crate::base::codec::{self, Decode, Encode};
-use crate::base::{Error, NodeId, Result, Rng, Status, SystemRng, process};
+use crate::base::{Error, NodeId, Result, Rng, Status, SystemRng, permissions, process};
 
 const IDENTITY: &str = "identity";
 /// Maximum size of the identity file, in bytes, including the envelope header.
@@ -67,7 +58,7 @@ pub struct DataDir {
     /// `None` on a simulated disk.
     _lock: Option<DirectoryLock>,
     identity: DirectoryIdentity,
-    marked: bool,
+    is_marked: bool,
 }
 
 /// An exclusive lock on the directory, released on drop.
@@ -128,8 +119,11 @@ pub struct DirectoryOwner<'a> {
     pub cluster_id: &'a str,
     /// Node ID. `None` uses the stored ID, or generates a random one for a new directory.
     pub node_id: Option<&'a NodeId>,
-    /// Whether to initialize the directory if it is missing or empty, and has no marker.
+    /// Whether to initialize the directory if it is missing or empty.
     pub create: bool,
+    /// Whether to keep a marker file in the parent directory, if that is writable, to detect a wiped
+    /// directory. Only a standalone node needs one.
+    pub use_marker: bool,
 }
 
 /// Creates the initial files of a new data directory, given its disk and its disk ID.
@@ -153,24 +147,25 @@ impl DataDir {
     ) -> Result<DataDir> {
         let (parent, name) = locate(path)?;
         let path = parent.join(&name);
-        let parent_dir: Arc<dyn Disk> = Arc::new(
-            OsDisk::open(&parent)
-                .map_err(|e| Error::io(format_args!("cannot open {}", parent.display()), &e))?,
-        );
+        let parent_dir = match owner.use_marker.then(|| open_disk(&parent)) {
+            Some(Err(error)) if is_denied(error.os_errno()) => None,
+            opened => opened.transpose()?,
+        };
+        let read_marker = || parent_dir.as_ref().map(|dir| Marker::read(dir, &name)).transpose();
         if !path.exists() {
-            check_may_create(parent_dir.as_ref(), &name, &path, owner, "does not exist")?;
+            check_may_create(read_marker()?.as_ref(), &path, owner, "does not exist")?;
             std::fs::DirBuilder::new()
                 .mode(0o700)
                 .create(&path)
-                .and_then(|()| parent_dir.sync_dir())
+                .and_then(|()| OsDisk::open(&parent)?.sync_dir())
                 .map_err(|e| Error::io(format_args!("cannot create {}", path.display()), &e))?;
         }
-        let disk = OsDisk::open(&path)
-            .map_err(|e| Error::io(format_args!("cannot open {}", path.display()), &e))?;
-        check_permissions(&disk)?;
+        let disk = open_disk(&path)?;
         let lock = DirectoryLock::new(&path)?;
-        let opened =
-            DataDir::open_on(Arc::new(disk), parent_dir.as_ref(), &name, owner, rng, populate)?;
+        check_permissions(&disk)?;
+        // Read the marker under the lock, so that no other process is updating it.
+        let marker = read_marker()?;
+        let opened = DataDir::open_on(Arc::new(disk), marker.as_ref(), owner, rng, populate)?;
         Ok(DataDir { _lock: Some(lock), ..opened })
     }
 
@@ -187,35 +182,27 @@ impl DataDir {
             let reason = format!("{}: does not exist", path.display());
             return Err(Error::new(Status::DataLost, reason));
         }
-        let overlay = |path: &Path| {
-            OsDisk::open(path)
-                .and_then(|disk| DiskOverlay::new(Arc::new(disk)))
-                .map_err(|e| Error::io(format_args!("cannot open {}", path.display()), &e))
-        };
         let lock = DirectoryLock::new(&path)?;
-        let (disk, parent_dir) = (overlay(&path)?, overlay(&parent)?);
+        let disk = DiskOverlay::new(Arc::new(open_disk(&path)?))
+            .map_err(|e| Error::io(format_args!("cannot open {}", path.display()), &e))?;
         let stored = read_identity(&disk, IDENTITY)
             .map_err(|e| in_file(path.join(IDENTITY).display(), &e))?;
-        let owner = DirectoryOwner { cluster_id: &stored.cluster_id, node_id: None, create: false };
+        let owner = DirectoryOwner {
+            cluster_id: &stored.cluster_id,
+            node_id: None,
+            create: false,
+            use_marker: false,
+        };
         let mut never_populate = |_: &Arc<dyn Disk>, _: u128| Err(Error::from(Status::Internal));
         let mut rng = SystemRng::new()?;
-        let opened = DataDir::open_on(
-            Arc::new(disk),
-            &parent_dir,
-            &name,
-            &owner,
-            &mut rng,
-            &mut never_populate,
-        )?;
+        let opened = DataDir::open_on(Arc::new(disk), None, &owner, &mut rng, &mut never_populate)?;
         Ok(DataDir { _lock: Some(lock), ..opened })
     }
 
-    /// Implements [`DataDir::open`] for a directory that already exists and is locked. `parent_dir`
-    /// holds the marker.
-    pub(super) fn open_on(
+    /// Implements [`DataDir::open`] for a directory that already exists and is locked.
+    fn open_on(
         disk: Arc<dyn Disk>,
-        parent_dir: &dyn Disk,
-        name: &str,
+        marker: Option<&Marker<'_>>,
         owner: &DirectoryOwner<'_>,
         rng: &mut dyn Rng,
         populate: DirectoryCreationHook<'_>,
@@ -226,77 +213,28 @@ impl DataDir {
                 format_args!("must be 1 to {CLUSTER_ID_MAX} bytes long"),
             ));
         }
-        let at = |file: &str| disk.path().join(file).display().to_string();
-        let names = disk
-            .list()
-            .map_err(|e| Error::io(format_args!("cannot list {}", disk.path().display()), &e))?;
-        let stored = if names.iter().any(|n| n == IDENTITY) {
-            Some(read_identity(disk.as_ref(), IDENTITY).map_err(|e| in_file(at(IDENTITY), &e))?)
+        let in_identity = |e: Error| in_file(disk.path().join(IDENTITY).display(), &e);
+        let names = list(disk.as_ref())?;
+        let stored = if names.iter().any(|name| name == IDENTITY) {
+            let stored = read_identity(disk.as_ref(), IDENTITY).map_err(in_identity)?;
+            check_owner(&stored, owner).map_err(in_identity)?;
+            Some(stored)
         } else {
+            check_empty(disk.path(), &names)?;
             None
         };
-        if let Some(identity) = &stored {
-            check_owner(identity, owner).map_err(|e| in_file(at(IDENTITY), &e))?;
-        }
-        let marker = read_marker(parent_dir, name)?;
-        let marker_at = || parent_dir.path().join(marker_name(name)).display().to_string();
         let mut identity = match stored {
             Some(identity) if identity.complete => {
-                if let Some(marker) = &marker {
-                    if marker.disk_id != identity.disk_id {
-                        let reason = format!(
-                            "{}: disk ID does not match the marker file {}; the data \
-                             directory was replaced",
-                            at(IDENTITY),
-                            marker_at()
-                        );
-                        return Err(Error::new(Status::DataForeign, reason));
-                    }
-                    if (marker.open_count > identity.open_count
-                        || marker.generation > identity.generation)
-                        && !mutant!("old-copy-accepted")
-                    {
-                        let reason = format!(
-                            "{}: older than the marker file {}; the data directory may have \
-                             been restored from a backup",
-                            at(IDENTITY),
-                            marker_at()
-                        );
-                        return Err(Error::new(Status::DataLost, reason));
-                    }
-                }
+                marker.map_or(Ok(()), |marker| marker.check(&identity)).map_err(in_identity)?;
                 identity
             }
-            // Without a complete identity, the directory must be empty or left over from an
-            // interrupted creation. It then holds no data and can be initialized from scratch.
+            // The directory is empty or left over from an interrupted creation. It holds no data
+            // and can be initialized from scratch.
             unfinished => {
-                if unfinished.is_none()
-                    && let Some(existing) = names.iter().find(|n| !is_ignored(n))
-                {
-                    let (status, reason) = if is_data_file(existing) {
-                        (
-                            Status::DataLost,
-                            format!("{}: missing, although {existing} exists", at(IDENTITY)),
-                        )
-                    } else {
-                        (
-                            Status::DataForeign,
-                            format!(
-                                "{}: unexpected file; a new data directory must be empty",
-                                at(existing)
-                            ),
-                        )
-                    };
-                    return Err(Error::new(status, reason));
-                }
-                check_may_create(parent_dir, name, disk.path(), owner, "is empty")?;
-                for file in names.iter().filter(|n| is_data_file(n) && *n != IDENTITY) {
-                    disk.remove(file)
-                        .map_err(|e| Error::io(format_args!("cannot remove {}", at(file)), &e))?;
-                }
-                let node_id = match (owner.node_id, &unfinished) {
+                check_may_create(marker, disk.path(), owner, "is empty")?;
+                let node_id = match (owner.node_id, unfinished) {
                     (Some(given), _) => given.to_string(),
-                    (None, Some(partial)) => partial.node_id.clone(),
+                    (None, Some(partial)) => partial.node_id,
                     (None, None) => format!("node-{:016x}", rng.next_u64()),
                 };
                 let fresh = DirectoryIdentity {
@@ -307,51 +245,16 @@ impl DataDir {
                     open_count: 0,
                     complete: false,
                 };
+                remove_data_files(disk.as_ref(), &names)?;
                 write_identity(disk.as_ref(), IDENTITY, &fresh)?;
                 populate(&disk, fresh.disk_id)?;
                 DirectoryIdentity { complete: true, ..fresh }
             }
         };
         identity.open_count += 1;
-        if let Err(error) = write_identity(disk.as_ref(), IDENTITY, &identity) {
-            // A node must be able to restart on a full disk, so delete the ballast file (a
-            // placeholder that reserves space; see `reserve`) and retry.
-            if !is_out_of_space(error.os_errno()) || disk.remove(BALLAST).is_err() {
-                return Err(error);
-            }
-            tracing::warn!(
-                directory = %disk.path().display(),
-                %error,
-                "disk is full; deleted the ballast file to open the data directory"
-            );
-            write_identity(disk.as_ref(), IDENTITY, &identity)?;
-        }
-        // Write the marker after the identity file. A crash in between leaves an older marker,
-        // which is accepted. A newer marker would look like a rollback.
-        let marked = match write_identity(parent_dir, &marker_name(name), &identity) {
-            Ok(()) => true,
-            Err(e)
-                if marker.is_none()
-                    && [libc::EACCES, libc::EPERM, libc::EROFS].contains(&e.os_errno()) =>
-            {
-                tracing::warn!(
-                    directory = %disk.path().display(),
-                    error = %e,
-                    "cannot create the marker file; a wiped data directory will not be detected"
-                );
-                false
-            }
-            Err(e) if marker.is_some() && is_out_of_space(e.os_errno()) => {
-                tracing::warn!(
-                    directory = %disk.path().display(),
-                    error = %e,
-                    "cannot update the marker file"
-                );
-                true
-            }
-            Err(e) => return Err(e),
-        };
-        Ok(DataDir { disk, _lock: None, identity, marked })
+        store_identity(disk.as_ref(), &identity)?;
+        let is_marked = marker.map_or(Ok(false), |marker| marker.write(&identity))?;
+        Ok(DataDir { disk, _lock: None, identity, is_marked })
     }
 
     /// Returns the identity of the directory.
@@ -364,15 +267,19 @@ impl DataDir {
         &self.disk
     }
 
-    /// Returns whether the parent directory holds the marker. Without it, a wiped directory is
-    /// mistaken for a new one, unless `data_dir_create` is off.
+    /// Returns whether the parent directory holds a marker file. Without it, a standalone node
+    /// mistakes a wiped directory for a new one, unless `data_dir_create` is off.
     pub fn is_marked(&self) -> bool {
-        self.marked
+        self.is_marked
     }
 }
 
-fn marker_name(name: &str) -> String {
-    format!(".{name}.tenure")
+fn open_disk(path: &Path) -> Result<OsDisk> {
+    OsDisk::open(path).map_err(|e| Error::io(format_args!("cannot open {}", path.display()), &e))
+}
+
+fn list(disk: &dyn Disk) -> Result<Vec<String>> {
+    disk.list().map_err(|e| Error::io(format_args!("cannot list {}", disk.path().display()), &e))
 }
 
 /// Returns whether `name` is one of the files that Tenure keeps in a data directory.
@@ -381,10 +288,33 @@ fn is_data_file(name: &str) -> bool {
         || name.starts_with("wal")
 }
 
-/// Returns whether `name` is ignored when deciding if a directory is empty: `lost+found`, or an
-/// initial identity file that was never renamed into place.
-fn is_ignored(name: &str) -> bool {
-    name == "lost+found" || name == format!("{IDENTITY}.new")
+/// Checks that a directory without an identity file is empty.
+fn check_empty(path: &Path, names: &[String]) -> Result<()> {
+    // File systems create the first two in a new volume. The third is an initial identity file that
+    // was never renamed into place.
+    const IGNORED: [&str; 3] = ["lost+found", ".snapshot", "identity.new"];
+    let Some(existing) = names.iter().find(|name| !IGNORED.contains(&name.as_str())) else {
+        return Ok(());
+    };
+    let at = |file: &str| path.join(file).display().to_string();
+    Err(if is_data_file(existing) {
+        let reason = format!("{}: missing, although {existing} exists", at(IDENTITY));
+        Error::new(Status::DataLost, reason)
+    } else {
+        let reason =
+            format!("{}: unexpected file; a new data directory must be empty", at(existing));
+        Error::new(Status::DataForeign, reason)
+    })
+}
+
+/// Removes the files of an interrupted creation, except for the identity file.
+fn remove_data_files(disk: &dyn Disk, names: &[String]) -> Result<()> {
+    for name in names.iter().filter(|name| is_data_file(name) && *name != IDENTITY) {
+        disk.remove(name).map_err(|e| {
+            Error::io(format_args!("cannot remove {}", disk.path().join(name).display()), &e)
+        })?;
+    }
+    Ok(())
 }
 
 /// Splits `path` into its canonical parent directory and its final component.
@@ -425,55 +355,28 @@ fn locate(path: &Path) -> Result<(PathBuf, String)> {
     Ok((parent.to_owned(), name.to_owned()))
 }
 
-/// Rejects a directory that is group- or world-writable, or whose owner is neither the current user
-/// nor root.
+/// Rejects a directory whose content another user can modify, or may have created.
 fn check_permissions(disk: &OsDisk) -> Result<()> {
-    let failed = |e: std::io::Error| {
-        Error::io(format_args!("cannot read the permissions of {}", disk.path().display()), &e)
+    let failed = |path: &Path, e: std::io::Error| {
+        Error::io(format_args!("cannot read the permissions of {}", path.display()), &e)
     };
-    let metadata = disk.dir().and_then(std::fs::File::metadata).map_err(failed)?;
-    let reject = |reason: String| {
-        Err(Error::invalid("data_dir", format_args!("{}: {reason}", disk.path().display())))
-    };
-    if metadata.mode() & 0o022 != 0 {
-        return reject(format!(
-            "mode {:03o} is group- or world-writable; run chmod go-w on it",
-            metadata.mode() & 0o777
-        ));
-    }
-    // In any user namespace, `/proc/self` has the same owner as the files this process creates.
-    let current_uid = std::fs::metadata("/proc/self")
-        .map_err(|e| Error::io("cannot read /proc/self, which must be mounted", &e))?
-        .uid();
-    if metadata.uid() != current_uid && metadata.uid() != 0 {
-        return reject(format!(
-            "owned by user {}, but the process runs as user {current_uid}; run it as the owner",
-            metadata.uid()
-        ));
+    let metadata = disk.dir().and_then(std::fs::File::metadata);
+    permissions::check_data_directory(disk.path(), &metadata.map_err(|e| failed(disk.path(), e))?)?;
+    for name in list(disk)?.iter().filter(|name| is_data_file(name)) {
+        let path = disk.path().join(name);
+        let metadata = path.symlink_metadata().map_err(|e| failed(&path, e))?;
+        permissions::check_data_file(&path, &metadata)?;
     }
     Ok(())
 }
 
 fn check_may_create(
-    parent_dir: &dyn Disk,
-    name: &str,
+    marker: Option<&Marker<'_>>,
     path: &Path,
     owner: &DirectoryOwner<'_>,
     condition: &str,
 ) -> Result<()> {
-    if read_marker(parent_dir, name)?.is_some() && !mutant!("create-on-open") {
-        let marker = parent_dir.path().join(marker_name(name));
-        return Err(Error::new(
-            Status::DataLost,
-            format!(
-                "{}: {condition}, but the marker file {} shows that it was initialized; mount its \
-                 disk or, if the data is lost, remove the member from the cluster, delete the \
-                 marker file and rejoin",
-                path.display(),
-                marker.display()
-            ),
-        ));
-    }
+    marker.map_or(Ok(()), |marker| marker.check_unused(path, condition))?;
     if !owner.create {
         return Err(Error::new(
             Status::DataLost,
@@ -500,7 +403,7 @@ fn check_owner(identity: &DirectoryIdentity, owner: &DirectoryOwner<'_>) -> Resu
     Ok(())
 }
 
-fn read_identity(disk: &dyn Disk, name: &str) -> Result<DirectoryIdentity> {
+pub(super) fn read_identity(disk: &dyn Disk, name: &str) -> Result<DirectoryIdentity> {
     let bytes = match read_all(disk, name, IDENTITY_CAP) {
         Ok(bytes) => bytes,
         Err(e) if e.kind() == ErrorKind::FileTooLarge => {
@@ -518,17 +421,27 @@ fn read_identity(disk: &dyn Disk, name: &str) -> Result<DirectoryIdentity> {
     Ok(identity)
 }
 
-fn read_marker(parent_dir: &dyn Disk, name: &str) -> Result<Option<DirectoryIdentity>> {
-    let marker = marker_name(name);
-    match parent_dir.open(&marker) {
-        Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
-        _ => read_identity(parent_dir, &marker)
-            .map(Some)
-            .map_err(|e| in_file(parent_dir.path().join(&marker).display(), &e)),
+/// Writes the identity file. A node must be able to restart on a full disk, so this deletes the
+/// ballast file (a placeholder that reserves space; see `reserve`) if necessary.
+fn store_identity(disk: &dyn Disk, identity: &DirectoryIdentity) -> Result<()> {
+    match write_identity(disk, IDENTITY, identity) {
+        Err(error) if is_out_of_space(error.os_errno()) && disk.remove(BALLAST).is_ok() => {
+            tracing::warn!(
+                directory = %disk.path().display(),
+                %error,
+                "disk is full; deleted the ballast file to open the data directory"
+            );
+            write_identity(disk, IDENTITY, identity)
+        }
+        result => result,
     }
 }
 
-fn write_identity(disk: &dyn Disk, name: &str, identity: &DirectoryIdentity) -> Result<()> {
+pub(super) fn write_identity(
+    disk: &dyn Disk,
+    name: &str,
+    identity: &DirectoryIdentity,
+) -> Result<()> {
     let bytes = codec::encode(codec::EnvelopeKind::Identity, identity)?;
     replace(disk, name, &bytes).map_err(|e| {
         Error::io(format_args!("cannot write {}", disk.path().join(name).display()), &e)
@@ -545,7 +458,7 @@ mod tests {
     use crate::store::crash_disk::{CrashDisk, DiskFault};
 
     fn owner<'a>() -> DirectoryOwner<'a> {
-        DirectoryOwner { cluster_id: "c", node_id: None, create: true }
+        DirectoryOwner { cluster_id: "c", node_id: None, create: true, use_marker: true }
     }
 
     fn populate(disk: &Arc<dyn Disk>, _: u128) -> Result<()> {
@@ -625,8 +538,8 @@ mod tests {
         std::fs::write(unrelated.join("thesis.tex"), b"").unwrap();
         assert_rejected(&unrelated, &owner(), Status::DataForeign, "thesis.tex");
 
-        std::fs::set_permissions(&path, PermissionsExt::from_mode(0o770)).unwrap();
-        assert_rejected(&path, &owner(), Status::InvalidArgument, "770");
+        std::fs::set_permissions(&path, PermissionsExt::from_mode(0o777)).unwrap();
+        assert_rejected(&path, &owner(), Status::InvalidArgument, "777");
         assert_rejected(&temporary.path().join("no/such"), &owner(), Status::Io, "no");
         assert_rejected(Path::new("/"), &owner(), Status::InvalidArgument, "data_dir");
     }
@@ -682,7 +595,8 @@ mod tests {
         let (disk, parent_dir) = (CrashDisk::new(1), CrashDisk::new(2));
         let open = || {
             let (disk, mut rng): (Arc<dyn Disk>, _) = (Arc::new(disk.clone()), SeededRng::new(1));
-            DataDir::open_on(disk, &parent_dir, "data", &owner(), &mut rng, &mut populate)
+            let marker = Marker::read(&parent_dir, "data")?;
+            DataDir::open_on(disk, Some(&marker), &owner(), &mut rng, &mut populate)
         };
         let first = open().unwrap().identity().clone();
         replace(&disk, BALLAST, &[0; 4096]).unwrap();
@@ -699,7 +613,8 @@ mod tests {
     fn creation_survives_power_loss_at_every_step() {
         let open = |disk: &CrashDisk, parent_dir: &CrashDisk| {
             let (disk, mut rng): (Arc<dyn Disk>, _) = (Arc::new(disk.clone()), SeededRng::new(1));
-            DataDir::open_on(disk, parent_dir, "data", &owner(), &mut rng, &mut populate)
+            let marker = Marker::read(parent_dir, "data")?;
+            DataDir::open_on(disk, Some(&marker), &owner(), &mut rng, &mut populate)
         };
         let mut recreated = 0;
         for seed in 0..20 {

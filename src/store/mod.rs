@@ -17,6 +17,7 @@ mod clock_mark;
 pub(crate) mod crash_disk;
 mod dir;
 pub mod disk;
+mod marker;
 mod overlay;
 mod reserve;
 mod state;

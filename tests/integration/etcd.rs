@@ -477,6 +477,8 @@ fn mutual_tls_verifies_both_sides() {
     let write = |name: &str, pem: String| {
         let path = dir.path().join(name);
         std::fs::write(&path, pem).unwrap();
+        std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o600))
+            .unwrap();
         path.to_str().unwrap().to_owned()
     };
     let new_ca = || {

@@ -10,6 +10,7 @@
 
 use std::error::Error as _;
 use std::future::Future;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -19,6 +20,7 @@ use tonic::Code;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 use super::rpc::{self, UnaryRequest};
+use crate::base::permissions::{self, Protection};
 use crate::base::{Config, Error, Result, Status};
 
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -176,20 +178,21 @@ fn endpoint(address: &str, tls: Option<&ClientTlsConfig>) -> Result<Endpoint> {
 }
 
 fn tls(config: &Config) -> Result<Option<ClientTlsConfig>> {
-    let read = |name: &str| match config.get(name)? {
+    let read = |name: &str, protection| match config.get(name)? {
         "" => Ok(None),
-        path => std::fs::read(path)
-            .map(Some)
-            .map_err(|e| Error::io(format_args!("cannot read {name} file {path}"), &e)),
+        path => permissions::read(Path::new(path), protection).map(Some).map_err(|e| {
+            Error::new(e.status(), format!("{name}: {}", e.message())).with_errno(e.os_errno())
+        }),
     };
-    let identity = match (read("tls_cert")?, read("tls_key")?) {
+    let certificate = read("tls_cert", Protection::Integrity)?;
+    let identity = match (certificate, read("tls_key", Protection::Secret)?) {
         (Some(certificate), Some(key)) => Some(Identity::from_pem(certificate, key)),
         (Some(_), None) => return Err(Error::invalid("tls_cert", "requires tls_key")),
         (None, Some(_)) => return Err(Error::invalid("tls_key", "requires tls_cert")),
         (None, None) => None,
     };
     let tls = ClientTlsConfig::new().timeout(CONNECT_TIMEOUT);
-    match (read("tls_ca")?.map(Certificate::from_pem), identity) {
+    match (read("tls_ca", Protection::Integrity)?.map(Certificate::from_pem), identity) {
         (Some(ca), Some(identity)) => Ok(Some(tls.ca_certificate(ca).identity(identity))),
         (Some(ca), None) => Ok(Some(tls.ca_certificate(ca))),
         (None, Some(_)) => Err(Error::invalid("tls_cert", "requires tls_ca")),

@@ -136,7 +136,6 @@ def cloned_member(cluster: Cluster, victim: int, root: Path, stale: bool) -> Ite
     name, copy = f"n{victim}", root / "copy"
     with paused(cluster[victim]):
         shutil.copytree(root / name, copy / name)
-        shutil.copy(root / f".{name}.tenure", copy)
     if stale:
         # The leader detects a stale copy by the entries that the original has acknowledged since.
         for key in ("after-copy-1", "after-copy-2"):

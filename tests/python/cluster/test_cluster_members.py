@@ -160,9 +160,7 @@ def test_wiped_member_is_rejected(tmp_path):
 @pytest.mark.parametrize("taken", ["before its last start", "since its last start"])
 def test_member_restored_from_an_old_backup_is_rejected_after_a_leader_change(tmp_path, taken):
     def copy(source: Path, target: Path, name: str) -> None:
-        # The backup includes the marker file, so the node cannot detect the restore by itself.
         shutil.copytree(source / name, target / name)
-        shutil.copy(source / f".{name}.tenure", target)
 
     # The killed process's session outlasts the restarts.
     with Cluster(tmp_path / "now", **PATIENT) as cluster:

@@ -71,11 +71,6 @@ class Writer:
             self.client.close()
 
 
-def directories(cluster: Cluster, name: str) -> list[Path]:
-    """Returns a member's data directory and the marker beside it."""
-    return [cluster.root / name, cluster.root / f".{name}.tenure"]
-
-
 def wait_for_seeds_hint(waiting: Member) -> None:
     """Waits until a member started with ``peers`` reports that it needs ``seeds``."""
 
@@ -104,8 +99,7 @@ def test_recovery_from_quorum_loss_keeps_tokens_increasing(tmp_path):
             # One disk is lost. The other is set aside, to be started again after the recovery.
             cluster.wipe("n1")
             (tmp_path / "kept").mkdir()
-            for path in directories(cluster, "n2"):
-                shutil.move(path, tmp_path / "kept")
+            shutil.move(cluster.root / "n2", tmp_path / "kept")
 
             inspected = tenure_command("recover", "--data-dir", survivor, "--inspect", "--json")
             before = values(inspected.stdout)[0]

@@ -62,7 +62,7 @@ def record(engine: str, path: Path) -> None:
     directory = FIXTURES / tenure.__version__.rpartition(".")[0]
     directory.mkdir(parents=True, exist_ok=True)
     with tarfile.open(directory / f"{engine}.tar.xz", "w:xz") as archive:
-        for file_path in [*sorted((path / "data").iterdir()), path / ".data.tenure"]:
+        for file_path in [*sorted((path / "data").iterdir()), *path.glob(".data.tenure")]:
             # Without the clock file, the node assumes on any machine that no time has passed.
             if file_path.name != "clock":
                 content = tarfile.TarInfo(str(file_path.relative_to(path)))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 
 import pytest
 
@@ -134,3 +135,14 @@ def test_gate_epoch_survives_a_restart(data_dir):
             gate.heartbeat(8, ttl=60.0, nonce=gate.next_nonce())
         assert fenced.value.token == 9
         assert gate.heartbeat(9, ttl=60.0, nonce=gate.next_nonce()).accepted
+
+
+def test_wiped_directory_is_rejected(data_dir):
+    tenure.Node(data_dir=data_dir).close()
+    shutil.rmtree(data_dir)
+    with pytest.raises(tenure.errors.DataLostError, match="shows that it was initialized"):
+        tenure.Node(data_dir=data_dir)
+
+
+def test_member_keeps_no_state_outside_its_directory(member, tmp_path):
+    assert os.listdir(tmp_path) == ["a"]

@@ -337,7 +337,7 @@ class Cluster:
             member.wait_ready(timeout=LIMIT)
 
     def wipe(self, name: str) -> None:
-        """Removes a member's data directory and the marker file beside it."""
+        """Removes a member's data directory."""
         for path in self.root.iterdir():
             if path.suffix != ".log" and name in path.name:
                 shutil.rmtree(path) if path.is_dir() else path.unlink()

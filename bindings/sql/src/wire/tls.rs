@@ -9,6 +9,7 @@ use pgwire::tokio::TlsAcceptor;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tenure::base::permissions::{self, Protection};
 use tenure::base::sync::lock;
 
 use crate::log;
@@ -67,10 +68,14 @@ fn modified_times(certificate: &PathBuf, key: &PathBuf) -> Option<[SystemTime; 2
 fn read(certificate: &PathBuf, key: &PathBuf) -> Result<Certificate, String> {
     let load_error =
         |path: &PathBuf, e: &dyn std::fmt::Display| format!("cannot load {}: {e}", path.display());
-    let pem = std::fs::read(certificate).map_err(|e| load_error(certificate, &e))?;
+    let read = |path: &PathBuf, protection| {
+        permissions::read(path, protection).map_err(|error| error.message().to_owned())
+    };
+    let pem = read(certificate, Protection::Integrity)?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     let chain = chain.map_err(|e| load_error(certificate, &e))?;
-    let secret = PrivateKeyDer::from_pem_file(key).map_err(|e| load_error(key, &e))?;
+    let secret = PrivateKeyDer::from_pem_slice(&read(key, Protection::Secret)?)
+        .map_err(|e| load_error(key, &e))?;
     let mut scram = ScramServerAuth::new();
     // RFC 5929 defines no binding for Ed25519 signatures, and libpq fails if one is offered.
     if !chain.first().is_some_and(|der| der[..der.len().saturating_sub(64)].ends_with(ED25519)) {

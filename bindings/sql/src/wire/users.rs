@@ -1,9 +1,7 @@
 //! The user file, which has one `name:class:SCRAM-SHA-256$...` entry per line.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::Read;
-use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
 use base64::Engine as _;
@@ -11,6 +9,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use pgwire::api::auth::sasl::scram::{SCRAM_ITERATIONS, ScramSecret, gen_salted_password};
 use ring::{digest, hmac};
 use tenure::admin::UserClass;
+use tenure::base::permissions::{self, Protection};
 
 /// Maximum number of bytes read from the user file.
 const MAX_FILE_BYTES: u64 = 1 << 20;
@@ -104,10 +103,8 @@ impl Users {
     fn read(&self) -> Result<BTreeMap<String, (UserClass, Verifier)>, String> {
         let path = self.path.display();
         let read_error = |error: std::io::Error| format!("cannot read {path}: {error}");
-        let file = File::open(&self.path).map_err(read_error)?;
-        if file.metadata().map_err(read_error)?.permissions().mode() & 0o077 != 0 {
-            return Err(format!("cannot use {path}: accessible to other users; run chmod 600"));
-        }
+        let file = permissions::open(&self.path, Protection::Secret)
+            .map_err(|error| error.message().to_owned())?;
         let mut text = String::new();
         file.take(MAX_FILE_BYTES).read_to_string(&mut text).map_err(read_error)?;
         let mut users = BTreeMap::new();
