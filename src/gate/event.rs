@@ -80,11 +80,20 @@ impl GateEvent {
     /// Returns whether the event should be logged as a warning. Grants, drains and a close
     /// requested by the host are normal.
     pub fn is_warning(&self) -> bool {
-        let expected = matches!(
-            self,
-            GateEvent::Granted { .. } | GateEvent::SteppingDown { .. } | GateEvent::Drained { .. }
-        );
-        !expected && !matches!(self, GateEvent::Lost { reason: DenialReason::Closed, .. })
+        match self {
+            GateEvent::Granted { .. }
+            | GateEvent::SteppingDown { .. }
+            | GateEvent::Drained { .. } => false,
+            GateEvent::AtRisk { .. } | GateEvent::Overrun { .. } | GateEvent::ClockFallback => true,
+            GateEvent::Lost { reason, .. } => *reason != DenialReason::Closed,
+            // A closed gate is meant to deny permits, and a host may poll it until it opens. The
+            // loss of a lease has its own warning, but a missed refresh (`Clock`) does not.
+            GateEvent::Rejected(counts) => {
+                counts.passed != 0
+                    || counts.uncertain != 0
+                    || counts.by_reason.iter().any(|(reason, _)| *reason == DenialReason::Clock)
+            }
+        }
     }
 }
 
@@ -113,12 +122,16 @@ impl fmt::Display for GateEvent {
             GateEvent::ClockFallback => {
                 f.write_str("the TSC is unreliable; falling back to CLOCK_BOOTTIME")
             }
-            GateEvent::Rejected(r) => {
-                f.write_str("rejected")?;
-                for (reason, count) in &r.by_reason {
-                    write!(f, " {reason}={count}")?;
-                }
-                write!(f, " passed={} uncertain={}", r.passed, r.uncertain)
+            GateEvent::Rejected(counts) => {
+                let denied = counts.by_reason.iter();
+                let denied = denied.map(|(reason, n)| format!("permits denied ({reason}): {n}"));
+                let unsafe_writes = [
+                    ("writes admitted without a lease", counts.passed),
+                    ("writes that may have outlived the lease", counts.uncertain),
+                ];
+                let unsafe_writes = unsafe_writes.into_iter().filter(|(_, n)| *n != 0);
+                let parts = denied.chain(unsafe_writes.map(|(what, n)| format!("{what}: {n}")));
+                f.write_str(&Vec::from_iter(parts).join("; "))
             }
         }
     }

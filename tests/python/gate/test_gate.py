@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import logging
 import os
 import signal
 import textwrap
@@ -474,6 +475,19 @@ def test_watchdog_device_is_fed_and_disarmed(tmp_path):
             wait_until(lambda: read().endswith(b"V"))
     finally:
         os.close(reader)
+
+
+def test_polling_a_closed_gate_logs_no_warning(caplog):
+    caplog.set_level(logging.INFO, "tenure")
+    with tenure.Node(node_id="n1") as node, node.gate("polled") as gate:
+        send_heartbeat(gate)
+        gate.drain()
+        with pytest.raises(tenure.DeniedError):
+            gate.enter()
+        (record,) = wait_until(
+            lambda: [r for r in caplog.records if "permits denied (draining)" in r.getMessage()]
+        )
+    assert record.levelno == logging.INFO
 
 
 def test_step_down_events_arrive_in_order(node):
