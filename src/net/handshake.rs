@@ -44,7 +44,7 @@ use super::hello::{
 use super::secret::{Challenge, Proof, Prover, Secret};
 use super::tls::{Certificate, Tls};
 use super::transport::Duplex;
-use super::{AllowedParties, NetCore, TransportSecurity, lock};
+use super::{AllowedParties, NetCore, TransportSecurity, lock, protocol_check};
 
 #[derive(Clone, Debug)]
 pub(super) enum HandshakeError {
@@ -78,7 +78,16 @@ type SecuredStream = (Box<dyn Duplex>, Option<Certificate>);
 /// Classifies a TLS handshake error. A TLS alert or an invalid certificate is a rejection, whereas
 /// a broken connection is an ordinary failure.
 fn tls_failure(address: &str, e: &std::io::Error) -> HandshakeError {
+    let is_not_tls = matches!(
+        e.get_ref().and_then(|cause| cause.downcast_ref()),
+        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType))
+    );
     match e.kind() {
+        _ if is_not_tls => ConnectionRejection::new(
+            ConnectionRejectionReason::Certificate,
+            format!("{address} does not use TLS; enable TLS on both sides or on neither"),
+        )
+        .into(),
         std::io::ErrorKind::InvalidData => ConnectionRejection::new(
             ConnectionRejectionReason::Certificate,
             format!("TLS handshake with {address} failed: {e}"),
@@ -134,6 +143,9 @@ async fn read_frame(
             format!("invalid handshake from {address}: {what}"),
         ))
     };
+    if head.starts_with(b"HTTP/") {
+        return Err(malformed("it is an HTTP server; use a member's listen address instead"));
+    }
     let parsed = EnvelopeHeader::parse(&head).map_err(|e| malformed(e.message()))?;
     // Check the declared length before allocating: the peer may be unauthenticated.
     if parsed.length > HELLO_MAX - HEADER {
@@ -341,6 +353,8 @@ pub(super) async fn accept(
     address: &str,
     (allowed, low_on_fds): (AllowedParties, bool),
 ) -> std::result::Result<(Box<dyn Duplex>, RemoteIdentity), HandshakeError> {
+    let uses_tls = matches!(shared.security, TransportSecurity::Tls(_));
+    let stream = protocol_check::check(stream, uses_tls).await?;
     let (mut stream, certificate): SecuredStream = match &shared.security {
         TransportSecurity::Tls(tls) => {
             let secured = TlsAcceptor::from(tls.server())

@@ -34,6 +34,7 @@ pub mod frame;
 mod handshake;
 mod hello;
 mod peer;
+mod protocol_check;
 mod seal;
 mod secret;
 #[cfg(test)]
