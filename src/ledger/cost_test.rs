@@ -264,6 +264,8 @@ fn operations() -> Vec<CostRow<Op>> {
         });
         Component(C::Gates(GateOp::Accept { .. })) =>
             probe::gates(GateOp::Accept { lease_key: key("shared"), command_id: 1 });
+        Component(C::Gates(GateOp::Deregister { .. })) =>
+            probe::gates(GateOp::Deregister { lease_key: key("shared") });
         Component(C::Gates(GateOp::SetRecord { .. })) => probe::gates(GateOp::SetRecord {
             lease_key: key("shared"), token: Token(1), sequence: 0, record: text().into_bytes(),
         });

@@ -104,7 +104,9 @@ impl AclTable {
             },
             Op::Component(ComponentOp::History(op)) => match *op {},
             Op::Component(ComponentOp::Gates(op)) => match op {
-                GateOp::Campaign { lease_key, .. } | GateOp::SetRecord { lease_key, .. } => {
+                GateOp::Campaign { lease_key, .. }
+                | GateOp::Deregister { lease_key }
+                | GateOp::SetRecord { lease_key, .. } => {
                     self.require(client, Permission::Lock, lease_key.as_bytes())
                 }
                 GateOp::Switchover { .. } => self.require(client, Permission::Admin, ALL),

@@ -10,7 +10,7 @@ use crate::base::{Key, SessionId, Token};
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum GateOp {
     /// Registers a gate of the requesting session as a candidate for a lease. The registration
-    /// lasts until the session terminates.
+    /// lasts until [`GateOp::Deregister`], or until the session terminates.
     Campaign {
         /// The lease's key.
         lease_key: Key,
@@ -54,6 +54,11 @@ pub enum GateOp {
         sequence: u64,
         /// The record. An empty one deletes the stored record.
         record: Vec<u8>,
+    },
+    /// Removes the requesting session's registration for a lease.
+    Deregister {
+        /// The lease's key.
+        lease_key: Key,
     },
 }
 

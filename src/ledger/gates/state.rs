@@ -313,7 +313,7 @@ impl Component for GateCampaigns {
         match op {
             GateOp::Campaign { gate, .. } => check_bytes("gate", gate, NODE_ID_MAX),
             GateOp::Switchover { to, .. } => check_bytes("to", to, NODE_ID_MAX),
-            GateOp::Accept { .. } => Ok(()),
+            GateOp::Accept { .. } | GateOp::Deregister { .. } => Ok(()),
             GateOp::Report { result: SwitchoverResult::HandedOver { to, .. }, .. } => {
                 check_bytes("to", to, NODE_ID_MAX)
             }
@@ -357,6 +357,11 @@ impl Component for GateCampaigns {
             }
             GateOp::SetRecord { lease_key, token, sequence, record } => {
                 self.set_record(lease_key, (*token, *sequence), record, cx)?
+            }
+            GateOp::Deregister { lease_key } => {
+                let (session, _) = cx.requester.as_ref().ok_or(Rejection::NoSession)?;
+                self.campaigns.remove(&(lease_key.clone(), *session));
+                GateOutcome::Done
             }
         })
     }

@@ -557,6 +557,7 @@ impl Gate {
             return Err(Status::Forked.into());
         }
         self.registry.close(&self.state);
+        self.state.set_registered(None);
         Ok(())
     }
 }

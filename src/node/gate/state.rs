@@ -61,6 +61,8 @@ pub(in crate::node) struct GateState {
     /// Key of a lease that [`GateState::announce`] could not record in the ledger. The keeper
     /// retries the announcement.
     unannounced: Mutex<Option<Key>>,
+    /// Key of the lease for which this gate is registered in the ledger.
+    registered: Mutex<Option<Key>>,
     on_expiry: OnExpiry,
     watchdog_timeout_ns: u64,
     /// Time of the host's last watchdog ping (BOOTTIME).
@@ -117,6 +119,7 @@ impl GateState {
             epoch_writer: registry.epoch_writer.clone(),
             leader_view: Mutex::default(),
             unannounced: Mutex::default(),
+            registered: Mutex::default(),
             session: session.clone(),
             context,
         }
@@ -351,6 +354,7 @@ impl GateState {
         if lease_key.is_reserved() || self.context.engine.lock_service().is_some() {
             return;
         }
+        self.set_registered(Some(lease_key));
         let op = GateOp::Campaign { lease_key: lease_key.clone(), gate: self.name.clone() };
         let op = Op::Component(ComponentOp::Gates(op));
         let request = Request { session: self.session.id(), seq: 0, op };
@@ -368,6 +372,19 @@ impl GateState {
             }
         };
         self.context.engine.submit(&request, Box::new(completion));
+    }
+
+    /// Records the lease that this gate campaigns for, and deregisters from the previous one. The
+    /// status would otherwise report an abandoned lease as a gate without a holder.
+    pub(super) fn set_registered(&self, lease_key: Option<&Key>) {
+        let previous = std::mem::replace(&mut *lock(&self.registered), lease_key.cloned());
+        let Some(previous) = previous.filter(|previous| Some(previous) != lease_key) else {
+            return;
+        };
+        let op = Op::Component(ComponentOp::Gates(GateOp::Deregister { lease_key: previous }));
+        let request = Request { session: self.session.id(), seq: 0, op };
+        // If this fails, the registration ends with the session.
+        self.context.engine.submit(&request, Box::new(drop));
     }
 
     /// Requests the lock. [`GateState::handle_lease_result`] handles the response.
