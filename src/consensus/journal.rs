@@ -41,6 +41,8 @@ struct IndexedEntry {
     number: u64,
     term: u64,
     leader: u64,
+    /// Size of the encoded entry, in bytes.
+    bytes: usize,
     /// The encoded entry; `None` if it is not cached.
     record: Option<Bytes>,
 }
@@ -56,6 +58,8 @@ pub(super) struct JournalIndex {
     first: u64,
     /// Next journal record number.
     next_record: u64,
+    /// Total size of the entries, in bytes.
+    total_bytes: usize,
     /// Total size of the cached records, in bytes.
     cached_bytes: usize,
     /// Offset in `entries` of the first entry whose record is cached. All later entries are cached
@@ -78,6 +82,7 @@ impl JournalIndex {
             entries: VecDeque::new(),
             first: 0,
             next_record: store.last_index() + 1,
+            total_bytes: 0,
             cached_bytes: 0,
             first_cached: 0,
         };
@@ -110,10 +115,12 @@ impl JournalIndex {
                     ),
                 ));
             }
+            index.total_bytes += bytes.len();
             index.entries.push_back(IndexedEntry {
                 number,
                 term: position.term,
                 leader: position.leader,
+                bytes: bytes.len(),
                 record: None,
             });
             index.first_cached = index.entries.len();
@@ -145,6 +152,11 @@ impl JournalIndex {
         self.first + self.entries.len() as u64
     }
 
+    /// Number of entries, and their total size in bytes.
+    pub fn size(&self) -> (u64, u64) {
+        (self.entries.len() as u64, self.total_bytes as u64)
+    }
+
     /// Position of the last entry, even if that entry is purged.
     pub fn last(&self) -> Option<RaftPosition> {
         match self.entries.back() {
@@ -166,11 +178,13 @@ impl JournalIndex {
                 format!("cannot append entry {}: the log ends at {}", position.index, self.end()),
             ));
         }
+        self.total_bytes += record.len();
         self.cached_bytes += record.len();
         self.entries.push_back(IndexedEntry {
             number: self.next_record,
             term: position.term,
             leader: position.leader,
+            bytes: record.len(),
             record: Some(record),
         });
         self.next_record += 1;
@@ -185,6 +199,7 @@ impl JournalIndex {
     fn drop_after(&mut self, end: u64) {
         while self.end() > end.max(self.first) {
             if let Some(entry) = self.entries.pop_back() {
+                self.total_bytes -= entry.bytes;
                 self.cached_bytes -= entry.record.map_or(0, |r| r.len());
             }
         }
@@ -195,6 +210,7 @@ impl JournalIndex {
         while self.first < start {
             self.first += 1;
             if let Some(entry) = self.entries.pop_front() {
+                self.total_bytes -= entry.bytes;
                 self.cached_bytes -= entry.record.map_or(0, |r| r.len());
             }
             if self.entries.is_empty() {
@@ -247,8 +263,8 @@ impl JournalIndex {
                 break;
             }
             let entry = &self.entries[(at - self.first) as usize];
-            // The index does not store the size of an uncached record, so assume a typical one.
-            bytes += entry.record.as_ref().map_or(4096, Bytes::len);
+            // An uncached record costs a disk read, so count it as at least one block.
+            bytes += if entry.record.is_some() { entry.bytes } else { entry.bytes.max(4096) };
             locations.push(
                 entry
                     .record

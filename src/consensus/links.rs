@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::runtime::now;
+use crate::base::histogram::{DurationSummary, TimeHistogram};
 use crate::base::sync::lock;
 
 /// Cap on round-trip samples. A longer delay indicates an outage rather than a distant peer.
@@ -31,6 +32,7 @@ impl PeakLatency {
 #[derive(Default)]
 struct Link {
     round_trip: PeakLatency,
+    round_trips: TimeHistogram,
     /// Time for the member to persist and acknowledge log entries.
     append: PeakLatency,
     /// Send time of the first request after the last direct response.
@@ -55,7 +57,15 @@ impl Links {
     }
 
     pub fn record_round_trip(&self, member: u64, sample: Duration) {
-        self.with(member, |link| link.round_trip.record(sample.min(ROUND_TRIP_MAX)));
+        self.with(member, |link| {
+            link.round_trip.record(sample.min(ROUND_TRIP_MAX));
+            link.round_trips.record(sample.as_micros() as u64);
+        });
+    }
+
+    /// Returns the distribution of all round-trip samples.
+    pub fn round_trips(&self, member: u64) -> DurationSummary {
+        self.with(member, |link| link.round_trips.summary())
     }
 
     pub fn round_trip(&self, member: u64) -> Duration {

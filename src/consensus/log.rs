@@ -160,6 +160,11 @@ impl RaftLog {
         (inner.index.last(), inner.index.raft_state.committed)
     }
 
+    /// Returns the number of entries and their total size in bytes.
+    pub fn size(&self) -> (u64, u64) {
+        self.lock().index.size()
+    }
+
     /// Returns the position of the last purged entry.
     pub fn purged(&self) -> Option<RaftPosition> {
         self.lock().index.raft_state.purged

@@ -26,6 +26,7 @@ mod log;
 mod members;
 #[cfg(test)]
 mod memory_log;
+mod metrics;
 mod node;
 mod options;
 mod peer_client;
@@ -69,6 +70,7 @@ pub(crate) use tests::recovery::survivor_of_three;
 pub use calls::MemberResponse;
 pub use disk_space::DiskSpace;
 pub(crate) use errors::{error_for_peers, undecodable};
+pub use metrics::{ProposalCounts, RaftMetrics};
 pub use node::{Consensus, ConsensusHandle, ConsensusParts, ConsensusStatus, MemberStatus};
 pub use options::{ConsensusOptions, ElectionTiming};
 #[cfg(any(test, tenure_fuzz))]

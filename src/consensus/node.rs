@@ -19,6 +19,7 @@ use super::encoding::RaftPosition;
 use super::errors::{error_for_callers, fatal, unavailable};
 use super::log::RaftLog;
 use super::members;
+use super::metrics::{self, RaftMetrics};
 use super::options::ConsensusOptions;
 use super::peer_client::PeerClientFactory;
 use super::peer_transport::PeerTransport;
@@ -33,6 +34,7 @@ use super::state_machine::{
 };
 use super::types::StoredMembership;
 use super::wire::{MessageLane, PeerRequest, PeerResponse};
+use crate::base::histogram::TimeHistogram;
 use crate::base::interrupt::receive;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
@@ -98,6 +100,7 @@ pub struct Consensus {
     runtime: Handle,
     stop: Mutex<Option<oneshot::Sender<()>>>,
     thread: Mutex<Option<JoinHandle<()>>>,
+    turns: Arc<TimeHistogram>,
 }
 
 impl std::fmt::Debug for Consensus {
@@ -331,8 +334,10 @@ impl Consensus {
     {
         let (tx, rx) = mpsc::channel();
         let (stop, stopped) = oneshot::channel();
+        let turns = Arc::<TimeHistogram>::default();
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        metrics::measure_turns(&mut builder, turns.clone());
         let thread = process::spawn("tenure-raft", move || {
-            let mut builder = tokio::runtime::Builder::new_current_thread();
             // Enable tokio's I/O driver only if it is needed. It opens file descriptors, which a
             // host that calls closefrom(3) would close underneath it.
             if has_network {
@@ -370,6 +375,7 @@ impl Consensus {
             runtime,
             stop: Mutex::new(Some(stop)),
             thread: Mutex::new(Some(thread)),
+            turns,
         })
     }
 
@@ -381,6 +387,7 @@ impl Consensus {
             runtime: Handle::current(),
             stop: Mutex::default(),
             thread: Mutex::default(),
+            turns: Arc::default(),
         }
     }
 
@@ -488,6 +495,11 @@ impl Consensus {
     /// Returns the member's status.
     pub fn status(&self) -> ConsensusStatus {
         status(&self.core)
+    }
+
+    /// Returns the member's statistics.
+    pub fn metrics(&self) -> RaftMetrics {
+        metrics::collect(&self.core, &self.turns)
     }
 
     fn run<T: Send + 'static>(

@@ -13,6 +13,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::errors::unavailable;
+use super::metrics::ProposalCounts;
 use super::runtime::now;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
@@ -135,14 +136,18 @@ impl OperationBatch {
             requests.into_iter().zip(waiters).filter(|(_, waiter)| stays(waiter)).unzip();
     }
 
-    fn fail_expired(&mut self, now: Instant, error: &Error) {
+    /// Fails the operations whose deadline has passed, and returns their number.
+    fn fail_expired(&mut self, now: Instant, error: &Error) -> u64 {
+        let mut failed = 0;
         for waiter in &mut self.waiters {
             if waiter.as_ref().is_some_and(|w| w.deadline <= now)
                 && let Some(waiter) = waiter.take()
             {
                 (waiter.done)(Err(error.clone()));
+                failed += 1;
             }
         }
+        failed
     }
 
     fn deadline(&self) -> Option<Instant> {
@@ -195,6 +200,8 @@ struct ProposalQueueState {
     /// End of the retry backoff. Nothing is dequeued before this time.
     backoff_end: Option<Instant>,
     closed: Option<Error>,
+    submitted: u64,
+    failed: u64,
 }
 
 /// One member's proposal queue.
@@ -249,6 +256,7 @@ impl ProposalQueue {
             // Wake the proposer if the queue was empty. Also wake it if the queue holds only
             // renewals, because the proposer may be sleeping to batch them.
             let first = inner.queued.back().is_none_or(|last| last.request.op == Op::RenewSession);
+            inner.submitted += 1;
             inner.bytes += bytes;
             // Renewals go first: a backlog of other work must not make leases expire.
             let position = match request.op {
@@ -264,6 +272,7 @@ impl ProposalQueue {
             }
             return;
         };
+        inner.failed += 1;
         drop(inner);
         done(Err(rejection));
     }
@@ -309,6 +318,13 @@ impl ProposalQueue {
     pub fn counts(&self) -> (usize, usize) {
         let inner = self.lock();
         (inner.queued.len(), inner.in_flight.values().map(|b| b.requests.len()).sum())
+    }
+
+    pub fn proposal_counts(&self) -> ProposalCounts {
+        let (queued, in_flight) = self.counts();
+        let inner = self.lock();
+        let pending = (queued + in_flight) as u64;
+        ProposalCounts { submitted: inner.submitted, failed: inner.failed, pending }
     }
 
     /// Dequeues as many operations as fit into one entry.
@@ -384,6 +400,7 @@ impl ProposalQueue {
             inner.bytes += bytes;
             inner.queued.push_front(QueuedProposal { request, bytes, waiter });
         }
+        inner.failed += lost.len() as u64;
         drop(inner);
         let error = closed.unwrap_or_else(|| unavailable("outcome unknown: the leader changed"));
         for done in lost.into_iter().rev() {
@@ -422,13 +439,15 @@ impl ProposalQueue {
         drop(inner);
         let unsent = unavailable("timed out waiting for a leader; the operation was not applied");
         let error = unavailable("outcome unknown: timed out waiting for a quorum");
+        let mut failed = expired.len() as u64;
         for QueuedProposal { waiter, .. } in expired {
             (waiter.done)(Err(if waiter.maybe_applied { &error } else { &unsent }.clone()));
         }
         for (_, batch) in &mut overdue_batches {
-            batch.fail_expired(now, &error);
+            failed += batch.fail_expired(now, &error);
         }
         let mut inner = self.lock();
+        inner.failed += failed;
         let closed = inner.closed.clone();
         for (batch_id, batch) in overdue_batches {
             if let Some(error) = &closed {

@@ -17,8 +17,9 @@
 //!   events by installing a snapshot, the member closes the connection. The client then reconnects
 //!   and resynchronizes (see `engine::remote`), so a missed event cannot go unnoticed.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,6 +33,7 @@ use super::client_watches::ClientWatches;
 use super::watch::KeyWatches;
 use super::{CallOrigin, EventSink};
 use crate::base::key::KEY_MAX;
+use crate::base::sync::lock;
 use crate::base::{Error, Result, SessionId, Status};
 use crate::client::{
     self, CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, EVENTS, Member,
@@ -60,6 +62,8 @@ pub(super) struct ClientService {
     /// Set after this process's first linearizable read for a client. Until then, a member that
     /// has just joined or restarted may have an outdated ACL.
     caught_up: AtomicBool,
+    /// Number of client operations that have failed, by status.
+    rejected: Mutex<BTreeMap<&'static str, u64>>,
 }
 
 /// Result of the synchronous admission step for one operation.
@@ -84,6 +88,7 @@ impl ClientService {
             scheduler: ReadScheduler::default(),
             member: OnceLock::new(),
             caught_up: AtomicBool::new(false),
+            rejected: Mutex::default(),
         }
     }
 
@@ -100,6 +105,11 @@ impl ClientService {
     /// Returns whether any client session is attached to this member.
     pub fn has_sessions(&self) -> bool {
         self.sessions.any_attached()
+    }
+
+    /// Returns the number of client operations that have failed, by status.
+    pub fn rejected_operations(&self) -> BTreeMap<&'static str, u64> {
+        lock(&self.rejected).clone()
     }
 
     fn member(&self) -> Result<&ConsensusHandle> {
@@ -302,7 +312,11 @@ impl ClientService {
                         }
                         Ok(outcome)
                     }
-                    Err(error) => Err((&error).into()),
+                    Err(error) => {
+                        *lock(&service.rejected).entry(error.status().spec().name).or_default() +=
+                            1;
+                        Err((&error).into())
+                    }
                 });
             }
             reply(&ClientResponse { leader: member.leader(), results, query_result: None })

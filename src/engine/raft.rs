@@ -8,6 +8,7 @@
 //! operation's response triggers the callback. If the request is queued, the callback runs later,
 //! when this member applies the log entry that ends the wait.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::Duration;
@@ -543,6 +544,11 @@ impl RaftEngine {
     /// Returns the effective ACL for this member's clients.
     pub fn client_acl(&self) -> Arc<AclTable> {
         self.consensus.read_local(|ledger| self.core.clients.effective_acl(ledger))
+    }
+
+    /// Returns the number of client operations that have failed on this member, by status name.
+    pub fn rejected_operations(&self) -> BTreeMap<&'static str, u64> {
+        self.core.clients.rejected_operations()
     }
 
     /// Returns the member's network status, or `None` for a standalone node or in a simulation.
