@@ -143,6 +143,8 @@ class ReplicaStatus(TypedDict):
 
     node: str
     address: str
+    state: Literal["primary", "in sync", "syncing", "unproven", "learner", "down", "unknown"]
+    """``syncing`` until its first synchronization completes; ``unknown`` without a position."""
     alive: bool
     """Whether the node has a session."""
     unreachable: bool

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::context::GroupPrimary;
 use crate::ledger::routes::{
     ElectionBasis, ElectionBlocker, GroupPhase, GroupProgress, GroupReplica, GroupRow, Migration,
-    MigrationKind, MigrationStep, NodeState, Placement, RouteTable,
+    MigrationKind, MigrationStep, NodeState, Placement, ReplicaPosition, RouteTable,
 };
 
 /// Returns (subject, explanation) pairs for the group or node `name` and for the migration `id`.
@@ -115,6 +115,10 @@ pub fn explain_group(
             reasons.push(format!("{} has restarted or lost records: {cause}", replica.node));
         } else if replica.session.0 == 0 {
             reasons.push(format!("{} is down, and still in the in-sync set", replica.node));
+        } else if replica.node != group.primary
+            && progress.position(&replica.node) == Some(ReplicaPosition::Empty)
+        {
+            reasons.push(format!("{} has not completed its first synchronization", replica.node));
         }
     }
     if !group.successor.is_empty() {

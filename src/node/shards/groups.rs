@@ -26,6 +26,9 @@ pub struct ReplicaStatus {
     pub node: String,
     /// Address at which the host's clients reach it.
     pub address: String,
+    /// `primary`, `in sync`, `syncing` (has not completed its first synchronization), `unproven`,
+    /// `learner`, `down`, or `unknown` if its position is not known.
+    pub state: &'static str,
     /// True if the node has a session.
     pub alive: bool,
     /// True if gossip reports the node as unreachable.
@@ -94,7 +97,11 @@ impl GroupStatus {
         page: &ProgressPage,
     ) -> GroupStatus {
         let progress = page.groups.iter().find(|progress| progress.group == group.number);
-        let replica = |replica| replica_status(table, group, replica, progress, page.clock_ms);
+        let replica = |replica: &GroupReplica| {
+            let status = replica_status(table, group, replica, progress, page.clock_ms);
+            let is_primary = has_primary && replica.node == group.primary;
+            ReplicaStatus { state: if is_primary { "primary" } else { status.state }, ..status }
+        };
         let options = [
             ("unclean_election", group.unclean_election),
             ("trust_restarted_disks", group.trust_restarted_disks),
@@ -121,6 +128,25 @@ impl GroupStatus {
             problems: explain_group(table, has_primary, group, progress),
         }
     }
+
+    /// Returns the number of replicas, including the primary, that are known to be running and to
+    /// have the group's data. This may be less than the size of the in-sync set.
+    pub fn in_sync_count(&self) -> usize {
+        self.replicas.iter().filter(|r| matches!(r.state, "primary" | "in sync")).count()
+    }
+}
+
+/// Returns [`ReplicaStatus::state`] for a replica that is not the primary.
+fn replica_state(replica: &GroupReplica, reported: Option<ReplicaPosition>) -> &'static str {
+    match reported {
+        _ if replica.session.0 == 0 => "down",
+        _ if !replica.in_sync => "learner",
+        _ if !replica.is_proven() => "unproven",
+        Some(ReplicaPosition::At(_)) => "in sync",
+        // All replicas of a new group start in the in-sync set, before they have any data.
+        Some(ReplicaPosition::Empty | ReplicaPosition::Resyncing) => "syncing",
+        Some(ReplicaPosition::Unknown) | None => "unknown",
+    }
 }
 
 fn replica_status(
@@ -138,6 +164,7 @@ fn replica_status(
     ReplicaStatus {
         node: node.clone(),
         address: table.address(node).to_owned(),
+        state: replica_state(replica, reported),
         alive: replica.session.0 != 0,
         unreachable: false,
         in_sync: replica.in_sync,

@@ -178,6 +178,23 @@ def test_position_and_lag_are_shown_everywhere(group):
     group.wait_for_alerts()
 
 
+def test_new_group_is_not_in_sync_before_its_first_synchronization(group):
+    for name in "abc":
+        group.start(name, is_paused=True, lag=4 * LIMIT)
+    with group.client.shards() as shards:
+        shards.execute(group="orders", replicas=["a", "b", "c"], mode="async")
+    wait_until(lambda: group.rows("REPLICAS")[0]["state"] == "primary")
+    replicas = group.rows("REPLICAS")
+    assert [(r["state"], r["in_sync"]) for r in replicas[1:]] == [("syncing", True)] * 2
+    assert group.rows("GROUPS")[0]["in_sync"] == 1
+    (alert,) = group.wait_for_alerts("group_under_replicated")
+    assert "b has not completed its first synchronization" in alert["text"]
+    assert "1 of 3 in sync" in group.run("group", "status", "orders").stdout
+    for name in "bc":
+        group.servers[name].is_paused = False
+    group.wait_for_alerts()
+
+
 def test_every_failover_states_its_loss(group):
     group.create()
     group.servers["a"].write(30)
