@@ -1,182 +1,210 @@
-# Prometheus alerting rules, one per Tenure alert. docs/operations.md has the runbooks.
-# Every member reports on the whole cluster, so each rule takes the maximum.
+# Prometheus alerting rules: one for a target that is down, and one per Tenure alert.
+#
+# Before you install this file, replace `docs/operations.md` in the first rule with the URL at which
+# you publish that page. All other rules refer to the same `runbook_url`.
+#
+# Every member reports on the whole cluster, so the rules drop the `instance` label to merge the
+# duplicates. `node` is the affected member or server, and `subject` is the affected gate, group,
+# schedule or migration.
 groups:
   - name: tenure
     rules:
-      - alert: TenureNoQuorum
-        expr: max by (job) (tenure_alerts{id="no_quorum"}) > 0
-        for: 15s
-        labels: {severity: critical}
-        annotations:
-          summary: "The cluster has no leader or no quorum"
-          runbook: "docs/operations.md#no_quorum"
-      - alert: TenureNodePoisoned
-        expr: max by (job) (tenure_alerts{id="node_poisoned"}) > 0
-        labels: {severity: critical}
-        annotations:
-          summary: "A node is poisoned and rejects all calls"
-          runbook: "docs/operations.md#node_poisoned"
-      - alert: TenureMemberUnreachable
-        expr: max by (job) (tenure_alerts{id="member_unreachable"}) > 0
-        for: 30s
-        labels: {severity: critical}
-        annotations:
-          summary: "A member is unreachable"
-          runbook: "docs/operations.md#member_unreachable"
-      - alert: TenureGroupNoPrimary
-        expr: max by (job) (tenure_alerts{id="group_no_primary"}) > 0
-        for: 15s
-        labels: {severity: critical}
-        annotations:
-          summary: "A replica group has no primary"
-          runbook: "docs/operations.md#group_no_primary"
-      - alert: TenureGroupBelowMinInSync
-        expr: max by (job) (tenure_alerts{id="group_below_min_in_sync"}) > 0
-        for: 30s
-        labels: {severity: critical}
-        annotations:
-          summary: "A replica group has too few in-sync replicas to acknowledge writes"
-          runbook: "docs/operations.md#group_below_min_in_sync"
-      - alert: TenureWritesRejected
-        expr: max by (job) (tenure_alerts{id="writes_rejected"}) > 0
-        for: 30s
-        labels: {severity: critical}
-        annotations:
-          summary: "Writes are being rejected and no server has the gate open"
-          runbook: "docs/operations.md#writes_rejected"
-      - alert: TenureWritesUnguarded
-        expr: max by (job) (tenure_alerts{id="writes_unguarded"}) > 0
-        labels: {severity: critical}
-        annotations:
-          summary: "A gate is admitting writes without a lease"
-          runbook: "docs/operations.md#writes_unguarded"
-      - alert: TenureEntriesSkipped
-        expr: max by (job) (tenure_alerts{id="entries_skipped"}) > 0
-        labels: {severity: critical}
-        annotations:
-          summary: "A member skipped log entries"
-          runbook: "docs/operations.md#entries_skipped"
-      - alert: TenureDiskFull
-        expr: max by (job) (tenure_alerts{id="disk_full"}) > 0
+      # A process that is down exports no alerts. A job counts as Tenure's if its name says so, or
+      # if any of its targets has exported Tenure's metrics in the last week.
+      - alert: TenureTargetDown
+        expr: |
+          label_replace(
+            up{job=~".*tenure.*"} == 0
+              or (up == 0 and on (job) max_over_time(tenure_build_info[1w])),
+            "id", "target_down", "", ""
+          )
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The disk of a member is full"
-          runbook: "docs/operations.md#disk_full"
+          summary: "Prometheus cannot scrape {{ $labels.instance }}"
+          runbook_url: &runbook_url "docs/operations.md#{{ $labels.id }}"
+      # This rule keeps `instance`: a member that is partitioned reports it alone.
+      - alert: TenureNoQuorum
+        expr: tenure_alert_active{id="no_quorum"}
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} sees no leader or no quorum"
+          runbook_url: *runbook_url
+      - alert: TenureNodePoisoned
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="node_poisoned"})
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node }} is poisoned and rejects all calls"
+          runbook_url: *runbook_url
+      - alert: TenureMemberUnreachable
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="member_unreachable"})
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node }} is unreachable"
+          runbook_url: *runbook_url
+      - alert: TenureGroupNoPrimary
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_no_primary"})
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "Group {{ $labels.subject }} has no primary"
+          runbook_url: *runbook_url
+      - alert: TenureGroupBelowMinInSync
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_below_min_in_sync"})
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Group {{ $labels.subject }} cannot acknowledge writes"
+          runbook_url: *runbook_url
+      - alert: TenureGateNoHolder
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="gate_no_holder"})
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Gate {{ $labels.subject }} has no lease holder"
+          runbook_url: *runbook_url
+      - alert: TenureWritesRejected
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="writes_rejected"})
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Gate {{ $labels.subject }} on {{ $labels.node }} is rejecting writes"
+          runbook_url: *runbook_url
+      - alert: TenureWritesUnguarded
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="writes_unguarded"})
+        labels: {severity: critical}
+        annotations:
+          summary: "Gate {{ $labels.subject }} on {{ $labels.node }} admits writes without a lease"
+          runbook_url: *runbook_url
+      - alert: TenureEntriesSkipped
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="entries_skipped"})
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node }} skipped log entries"
+          runbook_url: *runbook_url
+      - alert: TenureDiskFull
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="disk_full"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.node }} is full"
+          runbook_url: *runbook_url
       - alert: TenureNoFaultTolerance
-        expr: max by (job) (tenure_alerts{id="no_fault_tolerance"}) > 0
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="no_fault_tolerance"})
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The cluster cannot tolerate a member failure"
-          runbook: "docs/operations.md#no_fault_tolerance"
+          runbook_url: *runbook_url
       - alert: TenureGroupUnderReplicated
-        expr: max by (job) (tenure_alerts{id="group_under_replicated"}) > 0
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_under_replicated"})
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A replica is down, out of sync or unproven"
-          runbook: "docs/operations.md#group_under_replicated"
+          summary: "Group {{ $labels.subject }} is under-replicated"
+          runbook_url: *runbook_url
       - alert: TenureCallbackFailing
-        expr: max by (job) (tenure_alerts{id="callback_failing"}) > 0
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="callback_failing"})
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "A host callback is failing"
-          runbook: "docs/operations.md#callback_failing"
+          summary: "A host callback of {{ $labels.node }} is failing"
+          runbook_url: *runbook_url
       - alert: TenureRenewalLate
-        expr: max by (job) (tenure_alerts{id="renewal_late"}) > 0
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="renewal_late"})
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "Lease renewals are late"
-          runbook: "docs/operations.md#renewal_late"
+          summary: "Lease renewals of gate {{ $labels.subject }} on {{ $labels.node }} are late"
+          runbook_url: *runbook_url
       - alert: TenureClockUnreliable
-        expr: max by (job) (tenure_alerts{id="clock_unreliable"}) > 0
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="clock_unreliable"})
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "A server's clock is unreliable"
-          runbook: "docs/operations.md#clock_unreliable"
+          summary: "The clock of {{ $labels.node }} is unreliable"
+          runbook_url: *runbook_url
       - alert: TenureDiskSlow
-        expr: max by (job) (tenure_alerts{id="disk_slow"}) > 0
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="disk_slow"})
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A disk is slow"
-          runbook: "docs/operations.md#disk_slow"
+          summary: "The disk of {{ $labels.node }} is slow"
+          runbook_url: *runbook_url
       - alert: TenureCertificateExpires
-        expr: max by (job) (tenure_alerts{id="certificate_expires"}) > 0
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="certificate_expires"})
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "A certificate expires within 14 days"
-          runbook: "docs/operations.md#certificate_expires"
+          summary: "The certificate of {{ $labels.node }} expires within 14 days"
+          runbook_url: *runbook_url
       - alert: TenureCertificateReload
-        expr: max by (job) (tenure_alerts{id="certificate_reload"}) > 0
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="certificate_reload"})
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "A certificate cannot be reloaded"
-          runbook: "docs/operations.md#certificate_reload"
+          summary: "{{ $labels.node }} cannot reload its certificate"
+          runbook_url: *runbook_url
       - alert: TenureScheduleFailed
-        expr: max by (job) (tenure_alerts{id="schedule_failed"}) > 0
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="schedule_failed"})
         labels: {severity: warning}
         annotations:
-          summary: "The last run of a schedule failed"
-          runbook: "docs/operations.md#schedule_failed"
+          summary: "The last run of {{ $labels.subject }} failed"
+          runbook_url: *runbook_url
       - alert: TenureScheduleStuck
-        expr: max by (job) (tenure_alerts{id="schedule_stuck"}) > 0
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="schedule_stuck"})
         labels: {severity: warning}
         annotations:
-          summary: "A run ignored a stop request"
-          runbook: "docs/operations.md#schedule_stuck"
+          summary: "A run of {{ $labels.subject }} ignored a stop request"
+          runbook_url: *runbook_url
       - alert: TenureScheduleMissed
-        expr: max by (job) (tenure_alerts{id="schedule_missed"}) > 0
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="schedule_missed"})
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "A schedule missed a tick, or has no worker"
-          runbook: "docs/operations.md#schedule_missed"
+          summary: "Schedule {{ $labels.subject }} missed a tick, or has no worker"
+          runbook_url: *runbook_url
       - alert: TenureMigrationStalled
-        expr: max by (job) (tenure_alerts{id="migration_stalled"}) > 0
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="migration_stalled"})
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A shard migration is stalled"
-          runbook: "docs/operations.md#migration_stalled"
+          summary: "Migration {{ $labels.subject }} is stalled"
+          runbook_url: *runbook_url
       - alert: TenureHostStalled
-        expr: max by (job) (tenure_alerts{id="host_stalled"}) > 0
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="host_stalled"})
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "A host cannot apply a catalog change"
-          runbook: "docs/operations.md#host_stalled"
+          summary: "{{ $labels.node }} cannot apply a catalog change"
+          runbook_url: *runbook_url
       - alert: TenureCatalogCheckHung
-        expr: max by (job) (tenure_alerts{id="catalog_check_hung"}) > 0
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="catalog_check_hung"})
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "A catalog check is hung"
-          runbook: "docs/operations.md#catalog_check_hung"
+          summary: "A catalog check is hung on {{ $labels.node }}"
+          runbook_url: *runbook_url
       - alert: TenureOpsListenFailed
-        expr: max by (job) (tenure_alerts{id="ops_listen_failed"}) > 0
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="ops_listen_failed"})
         for: 5m
         labels: {severity: info}
         annotations:
-          summary: "A node cannot bind its ops_listen address"
-          runbook: "docs/operations.md#ops_listen_failed"
+          summary: "{{ $labels.node }} cannot bind its ops_listen address"
+          runbook_url: *runbook_url
       - alert: TenureVersionSkew
-        expr: max by (job) (tenure_alerts{id="version_skew"}) > 0
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="version_skew"})
         for: 1d
         labels: {severity: info}
         annotations:
           summary: "Members are running different versions"
-          runbook: "docs/operations.md#version_skew"
+          runbook_url: *runbook_url
       - alert: TenureUnsafeOption
-        expr: max by (job) (tenure_alerts{id="unsafe_option"}) > 0
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="unsafe_option"})
         for: 1h
         labels: {severity: info}
         annotations:
-          summary: "An unsafe option is enabled"
-          runbook: "docs/operations.md#unsafe_option"
+          summary: "{{ or $labels.node $labels.subject }} has an unsafe option enabled"
+          runbook_url: *runbook_url

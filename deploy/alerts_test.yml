@@ -2,16 +2,11 @@
 rule_files: [alerts.yml]
 evaluation_interval: 15s
 tests:
-  - interval: 15s
+  - name: an election raises no alert, but a longer quorum loss does
+    interval: 15s
     input_series:
-      - series: tenure_alerts{id="no_quorum", job="orders", instance="a"}
-        values: 0 0 1 1 1 1 0
-      - series: tenure_alerts{id="no_quorum", job="orders", instance="b"}
-        values: 0 0 0 1 1 1 0
-      - series: tenure_alerts{id="member_unreachable", job="orders", instance="a"}
-        values: 0 1 0 0 0 0 0
-      - series: tenure_alerts{id="node_poisoned", job="orders", instance="a"}
-        values: 0 0 0 0 0 0 1
+      - series: tenure_alert_active{id="no_quorum", job="orders", instance="a"}
+        values: _ _ 1 1 1 1 stale
     alert_rule_test:
       - eval_time: 30s
         alertname: TenureNoQuorum
@@ -19,20 +14,91 @@ tests:
       - eval_time: 60s
         alertname: TenureNoQuorum
         exp_alerts:
-          - exp_labels: {job: orders, severity: critical}
+          - exp_labels:
+              {id: no_quorum, job: orders, instance: a, severity: critical}
             exp_annotations:
-              summary: The cluster has no leader or no quorum
-              runbook: docs/operations.md#no_quorum
+              summary: a sees no leader or no quorum
+              runbook_url: docs/operations.md#no_quorum
       - eval_time: 90s
         alertname: TenureNoQuorum
         exp_alerts: []
-      - eval_time: 60s
+
+  - name: two reports of the same problem are one alert, which names the member or group
+    interval: 15s
+    input_series:
+      - series: tenure_alert_active{id="member_unreachable", node="c", job="orders", instance="a"}
+        values: 1x30
+      - series: tenure_alert_active{id="member_unreachable", node="c", job="orders", instance="b"}
+        values: 1x30
+      - series: tenure_alert_active{id="group_under_replicated", subject="carts", job="orders"}
+        values: 1x30
+      - series: tenure_alert_active{id="node_poisoned", node="b", job="orders", instance="a"}
+        values: _ _ 1
+    alert_rule_test:
+      - eval_time: 15s
         alertname: TenureMemberUnreachable
         exp_alerts: []
-      - eval_time: 90s
+      - eval_time: 60s
+        alertname: TenureMemberUnreachable
+        exp_alerts:
+          - exp_labels:
+              {id: member_unreachable, job: orders, node: c, severity: critical}
+            exp_annotations:
+              summary: c is unreachable
+              runbook_url: docs/operations.md#member_unreachable
+      - eval_time: 30s
         alertname: TenureNodePoisoned
         exp_alerts:
-          - exp_labels: {job: orders, severity: critical}
+          - exp_labels:
+              {id: node_poisoned, job: orders, node: b, severity: critical}
             exp_annotations:
-              summary: A node is poisoned and rejects all calls
-              runbook: docs/operations.md#node_poisoned
+              summary: b is poisoned and rejects all calls
+              runbook_url: docs/operations.md#node_poisoned
+      - eval_time: 4m
+        alertname: TenureGroupUnderReplicated
+        exp_alerts: []
+      - eval_time: 6m
+        alertname: TenureGroupUnderReplicated
+        exp_alerts:
+          - exp_labels:
+              {id: group_under_replicated, job: orders, subject: carts, severity: warning}
+            exp_annotations:
+              summary: Group carts is under-replicated
+              runbook_url: docs/operations.md#group_under_replicated
+
+  - name: a target that is down raises an alert, unless it belongs to another service
+    interval: 15s
+    input_series:
+      - series: up{job="orders", instance="a"}
+        values: 1 1 0x60
+      - series: tenure_build_info{version="0.1.0", job="orders", instance="a"}
+        values: 1 1 stale
+      - series: up{job="web", instance="w"}
+        values: 0x60
+      - series: up{job="tenure", instance="new"}
+        values: _x40 0x20
+    alert_rule_test:
+      - eval_time: 60s
+        alertname: TenureTargetDown
+        exp_alerts: []
+      - eval_time: 9m
+        alertname: TenureTargetDown
+        exp_alerts:
+          - exp_labels:
+              {id: target_down, job: orders, instance: a, severity: critical}
+            exp_annotations:
+              summary: Prometheus cannot scrape a
+              runbook_url: docs/operations.md#target_down
+      - eval_time: 14m
+        alertname: TenureTargetDown
+        exp_alerts:
+          - exp_labels:
+              {id: target_down, job: orders, instance: a, severity: critical}
+            exp_annotations:
+              summary: Prometheus cannot scrape a
+              runbook_url: docs/operations.md#target_down
+          - exp_labels:
+              {id: target_down, job: tenure, instance: new, severity: critical}
+            exp_annotations:
+              summary: Prometheus cannot scrape new
+              runbook_url: docs/operations.md#target_down

@@ -6,7 +6,7 @@ use super::sqlstate::{SqlState, StatementError};
 use super::statement::{ROWS_MAX, RoutingKey, RowFilter};
 use super::table::{SqlValue, Table};
 use crate::base::clock::NS_PER_MS;
-use crate::base::{Key, Result, Status};
+use crate::base::{Error, Key, Result, Status};
 use crate::engine::LedgerReader;
 use crate::ledger::schedules::RunInfo;
 use crate::ledger::{LockMode, LockView};
@@ -46,7 +46,7 @@ pub(super) fn rows(
         Table::Groups => reader.groups(prefix)?.iter().map(group).collect(),
         Table::Hosts => hosts(node)?,
         Table::Objects => objects(node)?,
-        Table::Gates => gates(node),
+        Table::Gates => gates(node)?,
         Table::Leases => leases(reader, prefix, limit)?,
         Table::Locks => scan_locks(reader, prefix, limit, holder_rows)?,
         Table::Members => members(node),
@@ -205,12 +205,21 @@ fn alerts(node: &Node) -> Vec<Row> {
             SqlValue::text(&alert.text),
             alert.since.map_or(SqlValue::Null, |since| SqlValue::Timestamp(since as i64)),
             SqlValue::text(&alert.fix),
+            SqlValue::text(&alert.node),
+            SqlValue::text(&alert.subject),
         ]
     };
     alerts.iter().map(row).collect()
 }
 
-fn gates(node: &Node) -> Vec<Row> {
+fn gates(node: &Node) -> Result<Vec<Row>> {
+    let status = ops::status::view(node, true);
+    // An empty result would claim that there are no gates.
+    if status.gates.is_empty() && status.is_cluster() && !status.ledger_known {
+        let message = "cannot list the gates: the ledger is not readable; check that the cluster \
+                       has a quorum, and that this client may read all keys";
+        return Err(Error::new(Status::Unavailable, message));
+    }
     let row = |gate: &ops::view::GateRow| {
         vec![
             SqlValue::text(&gate.node),
@@ -220,9 +229,12 @@ fn gates(node: &Node) -> Vec<Row> {
             SqlValue::integer(gate.remaining_ms),
             gate.rejected_1h.map_or(SqlValue::Null, SqlValue::integer),
             SqlValue::text(gate.reason.as_deref().unwrap_or_default()),
+            SqlValue::text(&gate.lease),
+            SqlValue::text(gate.lease_key.as_deref().unwrap_or_default()),
+            SqlValue::text(gate.candidates.join(" ")),
         ]
     };
-    ops::status::view(node, true).gates.iter().map(row).collect()
+    Ok(status.gates.iter().map(row).collect())
 }
 
 fn members(node: &Node) -> Vec<Row> {
@@ -387,7 +399,7 @@ fn group(group: &GroupStatus) -> Row {
         SqlValue::text(group.primary.as_deref().unwrap_or_default()),
         SqlValue::optional(group.epoch),
         SqlValue::integer(group.size),
-        SqlValue::integer(group.replicas.iter().filter(|replica| replica.in_sync).count()),
+        SqlValue::integer(group.in_sync_count()),
         SqlValue::integer(group.min_in_sync),
         SqlValue::Boolean(group.durable),
         SqlValue::optional(group.floor.map(|floor| floor.epoch)),
@@ -414,6 +426,7 @@ fn replicas(group: &GroupStatus) -> Vec<Row> {
             SqlValue::optional(replica.position.map(|position| position.offset)),
             SqlValue::optional(replica.lag_ms),
             SqlValue::optional(replica.lag_offset),
+            SqlValue::text(replica.state),
         ]
     };
     group.replicas.iter().map(row).collect()

@@ -132,7 +132,7 @@ pub enum Table {
     Changes,
     /// Recent events recorded in the ledger.
     Events,
-    /// Write gates of all reachable processes.
+    /// Write gates and their leases.
     Gates,
     /// Replica groups.
     Groups,
@@ -223,7 +223,7 @@ impl Table {
             Table::Hosts => "Hosts that use the catalog",
             Table::Objects => "Catalog objects",
             Table::Alerts => "Active alerts, most severe first",
-            Table::Gates => "Gates of all reachable processes",
+            Table::Gates => "Write gates and their leases",
             Table::Leases => "Leases issued by granters",
             Table::Locks => "Held locks, one row per holder",
             Table::Members => "Cluster members",
@@ -288,6 +288,8 @@ const ALERTS: &[Column] = &[
     text("text", "explanation and remedy"),
     timestamp("since", "when the queried process first saw the alert"),
     text("command", "suggested command"),
+    text("node", "affected member or server"),
+    text("subject", "affected gate, group, schedule or migration"),
 ];
 
 const CALLBACK_ERRORS: &[Column] = &[
@@ -315,7 +317,7 @@ const GROUPS: &[Column] = &[
     text("primary_node", "the group's primary; null if there is none"),
     integer("epoch", "epoch of the primary"),
     integer("size", "target number of replicas"),
-    integer("in_sync", "number of replicas in the in-sync set"),
+    integer("in_sync", "number of replicas that are running and have the group's data"),
     integer("min_in_sync", "number of in-sync replicas required to acknowledge writes"),
     boolean("durable", "whether replicas confirm only what they have persisted"),
     integer("floor_epoch", "epoch of the floor: no replica behind it is elected automatically"),
@@ -339,16 +341,20 @@ const REPLICAS: &[Column] = &[
     integer("log_offset", "offset of the end of the log, in the host's unit"),
     integer("lag_ms", "how long the replica has been behind the primary; null if unknown"),
     integer("lag_offset", "the primary's offset minus the replica's; null if unknown"),
+    text("state", "`primary`, `in sync`, `syncing`, `unproven`, `learner`, `down` or `unknown`"),
 ];
 
 const GATES: &[Column] = &[
-    text("node", "process that owns the gate"),
+    text("node", "process that owns the gate; null for a lease without a holder"),
     text("name", "gate name"),
-    text("state", "`open`, `draining`, `closed`, or `unknown` if unreachable"),
+    text("state", "`open`, `draining`, `closed`, or `unknown` for a client or unreachable member"),
     integer("epoch", "epoch of the current or most recent lease"),
     integer("remaining_ms", "time until the lease expires"),
-    integer("rejected", "writes rejected in the last hour"),
-    text("reason", "why the gate is not open"),
+    integer("rejected", "writes rejected in the last hour; null if unknown"),
+    text("reason", "why the gate is not open, or why its state is unknown"),
+    text("lease", "what the ledger records: `held`, `free` or `unknown`"),
+    text("lease_key", "key of the lease; null if unknown"),
+    text("candidates", "the first servers that are waiting for the lease"),
 ];
 
 const LEASES: &[Column] = &[

@@ -29,6 +29,8 @@ mod history;
 mod keeper;
 #[cfg(feature = "cluster")]
 mod ledger_events;
+#[cfg(feature = "cluster")]
+mod ledger_leases;
 mod once;
 mod options;
 #[cfg(feature = "cluster")]
@@ -71,6 +73,8 @@ pub use crate::client::Member;
 #[cfg(feature = "cluster")]
 pub use crate::consensus::SurvivorStatus;
 #[cfg(feature = "cluster")]
+pub use crate::consensus::{ProposalCounts, RaftMetrics};
+#[cfg(feature = "cluster")]
 pub use crate::engine::{SurvivorReport, inspect_survivor, recover_survivor};
 pub use crate::ledger::HANDOVER_RECORD_MAX;
 pub use crate::ledger::{ACL_MAX, ClientUsage, LockMode, REVOKE_REASON_MAX};
@@ -90,6 +94,8 @@ pub use granter::{Granter, IssuedLease, LeaseGrant};
 pub use history::{EventScope, RecentEvent};
 #[cfg(feature = "cluster")]
 pub use ledger_events::{LedgerEvent, LedgerEvents};
+#[cfg(feature = "cluster")]
+pub use ledger_leases::LedgerLease;
 pub use once::{JobTick, TICK_AHEAD_MAX};
 pub use options::{
     Contenders, Holder, LOCK_DELAY_MAX, LocalHolder, LockInfo, LockOptions, LockTerms,
@@ -106,7 +112,7 @@ pub(crate) use report::next_ticks;
 #[cfg(feature = "cluster")]
 pub use report::{
     BusyLock, GroupOverview, LedgerOverview, MemberReportResult, MigrationOverview,
-    NodeCallbackError, NodeMetrics, NodeReport, RouteOverview, ScheduleOverview,
+    NodeCallbackError, NodeMetrics, NodeReport, ProcessInfo, RouteOverview, ScheduleOverview,
 };
 pub use session::{AcquireId, Election, Grant, Leader, Leadership, Session};
 #[cfg(feature = "cluster")]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::Node;
@@ -13,6 +13,7 @@ use super::context::NodeContext;
 use super::core::NodeCore;
 use super::history::RecentEvent;
 use super::ledger_events::LedgerEvent;
+use super::ledger_leases::{self, LedgerLease};
 use super::options::{Contenders, contenders};
 use super::reader::{read_groups, read_primaries};
 use super::rpc::{self, NodeCall};
@@ -24,8 +25,8 @@ use crate::base::histogram::DurationSummary;
 use crate::base::sync::lock;
 use crate::base::{Clock, Error, Key, Result, Status};
 use crate::client::MemberReport;
-use crate::consensus::MemberResponse;
-use crate::engine::{CallOrigin, ClusterEngine, LedgerReader, LocalLedger};
+use crate::consensus::{MemberResponse, RaftMetrics};
+use crate::engine::{CallOrigin, ClusterEngine, LedgerReader, LocalLedger, RaftEngine};
 use crate::ledger::catalog::CatalogHostRow;
 use crate::ledger::routes::{
     CallbackError, GroupReplica, GroupRow, Migration, MigrationKind, RouteTable,
@@ -71,6 +72,39 @@ pub struct NodeReport {
     pub hung_checks: Vec<String>,
     /// Recent events, oldest first.
     pub events: Vec<RecentEvent>,
+    /// The gate leases in this node's copy of the ledger, or `None` if it has no copy.
+    pub leases: Option<Vec<LedgerLease>>,
+    /// Details of the process.
+    pub process: ProcessInfo,
+}
+
+/// Details of a process that operators need as arguments of diagnostic commands.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProcessInfo {
+    /// Process ID.
+    pub pid: u32,
+    /// Absolute path of `data_dir`, or empty if the setting is unset.
+    pub data_dir: String,
+    /// Absolute path of `tls_ca`, or empty.
+    pub tls_ca: String,
+    /// Absolute path of `tls_cert`, or empty.
+    pub tls_cert: String,
+}
+
+impl ProcessInfo {
+    fn of(context: &NodeContext) -> ProcessInfo {
+        let path = |setting| {
+            let path = std::path::absolute(context.config.get(setting).unwrap_or_default());
+            path.map(|path| path.display().to_string()).unwrap_or_default()
+        };
+        ProcessInfo {
+            pid: std::process::id(),
+            data_dir: path("data_dir"),
+            tls_ca: path("tls_ca"),
+            tls_cert: path("tls_cert"),
+        }
+    }
 }
 
 /// One member's response to [`Node::member_reports`].
@@ -101,6 +135,10 @@ pub struct NodeMetrics {
     pub start_lags: Option<DurationSummary>,
     /// Count of lost locks by reason.
     pub lost: BTreeMap<&'static str, u64>,
+    /// Raft statistics, or `None` unless the node is a member.
+    pub raft: Option<RaftMetrics>,
+    /// Count of client operations that have failed on this member, by status name.
+    pub rejected_operations: BTreeMap<&'static str, u64>,
 }
 
 /// Lock in a [`LedgerOverview`].
@@ -241,6 +279,8 @@ fn build_report(core: &NodeCore) -> NodeReport {
         ops_listen_error: context.ops_listen_error.get().and_then(|failure| lock(failure).clone()),
         hung_checks: super::catalog::hung_checks(context),
         events: context.history.recent(),
+        leases: ledger_leases::read(context),
+        process: ProcessInfo::of(context),
     }
 }
 
@@ -286,10 +326,31 @@ impl Node {
         })
     }
 
+    /// Returns the addresses at which clients reach the members, sorted by member name. The list is
+    /// empty if the node is not part of a cluster.
+    pub(crate) fn client_addresses(&self) -> Vec<String> {
+        let by_name: BTreeMap<String, String> = match self.cluster_engine() {
+            Ok(ClusterEngine::Member(engine)) => {
+                let (handle, members) = (engine.consensus().handle(), engine.status().members);
+                let address = |name: &str, peer| handle.client_address(name).unwrap_or(peer);
+                members.into_iter().map(|m| (m.name.clone(), address(&m.name, m.address))).collect()
+            }
+            Ok(ClusterEngine::Client(engine)) => {
+                engine.known_members().1.into_iter().map(|m| (m.name, m.address)).collect()
+            }
+            Err(_) => BTreeMap::new(),
+        };
+        by_name.into_values().collect()
+    }
+
     /// Returns the statistics that are exposed only as metrics.
     pub fn metrics(&self) -> NodeMetrics {
         let context = &self.0.context;
+        let cluster = context.engine.as_cluster().filter(|_| !context.is_forked());
+        let member = cluster.and_then(|cluster| cluster.member());
         NodeMetrics {
+            raft: member.map(|member| member.consensus().metrics()),
+            rejected_operations: member.map(RaftEngine::rejected_operations).unwrap_or_default(),
             syncs: context.storage().map(|s| s.sync_times.summary()),
             acquires: context.acquire_latency.summary(),
             start_lags: context.subsystems.start_lags(),

@@ -32,7 +32,7 @@ use crate::ledger::{
     SwitchoverResult,
 };
 
-/// Maximum number of leases that are searched for a gate name.
+/// Maximum number of leases of each kind that are listed, or searched for a gate name.
 const LISTED_LEASES_MAX: usize = 1_000;
 /// Maximum interval between polls of a command's state.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -81,15 +81,7 @@ impl Node {
     pub fn gate_leases(&self) -> Result<Vec<GateLease>> {
         self.0.context.check()?;
         check_may_block()?;
-        let engine = &self.0.context.engine;
-        let mut rows = Vec::new();
-        for (lease_key, gate) in self.find_leases(b"", usize::MAX)? {
-            rows.extend(engine.lock(&lease_key)?.map(|lock| row(gate, lock)));
-        }
-        for lock in engine.locks(GROUP_LOCK_PREFIX, None, usize::MAX)? {
-            let gate = group_of(&lock.key).map(|group| format!("g/{group}"));
-            rows.push(row(gate.unwrap_or_default(), lock));
-        }
+        let mut rows = read_gate_leases(&self.0.context.engine)?;
         rows.retain(|row| row.holder.is_some() || !row.candidates.is_empty());
         Ok(rows)
     }
@@ -237,7 +229,7 @@ impl Node {
             );
             return Err(Error::new(Status::Misuse, message));
         }
-        let mut entries = self.find_leases(name, LISTED_LEASES_MAX)?;
+        let mut entries = find_leases(&self.0.context.engine, name)?;
         if let Some(at) = entries.iter().position(|(lease_key, _)| *lease_key == key) {
             return Ok(entries.swap_remove(at).0);
         }
@@ -252,27 +244,40 @@ impl Node {
         }
     }
 
-    /// Returns `(lease, gate name)` pairs in which either name matches `name`.
-    fn find_leases(&self, name: &[u8], limit: usize) -> Result<Vec<(Key, String)>> {
-        let query = GateQuery::Leases { name: name.to_vec(), after: None, limit: limit as u64 };
-        match self.0.context.engine.query(Query::Component(ComponentQuery::Gates(query)))? {
-            QueryResult::Component(ComponentResult::Gates(GateQueryResult::Leases(entries))) => {
-                Ok(entries)
-            }
-            other => {
-                Err(Error::new(Status::Internal, format!("unexpected query result: {other:?}")))
-            }
-        }
-    }
-
     fn unknown_gate_error(&self, name: &[u8]) -> Error {
         let name = String::from_utf8_lossy(name).escape_debug().to_string();
-        let entries = self.find_leases(b"", LISTED_LEASES_MAX).unwrap_or_default();
+        let entries = find_leases(&self.0.context.engine, b"").unwrap_or_default();
         let names = entries.into_iter().flat_map(|(lease_key, gate)| [gate, lease_key.to_string()]);
         let names: Vec<String> = names.collect();
         let hint = did_you_mean(&name, names.iter().map(String::as_str));
         Error::invalid("gate", format_args!("no gate or lease is named {name}{hint}"))
     }
+}
+
+/// Returns `(lease, gate name)` pairs in which either name matches `name`.
+fn find_leases(ledger: &impl LedgerReader, name: &[u8]) -> Result<Vec<(Key, String)>> {
+    let limit = LISTED_LEASES_MAX as u64;
+    let query = GateQuery::Leases { name: name.to_vec(), after: None, limit };
+    match ledger.query(Query::Component(ComponentQuery::Gates(query)))? {
+        QueryResult::Component(ComponentResult::Gates(GateQueryResult::Leases(entries))) => {
+            Ok(entries)
+        }
+        other => Err(Error::new(Status::Internal, format!("unexpected query result: {other:?}"))),
+    }
+}
+
+/// Returns the leases of all registered gates, held or not, followed by those of replica groups.
+pub(super) fn read_gate_leases(ledger: &impl LedgerReader) -> Result<Vec<GateLease>> {
+    let mut rows = Vec::new();
+    for (key, gate) in find_leases(ledger, b"")? {
+        let unused = LockView { key: key.clone(), holders: vec![], waiters: vec![], delay_ms: 0 };
+        rows.push(row(gate, ledger.lock(&key)?.unwrap_or(unused)));
+    }
+    for lock in ledger.locks(GROUP_LOCK_PREFIX, None, LISTED_LEASES_MAX)? {
+        let gate = group_of(&lock.key).map(|group| format!("g/{group}"));
+        rows.push(row(gate.unwrap_or_default(), lock));
+    }
+    Ok(rows)
 }
 
 fn row(gate: String, lock: LockView) -> GateLease {

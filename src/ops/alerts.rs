@@ -1,15 +1,15 @@
-//! Alert rules, shared by the status page, `tenure status`, the `tenure_alerts` metric and the
-//! Prometheus rules based on it. `docs/operations.md` has a section for each rule.
+//! Alert rules, shared by the status page, `tenure status`, the alert metrics and the
+//! Prometheus rules based on them. `docs/operations.md` has a section for each rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use super::format::{count, format_duration, healthy_members, list, shell_quote};
+use super::format::{count, format_duration, list, name_argument, responding_members, shell_quote};
 use super::view::{GateRow, MemberRow, ScheduleRow, StatusView};
-use crate::node::NodeCallbackError;
 use crate::node::catalog::CatalogHostRow;
-use crate::node::shards::{GroupStatus, ReplicaStatus};
+use crate::node::shards::GroupStatus;
+use crate::node::{NodeCallbackError, ProcessInfo};
 
 /// Alert when a certificate expires in fewer than this many seconds.
 const CERTIFICATE_WARNING_S: i64 = 14 * 86_400;
@@ -57,15 +57,18 @@ pub struct Alert {
     /// When the alert was first seen, in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<u64>,
-    /// Suggested command or setting change.
+    /// Suggested command, with all its arguments, or setting change. Empty if there is none.
     pub fix: String,
-    /// The affected object. Distinguishes alerts from the same rule.
-    #[serde(skip)]
+    /// The affected member or server. Empty if the alert is not about one.
+    pub node: String,
+    /// The affected gate, group, schedule or migration. Empty if the alert is not about one.
     pub subject: String,
 }
 
 /// An alert without its rule's ID and severity.
+#[derive(Default)]
 struct Finding {
+    node: String,
     subject: String,
     title: String,
     text: String,
@@ -90,12 +93,13 @@ const fn rule(
 }
 
 /// All alert rules, most severe first.
-pub const RULES: [AlertRule; 26] = [
+pub const RULES: [AlertRule; 27] = [
     rule("no_quorum", AlertLevel::Critical, no_quorum),
     rule("node_poisoned", AlertLevel::Critical, node_poisoned),
     rule("member_unreachable", AlertLevel::Critical, member_unreachable),
     rule("group_no_primary", AlertLevel::Critical, group_no_primary),
     rule("group_below_min_in_sync", AlertLevel::Critical, group_below_min_in_sync),
+    rule("gate_no_holder", AlertLevel::Critical, gate_no_holder),
     rule("writes_rejected", AlertLevel::Critical, writes_rejected),
     rule("writes_unguarded", AlertLevel::Critical, writes_unguarded),
     rule("entries_skipped", AlertLevel::Critical, entries_skipped),
@@ -130,103 +134,116 @@ pub fn active_alerts(status: &StatusView) -> Vec<Alert> {
             text: finding.text,
             since: None,
             fix: finding.fix,
+            node: finding.node,
             subject: finding.subject,
         })
     };
     RULES.iter().flat_map(evaluate_rule).collect()
 }
 
-/// Returns the number of healthy voters, the quorum size and the total number of voters.
-pub(super) fn voter_counts(status: &StatusView) -> (usize, usize, usize) {
-    let voters = status.members.iter().filter(|member| member.role != "learner");
-    let total = voters.clone().count();
-    (voters.filter(|member| member.is_healthy()).count(), total / 2 + 1, total)
+/// Numbers of voters.
+pub(super) struct VoterCounts {
+    pub total: usize,
+    pub quorum: usize,
+    /// Voters that responded to the status query.
+    pub responding: usize,
+    pub healthy: usize,
+    /// Voters whose health is not known.
+    pub unknown: usize,
 }
 
-/// Returns the command that diagnoses the connection to a member.
-fn doctor(member: Option<&MemberRow>) -> String {
-    match member.filter(|member| member.address.contains(':')) {
-        Some(member) => format!("tenure doctor --connect {}", shell_quote(&member.address)),
-        None => "tenure doctor".to_owned(),
+pub(super) fn voter_counts(status: &StatusView) -> VoterCounts {
+    let voters = status.members.iter().filter(|member| member.role != "learner");
+    let count = |filter: fn(&MemberRow) -> bool| voters.clone().filter(|m| filter(m)).count();
+    let total = voters.clone().count();
+    VoterCounts {
+        total,
+        quorum: total / 2 + 1,
+        responding: count(|member| member.rtt_us.is_some()),
+        healthy: count(MemberRow::is_healthy),
+        unknown: count(|member| member.state == "unknown"),
     }
 }
 
-fn doctor_for_node(status: &StatusView, node: &str) -> String {
-    doctor(status.members.iter().find(|member| member.name == node))
+/// Returns a `tenure` command that connects to the cluster, or nothing for a standalone node.
+fn command(status: &StatusView, arguments: &str) -> String {
+    status.command.as_ref().map_or_else(String::new, |tenure| format!("{tenure} {arguments}"))
+}
+
+/// Returns the command that tests a member's disk, or its machine if it has no data directory.
+fn doctor(member: &MemberRow) -> String {
+    match member.process.data_dir.as_str() {
+        "" => "tenure doctor".to_owned(),
+        data_dir => format!("tenure doctor --data-dir {}", shell_quote(data_dir)),
+    }
+}
+
+/// Returns a finding about a node whose `fix` must be run on the node's own machine.
+fn machine_finding(node: &str, title: String, text: &str, fix: String) -> Finding {
+    let text = format!("{text} Run the suggested command on the machine of {node}.");
+    Finding { node: node.to_owned(), subject: String::new(), title, text, fix }
 }
 
 fn no_quorum(status: &StatusView) -> Vec<Finding> {
-    if status.leader.is_some() || !matches!(status.engine.as_str(), "raft" | "client") {
+    if status.leader.is_some() || !status.is_cluster() {
         return Vec::new();
     }
-    let (healthy, quorum, total) = voter_counts(status);
-    let addresses = status.members.iter().map(|member| member.address.as_str());
-    let addresses: Vec<&str> = addresses.filter(|address| address.contains(':')).collect();
-    let (title, text) = if status.whole_cluster && healthy < quorum {
+    let VoterCounts { responding, quorum, total, .. } = voter_counts(status);
+    let (title, text) = if status.whole_cluster && responding < quorum {
         let text = format!(
             "A quorum requires {quorum}. Start the other members with their existing data \
              directories. Do not wipe a directory: a member that has lost its state is rejected."
         );
-        (format!("No quorum: {}", healthy_members(healthy, total)), text)
+        (format!("No quorum: {}", responding_members(responding, total)), text)
     } else {
         let text = "Locks and leases cannot be acquired or renewed. An election takes a second or \
              two; if the alert persists, check the members.";
         ("No leader".to_owned(), text.to_owned())
     };
-    let fix = if addresses.is_empty() {
-        "tenure status".to_owned()
-    } else {
-        format!("tenure status --connect {}", shell_quote(&addresses.join(",")))
-    };
-    vec![Finding { subject: String::new(), title, text, fix }]
+    vec![Finding { title, text, fix: command(status, "member list"), ..Finding::default() }]
 }
 
 fn node_poisoned(status: &StatusView) -> Vec<Finding> {
     let poisoned = status.members.iter().filter(|member| !member.poisoned.is_empty());
-    let finding = |member: &MemberRow| Finding {
-        subject: member.name.clone(),
-        title: format!("{} is poisoned and rejects all calls", member.name),
-        text: format!("Cause: {}. Fix the cause and restart the process.", member.poisoned),
-        fix: "tenure doctor --data-dir DIR".to_owned(),
+    let finding = |member: &MemberRow| {
+        let title = format!("{} is poisoned and rejects all calls", member.name);
+        let text = format!("Cause: {}. Fix the cause and restart the process.", member.poisoned);
+        machine_finding(&member.name, title, &text, doctor(member))
     };
     poisoned.map(finding).collect()
 }
 
 fn member_unreachable(status: &StatusView) -> Vec<Finding> {
-    let unreachable: Vec<&MemberRow> =
-        status.members.iter().filter(|m| m.is_unreachable()).collect();
-    if unreachable.is_empty() {
-        return Vec::new();
-    }
-    let names = list(unreachable.iter().map(|member| member.name.as_str()));
-    let verb = if unreachable.len() == 1 { "is" } else { "are" };
-    vec![Finding {
-        title: format!("{names} {verb} unreachable"),
-        text: "Gates on an unreachable member close when their leases expire. Restart the process \
-               with its existing data directory, or check the network."
+    let finding = |member: &MemberRow| Finding {
+        node: member.name.clone(),
+        subject: String::new(),
+        title: format!("{} is unreachable", member.name),
+        text: "Restart the process with its existing data directory, or check the network. If \
+               the member has gates, they close when their leases expire."
             .to_owned(),
-        fix: doctor(unreachable.first().copied()),
-        subject: names,
-    }]
+        fix: command(status, "member list"),
+    };
+    status.members.iter().filter(|member| member.is_unreachable()).map(finding).collect()
 }
 
-fn group_finding(group: &GroupStatus, title: String, consequence: &str) -> Finding {
+fn group_finding(status: &StatusView, group: &GroupStatus, title: String, effect: &str) -> Finding {
     let details = match group.problems.join("; ") {
         problems if problems.is_empty() => String::new(),
         problems => format!(" Status: {problems}."),
     };
     Finding {
+        node: String::new(),
         subject: group.name.clone(),
         title,
-        text: format!("{consequence}{details}"),
-        fix: format!("tenure group status {}", shell_quote(&group.name)),
+        text: format!("{effect}{details}"),
+        fix: command(status, &format!("group status {}", name_argument(&group.name))),
     }
 }
 
 fn group_no_primary(status: &StatusView) -> Vec<Finding> {
     let finding = |group: &GroupStatus| {
         let title = format!("Group {} has no primary", group.name);
-        group_finding(group, title, "The group rejects writes.")
+        group_finding(status, group, title, "The group rejects writes.")
     };
     status.known_groups().filter(|group| group.primary.is_none()).map(finding).collect()
 }
@@ -239,22 +256,22 @@ fn group_below_min_in_sync(status: &StatusView) -> Vec<Finding> {
             "Writes wait until {} replicas are running and in sync; currently {running}.",
             group.min_in_sync
         );
-        (running < group.min_in_sync as usize).then(|| group_finding(group, title, &consequence))
+        (running < group.min_in_sync as usize)
+            .then(|| group_finding(status, group, title, &consequence))
     };
     status.known_groups().filter(|group| group.primary.is_some()).filter_map(finding).collect()
 }
 
 fn group_under_replicated(status: &StatusView) -> Vec<Finding> {
     let finding = |group: &GroupStatus| {
-        let is_current = |r: &&ReplicaStatus| r.alive && r.in_sync && r.proven;
-        let current = group.replicas.iter().filter(is_current).count();
+        let current = group.in_sync_count();
         let title = format!("Group {} is under-replicated", group.name);
         let consequence = format!(
-            "Running, in sync and proven: {current} of {}. If the primary fails, an automatic \
-             failover may not be possible.",
+            "In sync: {current} of {}. If the primary fails, an automatic failover may not be \
+             possible.",
             count(group.size.into(), "replica"),
         );
-        (current < group.size as usize).then(|| group_finding(group, title, &consequence))
+        (current < group.size as usize).then(|| group_finding(status, group, title, &consequence))
     };
     status.known_groups().filter(|group| group.primary.is_some()).filter_map(finding).collect()
 }
@@ -267,28 +284,27 @@ fn callback_failing(status: &StatusView) -> Vec<Finding> {
             group => format!(" for group {group}"),
         };
         Finding {
-            subject: format!("{node} {} {}", error.callback, error.group),
+            node: node.clone(),
+            subject: error.group.clone(),
             title: format!("The {} callback of {node} is failing", error.callback),
             text: format!("Last error{group}: {}", error.message),
-            fix: "tenure exec 'SHOW CALLBACK_ERRORS'".to_owned(),
+            fix: command(status, "exec 'SHOW CALLBACK_ERRORS'"),
         }
     };
     failing.map(finding).collect()
 }
 
+fn is_rejecting_writes(status: &StatusView, gate: &GateRow) -> bool {
+    // A standby's gate is closed, so it also rejects writes. If another server has the lease, those
+    // writes were merely sent to the wrong server, which is not an outage.
+    let is_active = |other: &GateRow| other.name == gate.name && other.is_active();
+    gate.rejected_recent > 0 && !status.gates.iter().any(is_active)
+}
+
 fn writes_rejected(status: &StatusView) -> Vec<Finding> {
-    // A standby's gate is closed, so it also rejects writes. If another server has the same gate
-    // open, those writes were merely sent to the wrong server, which is not an outage.
-    // A group's primary may be a client of the cluster, whose gates the status does not list.
-    let has_primary =
-        |name: &str| status.known_groups().any(|g| g.name == name && g.primary.is_some());
-    let is_served = |name: &str| {
-        status.gates.iter().any(|gate| gate.name == name && gate.phase != "closed")
-            || name.strip_prefix("g/").is_some_and(has_primary)
-    };
-    let rejecting = status.gates.iter().filter(|g| g.rejected_recent > 0 && !is_served(&g.name));
     let finding = |gate: &GateRow| Finding {
-        subject: format!("{} {}", gate.name, gate.node),
+        node: gate.node.clone(),
+        subject: gate.name.clone(),
         title: format!("{} is rejecting writes", gate.name),
         text: format!(
             "The gate is closed on {} ({}) and has recently rejected {}. It is not known to be \
@@ -297,15 +313,40 @@ fn writes_rejected(status: &StatusView) -> Vec<Finding> {
             gate.reason.as_deref().unwrap_or("reason unknown"),
             count(gate.rejected_recent, "write"),
         ),
-        fix: "tenure locks list --waiters".to_owned(),
+        fix: command(status, "gate list"),
     };
-    rejecting.map(finding).collect()
+    status.gates.iter().filter(|gate| is_rejecting_writes(status, gate)).map(finding).collect()
+}
+
+fn gate_no_holder(status: &StatusView) -> Vec<Finding> {
+    let mut by_lease = BTreeMap::new();
+    // The gates of replica groups are covered by `group_no_primary`.
+    for gate in status.gates.iter().filter(|g| g.lease == "free" && !g.name.starts_with("g/")) {
+        by_lease.insert(gate.lease_key.as_deref().unwrap_or_default(), gate);
+    }
+    let finding = |(lease_key, gate): (&str, &GateRow)| {
+        let remedy = match list(gate.candidates.iter().map(String::as_str)) {
+            candidates if candidates.is_empty() => {
+                "No server is campaigning for it; start or resume one.".to_owned()
+            }
+            candidates => format!("Candidates: {candidates}."),
+        };
+        Finding {
+            node: String::new(),
+            subject: gate.name.clone(),
+            title: format!("Gate {} has no lease holder", gate.name),
+            text: format!("Writes are rejected until a server acquires {lease_key}. {remedy}"),
+            fix: command(status, "events"),
+        }
+    };
+    by_lease.into_iter().map(finding).collect()
 }
 
 fn writes_unguarded(status: &StatusView) -> Vec<Finding> {
     let passing = status.gates.iter().filter(|gate| gate.passed_recent > 0);
     let finding = |gate: &GateRow| Finding {
-        subject: format!("{} {}", gate.name, gate.node),
+        node: gate.node.clone(),
+        subject: gate.name.clone(),
         title: format!("{} is admitting writes without a lease", gate.name),
         text: format!(
             "The gate on {} is in {} mode and has recently admitted {} without a valid lease.",
@@ -321,7 +362,8 @@ fn writes_unguarded(status: &StatusView) -> Vec<Finding> {
 fn entries_skipped(status: &StatusView) -> Vec<Finding> {
     let skipping = status.members.iter().filter(|member| member.skipped_entries > 0);
     let finding = |member: &MemberRow| Finding {
-        subject: member.name.clone(),
+        node: member.name.clone(),
+        subject: String::new(),
         title: format!("{} skipped log entries", member.name),
         text: format!(
             "Undecodable entries: {}. All members skip the same entries, so they remain \
@@ -334,39 +376,37 @@ fn entries_skipped(status: &StatusView) -> Vec<Finding> {
 }
 
 fn disk_full(status: &StatusView) -> Vec<Finding> {
-    let full = status.members.iter().filter(|member| member.disk_full);
-    let finding = |member: &MemberRow| Finding {
-        subject: member.name.clone(),
-        title: format!("The disk of {} is full", member.name),
-        text: "The member rejects new sessions and locks, but still renews existing ones. Free up \
-             space in its data directory."
-            .to_owned(),
-        fix: "df -h DIR".to_owned(),
+    let finding = |member: &MemberRow| {
+        let title = format!("The disk of {} is full", member.name);
+        let text = "The member rejects new sessions and locks, but still renews existing ones. \
+                    Free up space in its data directory.";
+        let fix = format!("df -h {}", shell_quote(&member.process.data_dir));
+        machine_finding(&member.name, title, text, fix)
     };
-    full.map(finding).collect()
+    status.members.iter().filter(|member| member.disk_full).map(finding).collect()
 }
 
 fn no_fault_tolerance(status: &StatusView) -> Vec<Finding> {
-    let (healthy, quorum, total) = voter_counts(status);
-    if !status.whole_cluster || status.leader.is_none() || total < 2 || healthy > quorum {
+    let VoterCounts { healthy, unknown, quorum, total, .. } = voter_counts(status);
+    if !status.whole_cluster || status.leader.is_none() || total < 2 || healthy + unknown > quorum {
         return Vec::new();
     }
     vec![Finding {
-        subject: String::new(),
         title: "The cluster cannot tolerate a member failure".to_owned(),
         text: format!(
             "{healthy} of {total} voters are healthy, and a quorum requires {quorum}. One more \
              failure makes the cluster unavailable."
         ),
-        fix: if healthy == total { "tenure member join-token NAME" } else { "tenure member list" }
-            .to_owned(),
+        fix: command(status, "member list"),
+        ..Finding::default()
     }]
 }
 
 fn renewal_late(status: &StatusView) -> Vec<Finding> {
     let late = status.gates.iter().filter(|gate| gate.renewal_late && gate.is_open());
     let finding = |gate: &GateRow| Finding {
-        subject: format!("{} {}", gate.name, gate.node),
+        node: gate.node.clone(),
+        subject: gate.name.clone(),
         title: format!("Lease renewals for {} are late", gate.name),
         text: format!(
             "Renewals reach {} with only {} of the {} TTL remaining. Check for a slow disk, CPU \
@@ -375,43 +415,36 @@ fn renewal_late(status: &StatusView) -> Vec<Finding> {
             format_duration(gate.min_remaining_ms.unwrap_or(gate.remaining_ms)),
             format_duration(gate.ttl_ms),
         ),
-        fix: doctor_for_node(status, &gate.node),
+        fix: command(status, "doctor"),
     };
     late.map(finding).collect()
 }
 
 fn clock_unreliable(status: &StatusView) -> Vec<Finding> {
-    let affected = status
-        .gates
-        .iter()
-        .filter(|gate| matches!(gate.reason.as_deref(), Some("clock" | "suspended" | "restored")));
-    let finding = |gate: &GateRow| Finding {
-        subject: format!("{} {}", gate.name, gate.node),
-        title: format!("The clock of {} is unreliable", gate.node),
-        text: format!(
+    let finding = |gate: &GateRow| {
+        let reason = gate.reason.as_deref()?;
+        let title = format!("The clock of {} is unreliable", gate.node);
+        let text = format!(
             "Gate {} stays closed until its lease is confirmed: the machine was suspended or \
-             restored, or its clocks disagree ({}).",
+             restored, or its clocks disagree ({reason}).",
             gate.name,
-            gate.reason.as_deref().unwrap_or_default(),
-        ),
-        fix: "timedatectl timesync-status".to_owned(),
+        );
+        let finding = machine_finding(&gate.node, title, &text, "tenure doctor".to_owned());
+        matches!(reason, "clock" | "suspended" | "restored")
+            .then(|| Finding { subject: gate.name.clone(), ..finding })
     };
-    affected.map(finding).collect()
+    status.gates.iter().filter_map(finding).collect()
 }
 
 fn disk_slow(status: &StatusView) -> Vec<Finding> {
     let finding = |member: &MemberRow| {
         let p99_us = member.fsync_p99_us.filter(|us| *us > SLOW_FSYNC_US)?;
-        Some(Finding {
-            subject: member.name.clone(),
-            title: format!("The disk of {} is slow", member.name),
-            text: format!(
-                "Recent p99 fsync latency is {}. It delays every lock acquisition and lease \
-                 renewal.",
-                format_duration(p99_us / 1_000),
-            ),
-            fix: "tenure doctor --data-dir DIR".to_owned(),
-        })
+        let title = format!("The disk of {} is slow", member.name);
+        let text = format!(
+            "Recent p99 fsync latency is {}. It delays every lock acquisition and lease renewal.",
+            format_duration(p99_us / 1_000),
+        );
+        Some(machine_finding(&member.name, title, &text, doctor(member)))
     };
     status.members.iter().filter_map(finding).collect()
 }
@@ -424,14 +457,12 @@ fn certificate_expires(status: &StatusView) -> Vec<Finding> {
             Ok(remaining_s) => format!("expires in {}", format_duration(remaining_s * 1_000)),
             Err(_) => "has expired".to_owned(),
         };
-        Some(Finding {
-            subject: member.name.clone(),
-            title: format!("The certificate of {} {when}", member.name),
-            text: "Replace the certificate files. They are reloaded within 10 seconds, without a \
-                   restart."
-                .to_owned(),
-            fix: "openssl x509 -enddate -noout -in FILE".to_owned(),
-        })
+        let title = format!("The certificate of {} {when}", member.name);
+        let text = "Replace the certificate files. They are reloaded within 10 seconds, without a \
+                    restart.";
+        let certificate = shell_quote(&member.process.tls_cert);
+        let fix = format!("openssl x509 -enddate -noout -in {certificate}");
+        Some(machine_finding(&member.name, title, text, fix))
     };
     status.members.iter().filter_map(finding).collect()
 }
@@ -439,12 +470,12 @@ fn certificate_expires(status: &StatusView) -> Vec<Finding> {
 fn certificate_reload(status: &StatusView) -> Vec<Finding> {
     let finding = |member: &MemberRow| {
         let error = member.reload_error.as_ref()?;
-        Some(Finding {
-            subject: member.name.clone(),
-            title: format!("{} cannot reload its certificate", member.name),
-            text: format!("The previous certificate remains in use: {error}"),
-            fix: "openssl verify -CAfile CA FILE".to_owned(),
-        })
+        let title = format!("{} cannot reload its certificate", member.name);
+        let text = format!("The previous certificate remains in use: {error}.");
+        let ProcessInfo { tls_ca, tls_cert, .. } = &member.process;
+        let fix =
+            format!("openssl verify -CAfile {} {}", shell_quote(tls_ca), shell_quote(tls_cert));
+        Some(machine_finding(&member.name, title, &text, fix))
     };
     status.members.iter().filter_map(finding).collect()
 }
@@ -453,7 +484,8 @@ fn ops_listen_failed(status: &StatusView) -> Vec<Finding> {
     let finding = |member: &MemberRow| {
         let error = member.ops_listen_error.as_ref()?;
         Some(Finding {
-            subject: member.name.clone(),
+            node: member.name.clone(),
+            subject: String::new(),
             title: format!("{} cannot bind its ops_listen address", member.name),
             text: format!(
                 "Health probes may be reaching another process. The node retries every second. \
@@ -475,10 +507,11 @@ fn last_run_findings(
     let active = status.schedules.iter().filter(|schedule| schedule.paused.is_none());
     let affected = active.filter(|schedule| states.contains(&schedule.last_state.as_str()));
     let finding = |schedule: &ScheduleRow| Finding {
+        node: String::new(),
         subject: schedule.id.clone(),
         title: title(&schedule.id),
         text: schedule.error.clone().unwrap_or_else(|| "No reason was given.".to_owned()),
-        fix: format!("tenure schedule history {}", shell_quote(&schedule.id)),
+        fix: command(status, &format!("schedule history {}", name_argument(&schedule.id))),
     };
     affected.map(finding).collect()
 }
@@ -500,10 +533,11 @@ fn schedule_missed(status: &StatusView) -> Vec<Finding> {
         .iter()
         .filter(|s| !s.blocked_reason.is_empty() && s.last_state != "missed");
     findings.extend(blocked.map(|schedule| Finding {
+        node: String::new(),
         subject: schedule.id.clone(),
         title: format!("{} has no worker", schedule.id),
         text: format!("Its runs cannot start: {}.", schedule.blocked_reason),
-        fix: format!("tenure schedule show {}", shell_quote(&schedule.id)),
+        fix: command(status, &format!("schedule show {}", name_argument(&schedule.id))),
     }));
     findings
 }
@@ -511,13 +545,14 @@ fn schedule_missed(status: &StatusView) -> Vec<Finding> {
 fn migration_stalled(status: &StatusView) -> Vec<Finding> {
     let stuck = status.migrations.iter().filter(|migration| migration.stuck);
     let finding = |migration: &super::view::MigrationRow| Finding {
+        node: String::new(),
         subject: migration.id.to_string(),
         title: format!("Migration {} is stalled", migration.id),
         text: format!(
             "The migration from {} to {} has made no progress for a minute. {}",
             migration.from, migration.to, migration.text
         ),
-        fix: "tenure shard explain".to_owned(),
+        fix: command(status, "shard explain"),
     };
     stuck.map(finding).collect()
 }
@@ -525,28 +560,29 @@ fn migration_stalled(status: &StatusView) -> Vec<Finding> {
 fn host_stalled(status: &StatusView) -> Vec<Finding> {
     let stalled = status.hosts.iter().filter(|host| !host.stalled.is_empty());
     let finding = |host: &CatalogHostRow| Finding {
-        subject: host.node.clone(),
+        node: host.node.clone(),
+        subject: String::new(),
         title: format!("{} cannot apply a catalog change", host.node),
         text: format!(
             "Later changes to the same objects are blocked. The host keeps retrying: {}",
             host.stalled
         ),
-        fix: "tenure exec 'SHOW HOSTS'".to_owned(),
+        fix: command(status, "exec 'SHOW HOSTS'"),
     };
     stalled.map(finding).collect()
 }
 
 fn catalog_check_hung(status: &StatusView) -> Vec<Finding> {
     let hanging = status.members.iter().filter(|member| !member.hung_checks.is_empty());
-    let finding = |member: &MemberRow| Finding {
-        subject: member.name.clone(),
-        title: format!("A catalog check is hung on {}", member.name),
-        text: format!(
+    let finding = |member: &MemberRow| {
+        let title = format!("A catalog check is hung on {}", member.name);
+        let text = format!(
             "The change is rejected in the meantime, and each hung check occupies a thread until \
              the process exits. Affected objects: {}.",
             list(member.hung_checks.iter().map(String::as_str)),
-        ),
-        fix: "gdb -batch -ex 'thread apply all bt' -p PID".to_owned(),
+        );
+        let fix = format!("gdb -batch -ex 'thread apply all bt' -p {}", member.process.pid);
+        machine_finding(&member.name, title, &text, fix)
     };
     hanging.map(finding).collect()
 }
@@ -573,10 +609,11 @@ fn version_skew(status: &StatusView) -> Vec<Finding> {
          You can roll back until one of them is used."
     };
     vec![Finding {
+        node: String::new(),
         subject: String::new(),
         title: "Members are running different versions".to_owned(),
         text: format!("{}. {next}", versions.join("; ")),
-        fix: "tenure exec 'SHOW MEMBERS'".to_owned(),
+        fix: command(status, "exec 'SHOW MEMBERS'"),
     }]
 }
 
@@ -584,7 +621,8 @@ fn unsafe_option(status: &StatusView) -> Vec<Finding> {
     let member_findings = |member: &MemberRow| {
         let name = member.name.clone();
         let finding = move |option: &String| Finding {
-            subject: format!("{name} {option}"),
+            node: name.clone(),
+            subject: String::new(),
             title: format!("{name} has an unsafe option enabled"),
             text: format!("{option}."),
             fix: safe_setting(option),
@@ -593,13 +631,17 @@ fn unsafe_option(status: &StatusView) -> Vec<Finding> {
     };
     let group_findings = |group: &GroupStatus| {
         let finding = |option: &&str| Finding {
-            subject: format!("group {} {option}", group.name),
+            node: String::new(),
+            subject: group.name.clone(),
             title: format!("Group {} has an unsafe option enabled", group.name),
             text: format!("{option}: an election may lose acknowledged writes without a bound."),
-            fix: format!(
-                "tenure group alter {} --no-{}",
-                shell_quote(&group.name),
-                option.replace('_', "-")
+            fix: command(
+                status,
+                &format!(
+                    "group alter --no-{} {}",
+                    option.replace('_', "-"),
+                    name_argument(&group.name)
+                ),
             ),
         };
         group.unsafe_options.iter().map(finding).collect::<Vec<_>>()

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::base::SessionId;
-use crate::node::shards::CallbackError;
+use crate::node::shards::{CallbackError, ReplicaStatus};
 use crate::ops::view::{MigrationRow, NextTicks};
 
 fn member(name: &str) -> MemberRow {
@@ -11,6 +11,7 @@ fn member(name: &str) -> MemberRow {
         address: format!("{name}.example:7001"),
         role: "voter".to_owned(),
         state: "healthy".to_owned(),
+        rtt_us: Some(240),
         version: Some("0.1.0".to_owned()),
         certificate_expires_s: Some(61 * 86_400),
         fsync_p99_us: Some(1_000),
@@ -32,7 +33,14 @@ fn gate(name: &str, node: &str, phase: &str) -> GateRow {
 
 fn replica(node: &str) -> ReplicaStatus {
     let node = node.to_owned();
-    ReplicaStatus { node, alive: true, in_sync: true, proven: true, ..ReplicaStatus::default() }
+    ReplicaStatus {
+        node,
+        state: "in sync",
+        alive: true,
+        in_sync: true,
+        proven: true,
+        ..ReplicaStatus::default()
+    }
 }
 
 fn group(status: &mut StatusView) -> &mut GroupStatus {
@@ -44,6 +52,7 @@ fn healthy() -> StatusView {
     StatusView {
         engine: "raft".to_owned(),
         whole_cluster: true,
+        command: Some("tenure --connect a:1".to_owned()),
         leader: Some("a".to_owned()),
         members: ["a", "b", "c"].map(member).to_vec(),
         gates: vec![gate("orders", "a", "open"), gate("orders", "b", "closed")],
@@ -111,13 +120,24 @@ const CASES: &[Case] = &[
     ),
     (|s| group(s).primary = None, &["group_no_primary"]),
     (|s| s.groups = None, &[]),
-    (|s| group(s).replicas[1].in_sync = false, &["group_under_replicated"]),
-    (|s| group(s).replicas[1].proven = false, &["group_under_replicated"]),
-    (|s| group(s).replicas[1].alive = false, &["group_under_replicated"]),
-    (|s| group(s).size = 4, &["group_under_replicated"]),
-    (|s| group(s).replicas.push(ReplicaStatus { in_sync: false, ..replica("learner") }), &[]),
+    (|s| group(s).replicas[1].state = "learner", &["group_under_replicated"]),
+    (|s| group(s).replicas[1].state = "unproven", &["group_under_replicated"]),
+    (|s| group(s).replicas[1].state = "syncing", &["group_under_replicated"]),
+    (|s| group(s).replicas[1].state = "down", &["group_under_replicated"]),
+    (|s| s.gates[1].lease = "free".to_owned(), &["gate_no_holder"]),
+    // A gate whose state is unknown does not show that another server is serving the writes.
     (
-        |s| (group(s).replicas[1].in_sync, group(s).replicas[2].alive) = (false, false),
+        |s| (s.gates[0].phase, s.gates[1].rejected_recent) = ("unknown".to_owned(), 4),
+        &["writes_rejected"],
+    ),
+    (|s| group(s).size = 4, &["group_under_replicated"]),
+    (|s| group(s).replicas.push(ReplicaStatus { state: "learner", ..replica("w") }), &[]),
+    (
+        |s| {
+            let replicas = &mut group(s).replicas;
+            (replicas[1].in_sync, replicas[1].state) = (false, "learner");
+            (replicas[2].alive, replicas[2].state) = (false, "down");
+        },
         &["group_below_min_in_sync", "group_under_replicated"],
     ),
     (|s| s.callback_errors.as_mut().unwrap()[0].error.is_failing = true, &["callback_failing"]),
@@ -144,6 +164,16 @@ const CASES: &[Case] = &[
     (|s| s.members[0].unsafe_options.push("insecure=true: plain".to_owned()), &["unsafe_option"]),
 ];
 
+/// Checks that a suggested command has no placeholder, and connects if it needs the cluster.
+fn assert_complete(fix: &str) {
+    let words: Vec<&str> = fix.split(" 'SHOW").next().unwrap().split(' ').collect();
+    let is_placeholder = |word: &&str| word.chars().all(|c| c.is_ascii_uppercase());
+    assert!(!words.iter().any(is_placeholder), "{fix}");
+    let is_complete =
+        words[0] != "tenure" || ["--connect", "doctor", "version"].contains(&words[1]);
+    assert!(is_complete, "{fix}");
+}
+
 #[test]
 fn each_alert_fires_only_on_its_condition() {
     assert_eq!(ids(&healthy()), [] as [&str; 0]);
@@ -154,6 +184,10 @@ fn each_alert_fires_only_on_its_condition() {
         for alert in active_alerts(&status) {
             assert!(!alert.title.is_empty() && !alert.title.ends_with('.'), "{alert:?}");
             assert!(!alert.text.is_empty() && !alert.fix.is_empty(), "{alert:?}");
+            assert_complete(&alert.fix);
+            let names_object = !alert.node.is_empty() || !alert.subject.is_empty();
+            let is_global = ["no_quorum", "no_fault_tolerance", "version_skew"].contains(&alert.id);
+            assert_ne!(names_object, is_global, "{alert:?}");
         }
     }
     let covered: BTreeSet<&str> = CASES.iter().flat_map(|(_, ids)| ids.iter().copied()).collect();
@@ -176,6 +210,7 @@ fn version_skew_reports_whether_rollback_is_possible() {
 fn standby_rejecting_writes_raises_no_alert() {
     let mut status = healthy();
     status.gates[1].rejected_recent = 9;
+    status.gates.push(GateRow { lease: "held".to_owned(), ..gate("g/bills", "x", "unknown") });
     status.gates.push(GateRow { rejected_recent: 9, ..gate("g/bills", "b", "closed") });
     assert_eq!(ids(&status), [] as [&str; 0]);
 }
@@ -184,12 +219,14 @@ fn standby_rejecting_writes_raises_no_alert() {
 fn quorum_loss_reports_member_counts() {
     let mut status = healthy();
     status.leader = None;
-    status.members[1].state = "unreachable".to_owned();
-    status.members[2].state = "unreachable".to_owned();
+    for member in &mut status.members[1..] {
+        (member.state, member.rtt_us) = ("unreachable".to_owned(), None);
+    }
     let alerts = active_alerts(&status);
-    assert_eq!(alerts[0].title, "No quorum: 1 of 3 members healthy");
-    assert_eq!(alerts[1].title, "b and c are unreachable");
-    assert_eq!(alerts[1].fix, "tenure doctor --connect b.example:7001");
+    assert_eq!(alerts[0].title, "No quorum: 1 of 3 members reachable");
+    assert_eq!(alerts[1].title, "b is unreachable");
+    assert_eq!(alerts[2].node, "c");
+    assert_eq!(alerts[1].fix, "tenure --connect a:1 member list");
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Formatting of durations, counts, lists and shell arguments for operators.
 
+use crate::base::escape::escape;
+
 const SECOND: u64 = 1_000;
 const MINUTE: u64 = 60 * SECOND;
 const HOUR: u64 = 60 * MINUTE;
@@ -33,9 +35,14 @@ pub(super) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Formats the number of healthy members out of the total.
-pub(super) fn healthy_members(healthy: usize, total: usize) -> String {
-    format!("{healthy} of {total} members healthy")
+/// Formats the number of members that respond out of the total.
+pub(super) fn responding_members(responding: usize, total: usize) -> String {
+    format!("{responding} of {total} members reachable")
+}
+
+/// Formats a name as an argument of the `tenure` command, which unescapes it.
+pub(super) fn name_argument(name: &str) -> String {
+    shell_quote(&escape(name.as_bytes()))
 }
 
 /// Quotes a shell argument if needed, so that a name cannot inject into a suggested command.
@@ -65,5 +72,6 @@ mod tests {
         assert_eq!(shell_quote("x;reboot"), "'x;reboot'");
         assert_eq!(shell_quote("it's"), r"'it'\''s'");
         assert_eq!(shell_quote(""), "''");
+        assert_eq!([name_argument("a"), name_argument(r"-a\b")], ["a", r"'\x2da\\b'"]);
     }
 }

@@ -1,6 +1,7 @@
 //! Prometheus metrics. Durations are in seconds, and counter names end in `_total`. Labels have low
 //! cardinality: gates, groups, nodes, reasons and states, but never lock names.
 
+use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 
 use prometheus_client::collector::Collector;
@@ -9,12 +10,12 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
 use super::alerts::RULES;
-use super::reported::ReportedNode;
+use super::reported::{ReportedNode, ReportedStatus};
 use super::status;
 use super::view::StatusView;
 use crate::base::histogram::DurationSummary;
 use crate::node::shards::{GroupStatus, ReplicaStatus};
-use crate::node::{Node, NodeCallbackError, NodeMetrics};
+use crate::node::{Node, NodeCallbackError, NodeMetrics, RaftMetrics};
 
 /// The samples of one metric, each with its labels.
 type Series<T> = Vec<(Vec<(&'static str, String)>, T)>;
@@ -23,7 +24,7 @@ type Series<T> = Vec<(Vec<(&'static str, String)>, T)>;
 enum MetricValues {
     Gauge(Series<f64>),
     Counter(Series<u64>),
-    Histogram(DurationSummary),
+    Histogram(Series<DurationSummary>),
 }
 
 /// Metrics in output order: name without the `tenure_` prefix, help text and values.
@@ -36,7 +37,7 @@ impl MetricTable {
     }
 
     fn gauge(&mut self, name: &'static str, help: &'static str, value: Option<f64>) {
-        self.gauges(name, help, value.into_iter().map(|value| (Vec::new(), value)).collect());
+        self.gauges(name, help, unlabeled(value));
     }
 
     /// Adds a counter. The encoder appends `_total` to its name.
@@ -50,8 +51,21 @@ impl MetricTable {
         help: &'static str,
         times: Option<DurationSummary>,
     ) {
-        self.0.extend(times.map(|times| (name, help, MetricValues::Histogram(times))));
+        self.histograms(name, help, unlabeled(times));
     }
+
+    fn histograms(&mut self, name: &'static str, help: &'static str, all: Series<DurationSummary>) {
+        self.0.push((name, help, MetricValues::Histogram(all)));
+    }
+}
+
+fn unlabeled<T>(value: Option<T>) -> Series<T> {
+    value.into_iter().map(|value| (Vec::new(), value)).collect()
+}
+
+/// Returns one sample for each entry of `values`, with the entry's key as the value of `label`.
+fn labeled<T>(label: &'static str, values: impl IntoIterator<Item = (String, T)>) -> Series<T> {
+    values.into_iter().map(|(key, value)| (vec![(label, key)], value)).collect()
 }
 
 impl Collector for MetricTable {
@@ -60,6 +74,7 @@ impl Collector for MetricTable {
             let kind = match values {
                 MetricValues::Gauge(series) if series.is_empty() => continue,
                 MetricValues::Counter(series) if series.is_empty() => continue,
+                MetricValues::Histogram(series) if series.is_empty() => continue,
                 MetricValues::Gauge(_) => MetricType::Gauge,
                 MetricValues::Counter(_) => MetricType::Counter,
                 MetricValues::Histogram(_) => MetricType::Histogram,
@@ -84,10 +99,14 @@ impl Collector for MetricTable {
                         }
                     }
                 }
-                MetricValues::Histogram(times) => {
-                    let count = times.buckets.iter().map(|(_, count)| count).sum();
-                    let buckets = &times.buckets;
-                    metric.encode_histogram::<NoLabelSet>(times.sum_s, count, buckets, None)?;
+                MetricValues::Histogram(series) => {
+                    for (labels, times) in series {
+                        if labels.is_empty() {
+                            histogram(&mut metric, times)?;
+                        } else {
+                            histogram(&mut metric.encode_family(labels)?, times)?;
+                        }
+                    }
                 }
             }
         }
@@ -97,6 +116,10 @@ impl Collector for MetricTable {
 
 fn counter(encoder: &mut MetricEncoder<'_>, value: u64) -> fmt::Result {
     encoder.encode_counter::<NoLabelSet, u64, f64>(&value, None)
+}
+
+fn histogram(encoder: &mut MetricEncoder<'_>, times: &DurationSummary) -> fmt::Result {
+    encoder.encode_histogram::<NoLabelSet>(times.sum_s, times.count(), &times.buckets, None)
 }
 
 /// Returns this process's metrics, in OpenMetrics 1.0 format if `open_metrics` is set and in
@@ -111,8 +134,9 @@ pub fn metrics(node: &Node, open_metrics: bool) -> String {
 }
 
 fn encode(table: MetricTable) -> String {
-    let (mut registry, mut encoded) = (Registry::with_prefix("tenure"), String::new());
-    registry.register_collector(Box::new(table));
+    let (mut registry, mut encoded) = (Registry::default(), String::new());
+    registry.register_collector(Box::new(process_table()));
+    registry.sub_registry_with_prefix("tenure").register_collector(Box::new(table));
     // Writing to a string cannot fail.
     let _ = text::encode(&mut encoded, &registry);
     encoded
@@ -150,27 +174,14 @@ fn table(report: &ReportedNode, cluster: &StatusView, node_metrics: NodeMetrics)
     add_gate_metrics(&mut table, report);
     add_group_metrics(&mut table, cluster);
     add_replica_metrics(&mut table, cluster);
-    let raft = status.cluster.as_ref();
-    let member = raft.filter(|cluster| cluster.role != "client");
-    table.gauge(
-        "raft_has_leader",
-        "1 if this process knows a leader that can reach a quorum.",
-        raft.map(|cluster| flag(cluster.leader.is_some())),
-    );
-    table.counters(
-        "raft_leader_changes",
-        "Number of leader changes seen by this member.",
-        member.iter().map(|cluster| (Vec::new(), cluster.leader_changes)).collect(),
-    );
-    let behind = cluster
-        .members
-        .iter()
-        .filter_map(|member| Some((vec![("member", member.name.clone())], member.behind? as f64)));
-    table.gauges(
-        "raft_member_behind_entries",
-        "Replication lag of a member, in log entries.",
-        behind.collect(),
-    );
+    add_cluster_metrics(&mut table, status, cluster);
+    add_connection_metrics(&mut table, status, &node_metrics);
+    if let Some(raft) = node_metrics.raft {
+        add_raft_metrics(&mut table, raft);
+    }
+    add_alert_metrics(&mut table, cluster);
+    let version = labeled("version", [(status.version.clone(), 1.0)]);
+    table.gauges("build_info", "Always 1. The label is the library version.", version);
     table.histogram("fsync_seconds", "Latency of write-ahead log fsync calls.", node_metrics.syncs);
     let counts = &cluster.counts;
     let number = |count: Option<u64>| count.map(|count| count as f64);
@@ -196,28 +207,159 @@ fn table(report: &ReportedNode, cluster: &StatusView, node_metrics: NodeMetrics)
         "Delay between the scheduled time and the start of a run in this process.",
         node_metrics.start_lags,
     );
-    let net = raft.and_then(|cluster| cluster.net.as_ref());
-    table.gauge(
-        "certificate_expiry_seconds",
-        "Time until this process's certificate expires.",
-        net.and_then(|net| net.certificate_expires_s).map(|remaining| remaining as f64),
-    );
     let mut options: Vec<&str> =
         status.unsafe_options.iter().map(|option| option_name(option)).collect();
     options.sort_unstable();
     options.dedup();
     let options = options.into_iter().map(|name| (vec![("name", name.to_owned())], 1.0));
     table.gauges("unsafe_option", "1 for each unsafe option that is enabled.", options.collect());
-    let alerts = RULES.iter().map(|rule| {
+    table
+}
+
+/// Returns the process metrics that Prometheus client libraries export under these names.
+fn process_table() -> MetricTable {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let bytes = |field: &str| {
+        let value = status.lines().find_map(|line| line.strip_prefix(field))?;
+        Some(value.trim().strip_suffix(" kB")?.parse::<f64>().ok()? * 1024.0)
+    };
+    let mut table = MetricTable::default();
+    table.gauge("process_resident_memory_bytes", "Resident memory size.", bytes("VmRSS:"));
+    table.gauge("process_virtual_memory_bytes", "Virtual memory size.", bytes("VmSize:"));
+    table
+}
+
+fn add_alert_metrics(table: &mut MetricTable, cluster: &StatusView) {
+    let by_rule = RULES.iter().map(|rule| {
         let active = cluster.alerts.iter().filter(|alert| alert.id == rule.id).count();
-        (vec![("id", rule.id.to_owned())], active as f64)
+        (rule.id.to_owned(), active as f64)
     });
     table.gauges(
         "alerts",
         "Number of active alerts, by ID. See docs/operations.md.",
-        alerts.collect(),
+        labeled("id", by_rule),
     );
-    table
+    let mut active = BTreeMap::new();
+    for alert in &cluster.alerts {
+        let labels = [("id", alert.id), ("node", &alert.node), ("subject", &alert.subject)];
+        active.insert(labels.map(|(name, value)| (name, value.to_owned())).to_vec(), 1.0);
+    }
+    table.gauges(
+        "alert_active",
+        "1 for each active alert, with the affected node and gate, group, schedule or migration.",
+        active.into_iter().collect(),
+    );
+}
+
+fn add_cluster_metrics(table: &mut MetricTable, status: &ReportedStatus, cluster: &StatusView) {
+    let own = status.cluster.as_ref();
+    let member = own.filter(|own| own.role != "client");
+    table.gauge(
+        "raft_has_leader",
+        "1 if this process knows a leader that can reach a quorum.",
+        // A client receives no heartbeats, so only the status query tells it about the leader.
+        own.map(|_| flag(member.map_or(&cluster.leader, |member| &member.leader).is_some())),
+    );
+    table.gauge(
+        "raft_is_leader",
+        "1 if this member is the leader and can reach a quorum.",
+        member.map(|member| flag(member.role == "leader")),
+    );
+    table.gauge("raft_term", "Current Raft term.", member.map(|member| member.term as f64));
+    table.counters(
+        "raft_leader_changes",
+        "Number of leader changes seen by this member.",
+        unlabeled(member.map(|member| member.leader_changes)),
+    );
+    let behind = cluster.members.iter().filter_map(|m| Some((m.name.clone(), m.behind? as f64)));
+    table.gauges(
+        "raft_member_behind_entries",
+        "Replication lag of a member, in log entries.",
+        labeled("member", behind),
+    );
+    table.gauge(
+        "sessions",
+        "Number of sessions in the ledger.",
+        // A client knows only its own sessions.
+        (status.engine != "client").then_some(status.sessions as f64),
+    );
+}
+
+fn add_raft_metrics(table: &mut MetricTable, raft: RaftMetrics) {
+    let gauges = [
+        ("raft_commit_index", "Index of the last committed entry.", raft.commit_index),
+        ("raft_applied_index", "Index of the last applied entry.", raft.applied_index),
+        ("raft_log_entries", "Number of entries in the log.", Some(raft.log_entries)),
+        ("raft_log_size_bytes", "Total size of the entries in the log.", Some(raft.log_bytes)),
+        ("raft_snapshot_size_bytes", "Size of the latest snapshot.", Some(raft.snapshot_bytes)),
+        (
+            "raft_proposals_pending",
+            "Number of operations that are queued or waiting to be committed.",
+            Some(raft.proposals.pending),
+        ),
+    ];
+    for (name, help, value) in gauges {
+        table.gauge(name, help, value.map(|value| value as f64));
+    }
+    table.counters(
+        "raft_proposals",
+        "Number of operations that this member has queued for the log.",
+        unlabeled(Some(raft.proposals.submitted)),
+    );
+    table.counters(
+        "raft_proposals_failed",
+        "Number of operations that timed out, were lost in an election or found the queue full.",
+        unlabeled(Some(raft.proposals.failed)),
+    );
+    table.histograms(
+        "raft_peer_round_trip_seconds",
+        "Round-trip time of this member's heartbeats and pre-votes.",
+        labeled("peer", raft.round_trips),
+    );
+    table.histogram(
+        "raft_turn_seconds",
+        "Time for which the Raft thread works between waking up and becoming idle again.",
+        Some(raft.turns),
+    );
+}
+
+fn add_connection_metrics(table: &mut MetricTable, status: &ReportedStatus, node: &NodeMetrics) {
+    let Some(net) = status.cluster.as_ref().and_then(|cluster| cluster.net.as_ref()) else {
+        return;
+    };
+    table.gauge(
+        "connections",
+        "Number of open connections to members and clients.",
+        Some(net.connections as f64),
+    );
+    table.counters(
+        "connections_rejected",
+        "Number of rejected connections and peer messages.",
+        labeled("reason", net.rejected.iter().map(|(reason, n)| (snake_case(reason), *n))),
+    );
+    let operations = node.rejected_operations.iter();
+    table.counters(
+        "client_operations_rejected",
+        "Number of client operations that this member has answered with an error.",
+        labeled("reason", operations.map(|(status, n)| (status.to_lowercase(), *n))),
+    );
+    table.gauge(
+        "certificate_expiry_seconds",
+        "Time until this process's certificate expires.",
+        net.certificate_expires_s.map(|remaining| remaining as f64),
+    );
+}
+
+/// Converts a name such as `WrongNode` to `wrong_node`.
+fn snake_case(name: &str) -> String {
+    let mut converted = String::new();
+    for letter in name.chars() {
+        if letter.is_ascii_uppercase() && !converted.is_empty() {
+            converted.push('_');
+        }
+        converted.push(letter.to_ascii_lowercase());
+    }
+    converted
 }
 
 fn add_gate_metrics(table: &mut MetricTable, report: &ReportedNode) {
@@ -286,6 +428,11 @@ fn add_group_metrics(table: &mut MetricTable, cluster: &StatusView) {
         each(|group| Some(group.epoch? as f64)),
     );
     table.gauges("group_size", "Target number of replicas.", each(|g| Some(g.size.into())));
+    table.gauges(
+        "group_in_sync_replicas",
+        "Number of replicas that are running and have the group's data.",
+        each(|group| Some(group.in_sync_count() as f64)),
+    );
     table.gauges(
         "group_min_in_sync",
         "Number of in-sync replicas required to acknowledge writes.",

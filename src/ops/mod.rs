@@ -9,6 +9,7 @@
 //! | `listener`, `access` | built-in HTTP server and access control |
 //! | `health`, `drain` | health probes and node drain |
 //! | `status` | process or cluster status, built from member reports |
+//! | `gates`, `summary` | the gate list and the health summary of a status |
 //! | `view` | JSON schema of the status |
 //! | `events` | cluster event history |
 //! | `alerts` | alert rules |
@@ -20,12 +21,14 @@ pub mod alerts;
 mod drain;
 pub mod events;
 mod format;
+mod gates;
 mod health;
 mod listener;
 pub mod metrics;
 mod page;
 mod reported;
 pub mod status;
+mod summary;
 pub mod view;
 
 pub use self::listener::open;

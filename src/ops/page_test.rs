@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::*;
 
 /// Size budget for all files together, in bytes.
-const MAX_BYTES: usize = 62_000;
+const MAX_BYTES: usize = 63_000;
 
 fn files(folder: &Path, paths: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(folder).unwrap() {

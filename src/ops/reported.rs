@@ -1,8 +1,12 @@
 //! Lenient deserialization of member reports. A member running another version may omit or add
 //! fields.
 
+use std::collections::BTreeMap;
+
 use serde::Deserialize;
 use serde_json::Value;
+
+use crate::node::{LedgerLease, ProcessInfo};
 
 /// See [`crate::node::NodeReport`].
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -15,6 +19,8 @@ pub(super) struct ReportedNode {
     pub ops_listen_error: Option<String>,
     pub hung_checks: Vec<String>,
     pub events: Vec<ReportedEvent>,
+    pub leases: Option<Vec<LedgerLease>>,
+    pub process: ProcessInfo,
 }
 
 /// See [`crate::node::RecentEvent`].
@@ -38,6 +44,7 @@ pub(super) struct ReportedStatus {
     pub engine: String,
     pub poisoned: String,
     pub unsafe_options: Vec<String>,
+    pub sessions: u64,
     pub skipped_entries: u64,
     pub gates: Vec<ReportedGate>,
     pub cluster: Option<ReportedCluster>,
@@ -74,7 +81,15 @@ pub(super) struct ReportedCluster {
     pub term: u64,
     pub leader_changes: u64,
     pub members: Vec<ReportedMember>,
+    pub log: ReportedLog,
     pub net: Option<ReportedNet>,
+}
+
+/// See [`crate::node::LogStatus`].
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct ReportedLog {
+    pub applied_end: u64,
 }
 
 /// See [`crate::node::Member`].
@@ -91,6 +106,9 @@ pub(super) struct ReportedMember {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct ReportedNet {
+    pub security: String,
+    pub connections: u64,
+    pub rejected: BTreeMap<String, u64>,
     pub certificate_expires_s: Option<i64>,
     pub reload_error: Option<String>,
 }

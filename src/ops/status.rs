@@ -7,20 +7,21 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::alerts::{self, AlertLevel, voter_counts};
 use super::events::{self, EventLine};
-use super::format::{count, format_duration, healthy_members};
-use super::reported::{ReportedGate, ReportedMember, ReportedNode};
+use super::format::{format_duration, shell_quote};
+use super::reported::{ReportedMember, ReportedNode};
 use super::view::{
-    CountsRow, GateRow, HealthRow, LockRow, MemberRow, MigrationRow, NextTicks, RunRow, SCHEMA,
-    ScheduleRow, ShardMap, StatusView,
+    CountsRow, GateRow, LockRow, MemberRow, MigrationRow, NextTicks, RunRow, SCHEMA, ScheduleRow,
+    ShardMap, StatusView,
 };
+use super::{alerts, gates, summary};
+use crate::base::Config;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::node::orchestrator::{RunScope, RunState};
 use crate::node::{
-    BusyLock, LedgerOverview, LockMode, MemberReportResult, MigrationOverview, Node, RouteOverview,
-    ScheduleOverview,
+    BusyLock, LedgerLease, LedgerOverview, LockMode, MemberReportResult, MigrationOverview, Node,
+    RouteOverview, ScheduleOverview,
 };
 
 /// Timeout for collecting member reports.
@@ -50,8 +51,8 @@ struct StatusHistory {
     /// For each member, the time of its last response in Unix milliseconds, and the gates that it
     /// had open at that time.
     last_seen: BTreeMap<String, (u64, Vec<GateRow>)>,
-    /// When each active alert first appeared, in Unix milliseconds, keyed by rule ID and subject.
-    since: BTreeMap<(&'static str, String), u64>,
+    /// When each active alert first appeared, in Unix milliseconds, by rule ID, node and subject.
+    since: BTreeMap<(&'static str, String, String), u64>,
 }
 
 /// Separate state for process status and cluster status.
@@ -78,7 +79,8 @@ pub fn locks(node: &Node, prefix: &str, limit: usize) -> Value {
     }
 }
 
-/// Like [`status`], but returns the typed view instead of JSON.
+/// Like [`status`], but returns the typed view instead of JSON. Every presentation of the status
+/// derives from this view: the page, the metrics, the system tables and the `tenure` command.
 pub fn view(node: &Node, whole_cluster: bool) -> Arc<StatusView> {
     let cache = node.attached::<StatusCache>();
     // Hold the lock while building, so that concurrent requests share one result.
@@ -89,19 +91,29 @@ pub fn view(node: &Node, whole_cluster: bool) -> Arc<StatusView> {
     {
         return status.clone();
     }
-    let status = Arc::new(build(node, whole_cluster, &mut history));
+    let status = Arc::new(build(node, whole_cluster.then_some(REPORT_TIMEOUT), &mut history));
     history.cached = Some((now_ms(), status.clone()));
     status
 }
 
-fn build(node: &Node, whole_cluster: bool, history: &mut StatusHistory) -> StatusView {
+/// Like [`view`] for the whole cluster, but bypasses the cache and waits up to `timeout` for the
+/// members to respond.
+pub fn view_with_timeout(node: &Node, timeout: Duration) -> Arc<StatusView> {
+    let cache = node.attached::<StatusCache>();
+    let mut history = lock(&cache.cluster);
+    Arc::new(build(node, Some(timeout), &mut history))
+}
+
+/// Builds a status. Queries the other members only if there is a `timeout` for their reports.
+fn build(node: &Node, timeout: Option<Duration>, history: &mut StatusHistory) -> StatusView {
     let report = node.report();
     let own = ReportedNode::parse(serde_json::to_value(&report).unwrap_or_default());
-    let queries_members = whole_cluster && own.status.cluster.is_some();
+    let queries_members = timeout.is_some() && own.status.cluster.is_some();
     // Fails if the node has stopped or this runs in a callback. The status is then local only.
-    let responses = if queries_members { node.member_reports(REPORT_TIMEOUT).ok() } else { None };
+    let responses = timeout.filter(|_| queries_members).and_then(|t| node.member_reports(t).ok());
     let mut status = from_reports(&own, responses.as_deref(), history);
-    status.whole_cluster = whole_cluster && (responses.is_some() || !queries_members);
+    status.whole_cluster = timeout.is_some() && (responses.is_some() || !queries_members);
+    status.command = command(node, &status);
     // A client has no local copy of the ledger and must query the cluster, which would block
     // without a quorum.
     if status.leader.is_some()
@@ -113,13 +125,26 @@ fn build(node: &Node, whole_cluster: bool, history: &mut StatusHistory) -> Statu
     status.alerts = alerts::active_alerts(&status);
     let before = std::mem::take(&mut history.since);
     for alert in &mut status.alerts {
-        let subject = (alert.id, alert.subject.clone());
+        let subject = (alert.id, alert.node.clone(), alert.subject.clone());
         let since = before.get(&subject).copied().unwrap_or(status.now_ms);
         alert.since = Some(since);
         history.since.insert(subject, since);
     }
-    status.health = health(&status);
+    status.health = summary::health(&status);
     status
+}
+
+/// Returns [`StatusView::command`].
+fn command(node: &Node, status: &StatusView) -> Option<String> {
+    let mut addresses = node.client_addresses().join(",");
+    if addresses.is_empty() {
+        addresses = node.config().get("connect").ok().filter(|set| !set.is_empty())?.to_owned();
+    }
+    let mut command = format!("tenure --connect {}", shell_quote(&addresses));
+    if Config::new().get("cluster_id").is_ok_and(|default| default != status.cluster_id) {
+        command += &format!(" --set cluster_id={}", shell_quote(&status.cluster_id));
+    }
+    Some(command)
 }
 
 /// Builds the member part of the status from member reports. `responses` is `None` if the other
@@ -166,17 +191,8 @@ fn from_reports(
             member.unreachable_ms = Some(own.now_ms.saturating_sub(*at_ms));
         }
     }
-    let mut gates = Vec::new();
-    for (name, (report, _)) in &reports {
-        let rows: Vec<GateRow> = report.status.gates.iter().map(|g| gate_row(name, g)).collect();
-        let open = rows.iter().filter(|gate| gate.is_open()).cloned().collect();
-        history.last_seen.insert(name.clone(), (own.now_ms, open));
-        gates.extend(rows);
-    }
-    history.last_seen.retain(|name, _| members.iter().any(|member| member.name == *name));
-    gates
-        .extend(members.iter().filter(|m| m.is_unreachable()).flat_map(|m| last_gates(m, history)));
-    remove_standbys(&mut gates);
+    let gates = gate_rows(own, &reports, &members, history);
+    let gates = gates::merge(gates, ledger_leases(&reports), leader.is_some());
     let levels = reports.values().filter_map(|(report, _)| report.status.ledger_level.clone());
     let oldest_release = levels.max_by_key(|(level, _)| *level);
     let is_single_member = members.len() == 1;
@@ -192,11 +208,49 @@ fn from_reports(
         engine: own.status.engine.clone(),
         now_ms: own.now_ms,
         leader,
+        term: reports.values().map(|(report, _)| term(report)).max().filter(|term| *term != 0),
+        tls: cluster.and_then(|c| c.net.as_ref()).is_some_and(|net| net.security == "tls"),
         members,
         gates,
         events: newest(events),
         ..StatusView::default()
     }
+}
+
+/// Returns the gates of the members and of this process, and records the open ones in `history`.
+fn gate_rows(
+    own: &ReportedNode,
+    reports: &BTreeMap<String, (ReportedNode, Option<u64>)>,
+    members: &[MemberRow],
+    history: &mut StatusHistory,
+) -> Vec<GateRow> {
+    let rows_of = |name: &str, report: &ReportedNode| -> Vec<GateRow> {
+        report.status.gates.iter().map(|gate| gates::reported_row(name, gate)).collect()
+    };
+    let is_client = own.status.engine == "client";
+    let mut rows = if is_client { rows_of(&own.status.node_id, own) } else { Vec::new() };
+    for (name, (report, _)) in reports {
+        let reported = rows_of(name, report);
+        let open = reported.iter().filter(|gate| gate.is_open()).cloned().collect();
+        history.last_seen.insert(name.clone(), (own.now_ms, open));
+        rows.extend(reported);
+    }
+    history.last_seen.retain(|name, _| members.iter().any(|member| member.name == *name));
+    for member in members.iter().filter(|member| !reports.contains_key(&member.name)) {
+        let Some((at_ms, open)) = history.last_seen.get(&member.name) else { continue };
+        let age_ms = own.now_ms.saturating_sub(*at_ms);
+        rows.extend(open.iter().map(|gate| gates::last_seen_row(gate, age_ms)));
+    }
+    rows
+}
+
+/// Returns the gate leases from the most recent copy of the ledger.
+fn ledger_leases(reports: &BTreeMap<String, (ReportedNode, Option<u64>)>) -> &[LedgerLease] {
+    let copies = reports.values().filter_map(|(report, _)| {
+        let applied_end = report.status.cluster.as_ref().map(|cluster| cluster.log.applied_end);
+        Some((applied_end, report.leases.as_deref()?))
+    });
+    copies.max_by_key(|(applied_end, _)| *applied_end).map_or(&[], |(_, leases)| leases)
 }
 
 /// Returns the most recent events, newest first.
@@ -268,6 +322,8 @@ fn members(
             if responses.is_some() {
                 row.behind = None;
             }
+            let is_own = |r: &&MemberReportResult| r.name == row.name || r.address == row.address;
+            row.error = responses.unwrap_or_default().iter().find(is_own).map(|r| r.error.clone());
             continue;
         };
         let status = &report.status;
@@ -286,66 +342,16 @@ fn members(
         row.poisoned = status.poisoned.clone();
         row.skipped_entries = status.skipped_entries;
         row.unsafe_options = status.unsafe_options.clone();
+        row.process = report.process.clone();
     }
     rows.sort_by(|a, b| a.name.cmp(&b.name));
     rows
 }
 
-fn gate_row(node: &str, gate: &ReportedGate) -> GateRow {
-    let min_remaining_ms = gate.recent_min_remaining_us.map(|us| us / 1_000);
-    let is_open = gate.phase == "open";
-    GateRow {
-        name: gate.name.clone(),
-        node: node.to_owned(),
-        phase: gate.phase.clone(),
-        reason: gate.reason.clone(),
-        epoch: gate.epoch,
-        remaining_ms: gate.remaining_ms,
-        ttl_ms: gate.ttl_ms,
-        in_flight: Some(gate.in_flight),
-        rejected_1h: Some(gate.rejected_1h),
-        rejected_recent: gate.rejected_recent,
-        passed_recent: gate.passed_recent,
-        min_remaining_ms,
-        mode: gate.mode.clone(),
-        renewal_late: is_open && min_remaining_ms.is_some_and(|lowest| lowest < gate.ttl_ms / 3),
-    }
-}
-
-/// Returns the gates that an unreachable member had open at its last response.
-fn last_gates(member: &MemberRow, history: &StatusHistory) -> Vec<GateRow> {
-    let unreachable_ms = member.unreachable_ms.unwrap_or(0);
-    let open = history.last_seen.get(&member.name).map_or(&[][..], |(_, open)| open);
-    let aged = |gate: &GateRow| {
-        let remaining_ms = gate.remaining_ms.saturating_sub(unreachable_ms);
-        GateRow {
-            phase: "unknown".to_owned(),
-            reason: Some(
-                if remaining_ms == 0 { "lease expired" } else { "unreachable" }.to_owned(),
-            ),
-            remaining_ms,
-            in_flight: None,
-            rejected_1h: None,
-            rejected_recent: 0,
-            passed_recent: 0,
-            min_remaining_ms: None,
-            renewal_late: false,
-            ..gate.clone()
-        }
-    };
-    open.iter().map(aged).collect()
-}
-
-/// Removes standby gates: those that are closed here and open on another server.
-fn remove_standbys(gates: &mut Vec<GateRow>) {
-    let served: Vec<String> =
-        gates.iter().filter(|g| g.phase != "closed").map(|g| g.name.clone()).collect();
-    gates.retain(|gate| gate.phase != "closed" || !served.contains(&gate.name));
-    gates.sort_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));
-}
-
 /// Adds counts, locks, schedules, hosts, groups, shards and events from the ledger.
 fn add_ledger(status: &mut StatusView, overview: LedgerOverview) {
+    status.ledger_known =
+        overview.waiting.is_some() && overview.orchestrator.is_some() && overview.routes.is_some();
     status.counts = CountsRow {
         locks: Some(overview.held),
         waiting: overview.waiting,
@@ -535,14 +541,16 @@ fn shard_map(routes: &RouteOverview, members: &[MemberRow]) -> ShardMap {
         });
         moving.extend(migrating.map(|(at, _)| (at, to)));
     }
-    let unreachable: Vec<&MemberRow> = members.iter().filter(|m| m.is_unreachable()).collect();
+    let replica_statuses = routes.statuses.iter().flat_map(|group| &group.replicas);
+    let down = replica_statuses.filter(|replica| !replica.alive).map(|replica| &replica.node);
+    let unreachable = members.iter().filter(|m| m.is_unreachable()).map(|member| &member.name);
     ShardMap {
         count: routes.shards,
         owner,
         replicas: replicas.collect(),
         copies: routes.groups.iter().map(|group| group.size).max().unwrap_or(0),
         moving,
-        lost: unreachable.into_iter().find_map(|member| index_of(&member.name)),
+        lost: down.chain(unreachable).find_map(index_of),
         groups: routes.owners.is_empty().then_some(columns),
         members: nodes,
     }
@@ -554,80 +562,6 @@ fn range_contains(range: &str, shard: &str) -> bool {
     match (first.parse::<u32>(), last.parse::<u32>(), shard.parse::<u32>()) {
         (Ok(first), Ok(last), Ok(shard)) => (first..=last).contains(&shard),
         _ => false,
-    }
-}
-
-/// Builds the human-readable health summary.
-fn health(status: &StatusView) -> HealthRow {
-    let (healthy, quorum, total) = voter_counts(status);
-    let has = |id: &str| status.alerts.iter().any(|alert| alert.id == id);
-    let open = status.gates.iter().filter(|gate| gate.is_open()).count();
-    let urgent = status.alerts.iter().filter(|alert| alert.level >= AlertLevel::Warning);
-    let row =
-        |level, headline: &str, text| HealthRow { level, headline: headline.to_owned(), text };
-    if has("no_quorum") {
-        let quorum_lost = status.whole_cluster && healthy < quorum;
-        let text = if quorum_lost {
-            format!(
-                "{}; a quorum requires {quorum}. Acknowledged data is safe.",
-                healthy_members(healthy, total)
-            )
-        } else {
-            "The cluster has no leader. Acknowledged data is safe.".to_owned()
-        };
-        let headline = match (quorum_lost, open) {
-            (false, _) => "No leader.",
-            (true, 0) => "No quorum. Gated writes have stopped.",
-            (true, _) => "No quorum. Gates close when their leases expire.",
-        };
-        return row(AlertLevel::Critical, headline, text);
-    }
-    let members = describe_members(status);
-    match urgent.count() {
-        0 if open == 0 && status.counts.locks.unwrap_or(0) == 0 => {
-            row(AlertLevel::Ok, "Ready. No locks or leases are held.", members)
-        }
-        0 => {
-            let gates = match open {
-                0 => String::new(),
-                1 => "1 gate is open. ".to_owned(),
-                open => format!("{open} gates are open. "),
-            };
-            row(AlertLevel::Ok, "Healthy.", format!("{gates}{members}"))
-        }
-        alerts => {
-            let outages =
-                ["writes_rejected", "node_poisoned", "group_no_primary", "group_below_min_in_sync"];
-            let rejecting = outages.into_iter().any(has);
-            let level = if rejecting { AlertLevel::Critical } else { AlertLevel::Warning };
-            let writes = if rejecting { "Rejecting writes." } else { "Serving writes." };
-            row(level, &format!("{writes} {}.", count(alerts as u64, "alert")), members)
-        }
-    }
-}
-
-fn describe_members(status: &StatusView) -> String {
-    let (healthy, quorum, total) = voter_counts(status);
-    match (status.engine.as_str(), &status.leader) {
-        ("memory", _) => "Standalone, in memory. State is lost when the process exits.".to_owned(),
-        ("durable", _) => "Standalone, on disk.".to_owned(),
-        ("lock_service", _) => "Locks are stored in an external lock service.".to_owned(),
-        (_, Some(leader)) if total == 1 => format!("{leader} is the only member."),
-        (_, Some(leader)) if !status.whole_cluster => format!("{leader} is the leader."),
-        (_, Some(leader)) if healthy <= quorum => {
-            format!(
-                "{leader} is the leader. {}; the next failure loses the quorum.",
-                healthy_members(healthy, total)
-            )
-        }
-        (_, Some(leader)) => {
-            let spare = count((healthy - quorum) as u64, "more failure");
-            format!(
-                "{leader} is the leader. {}; the cluster can tolerate {spare}.",
-                healthy_members(healthy, total)
-            )
-        }
-        (_, None) => String::new(),
     }
 }
 

@@ -41,7 +41,7 @@ fn build_status(responses: &[MemberReportResult], history: &mut StatusHistory) -
     let mut status = from_reports(&own, Some(responses), history);
     status.whole_cluster = true;
     status.alerts = alerts::active_alerts(&status);
-    status.health = health(&status);
+    status.health = summary::health(&status);
     status
 }
 
@@ -91,7 +91,7 @@ fn gate_of_unreachable_member_is_unknown() {
     assert_eq!(status.members[2].unreachable_ms, None, "c has never responded");
     assert_eq!((status.gates[0].node.as_str(), status.gates[0].phase.as_str()), ("a", "unknown"));
     assert_eq!(status.alerts[0].id, "no_quorum");
-    let text = "1 of 3 members healthy; a quorum requires 2. Acknowledged data is safe.";
+    let text = "1 of 3 members reachable; a quorum requires 2. Acknowledged data is safe.";
     assert_eq!(status.health.text, text);
 }
 

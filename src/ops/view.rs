@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::alerts::{Alert, AlertLevel};
-use crate::node::NodeCallbackError;
 use crate::node::catalog::CatalogHostRow;
 use crate::node::shards::GroupStatus;
+use crate::node::{NodeCallbackError, ProcessInfo};
 
 /// Schema version.
 pub const SCHEMA: u32 = 1;
@@ -35,6 +35,17 @@ pub struct StatusView {
     pub whole_cluster: bool,
     /// The Raft leader, if it can reach a quorum.
     pub leader: Option<String>,
+    /// The highest Raft term that a member has reported.
+    pub term: Option<u64>,
+    /// Whether the ledger was read. If not, `locks`, `schedules`, `hosts` and `migrations` are
+    /// empty because they are unknown, and `gates` may be incomplete. Reading the ledger requires a
+    /// quorum and, for a client, the `read` permission on all keys.
+    pub ledger_known: bool,
+    /// The `tenure` command with the options that connect it to this cluster. Null for a standalone
+    /// node, which the command cannot reach.
+    pub command: Option<String>,
+    /// Whether the cluster requires TLS, so that `command` also needs a client certificate.
+    pub tls: bool,
     /// Human-readable health summary.
     pub health: HealthRow,
     /// Ledger counts.
@@ -45,7 +56,8 @@ pub struct StatusView {
     pub alerts: Vec<Alert>,
     /// Cluster members.
     pub members: Vec<MemberRow>,
-    /// Gates, excluding closed gates that another server has open.
+    /// The gates of the members and of the responding process, and the gate leases that the ledger
+    /// records for other servers. Excludes standby gates, whose lease another server holds.
     pub gates: Vec<GateRow>,
     /// Locks, longest wait queue first.
     pub locks: Vec<LockRow>,
@@ -71,6 +83,11 @@ impl StatusView {
     /// Returns the groups that are known.
     pub fn known_groups(&self) -> impl Iterator<Item = &GroupStatus> {
         self.groups.iter().flatten()
+    }
+
+    /// Returns whether the responding process is a member or a client of a cluster.
+    pub fn is_cluster(&self) -> bool {
+        matches!(self.engine.as_str(), "raft" | "client")
     }
 }
 
@@ -111,6 +128,9 @@ pub struct MemberRow {
     pub role: String,
     /// `healthy`, `unreachable`, or `unknown` if the member was not queried.
     pub state: String,
+    /// Why the status query failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
     /// Round-trip time of the status query in microseconds, or 0 for the responding process.
     pub rtt_us: Option<u64>,
     /// Milliseconds since an unreachable member last responded.
@@ -146,6 +166,9 @@ pub struct MemberRow {
     pub skipped_entries: u64,
     /// Unsafe options that are enabled.
     pub unsafe_options: Vec<String>,
+    /// Arguments for the commands that alerts suggest.
+    #[serde(skip)]
+    pub process: ProcessInfo,
 }
 
 impl MemberRow {
@@ -160,23 +183,32 @@ impl MemberRow {
     }
 }
 
-/// A gate on one server.
+/// A gate on one server, or a gate lease that no server holds.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct GateRow {
     /// Name of the gate.
     pub name: String,
-    /// The server that owns the gate.
+    /// The server that owns the gate. Empty for a lease without a holder.
     pub node: String,
-    /// `open`, `draining`, `closed`, or `unknown` if the server is unreachable.
+    /// `open`, `draining`, `closed`, or `unknown` if the server is unreachable or is a client of
+    /// the cluster. Clients do not report their gates to other processes.
     pub phase: String,
-    /// Why the gate is not open.
+    /// What the ledger records: `held` by this server, `free`, or `unknown`.
+    pub lease: String,
+    /// Key of the lease, if the ledger records it.
+    pub lease_key: Option<String>,
+    /// The first 8 servers that are waiting for the lease, in queue order.
+    pub candidates: Vec<String>,
+    /// Severity of the gate's state. It is `ok` only if the gate is known to be open.
+    pub level: AlertLevel,
+    /// Why the gate is not open, or why its phase is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// Epoch of the current or most recent lease.
     pub epoch: u64,
-    /// Remaining lease time in milliseconds.
+    /// Remaining lease time in milliseconds, as of the last known renewal.
     pub remaining_ms: u64,
-    /// Lease TTL in milliseconds.
+    /// Lease TTL in milliseconds, or 0 if it is unknown.
     pub ttl_ms: u64,
     /// Writes in flight.
     pub in_flight: Option<u64>,
@@ -188,7 +220,7 @@ pub struct GateRow {
     pub passed_recent: u64,
     /// Minimum remaining lease time at renewal over the last one to two minutes, in milliseconds.
     pub min_remaining_ms: Option<u64>,
-    /// `block-write`, or the name of an unsafe mode.
+    /// `block-write`, or the name of an unsafe mode. Empty if unknown.
     pub mode: String,
     /// Whether a recent renewal arrived with less than a third of the TTL remaining.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -199,6 +231,16 @@ impl GateRow {
     /// Returns whether the server may write.
     pub fn is_open(&self) -> bool {
         self.phase == "open"
+    }
+
+    /// Returns whether this server is the one to write: it has the gate open or is draining it, or
+    /// its gate is not reported but it holds the lease.
+    pub(super) fn is_active(&self) -> bool {
+        match self.phase.as_str() {
+            "open" | "draining" => true,
+            "unknown" => self.lease == "held",
+            _ => false,
+        }
     }
 }
 
@@ -304,7 +346,7 @@ pub struct ShardMap {
     pub copies: u32,
     /// Maps each migrating column to its destination, as an index into `members`.
     pub moving: BTreeMap<usize, usize>,
-    /// Index into `members` of an unreachable node, if any.
+    /// Index into `members` of a node that is down or unreachable, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost: Option<usize>,
 }

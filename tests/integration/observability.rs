@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write;
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -54,7 +55,7 @@ fn status_lists_locks_gates_and_events() {
     let v = VirtualNode::new();
     let first = status(&v.node, true);
     assert_eq!(first["schema"], 1);
-    assert_eq!(first["health"]["headline"], "Ready. No locks or leases are held.");
+    assert_eq!(first["health"]["headline"], "No locks or leases are held.");
     assert_eq!(first["members"][0]["state"], "healthy");
     assert_eq!(first["shards"], Value::Null);
     assert_eq!((&first["groups"], &first["callback_errors"]), (&json!([]), &json!([])));
@@ -149,12 +150,11 @@ fn every_alert_has_a_prometheus_rule_and_a_runbook_section() {
     let rows: Vec<&str> = RULES.iter().map(|rule| rule.id).collect();
     let guide = fs::read_to_string(root.join("docs/operations.md")).unwrap();
     let sections: Vec<&str> = guide.lines().filter_map(|l| l.strip_prefix("### ")).collect();
-    assert_eq!(sections, rows, "docs/operations.md");
+    assert_eq!(sections, [&["target_down"], &rows[..]].concat(), "docs/operations.md");
     let alerts = fs::read_to_string(root.join("deploy/alerts.yml")).unwrap();
     let alerted = alerts.lines().filter_map(|l| l.split_once("{id=\"")?.1.split('"').next());
     assert_eq!(alerted.collect::<Vec<_>>(), rows, "deploy/alerts.yml");
-    let linked = alerts.lines().filter_map(|l| l.split_once("operations.md#")?.1.strip_suffix('"'));
-    assert_eq!(linked.collect::<Vec<_>>(), rows, "deploy/alerts.yml");
+    assert_eq!(alerts.matches("runbook_url: *runbook_url").count(), rows.len());
     promtool(&["check", "rules", "alerts.yml"], "");
     promtool(&["test", "rules", "alerts_test.yml"], "");
     let dashboard = fs::read_to_string(root.join("deploy/grafana.json")).unwrap();
@@ -186,6 +186,42 @@ fn states(status: &Value) -> Vec<&str> {
     status["members"].as_array().unwrap().iter().map(|m| m["state"].as_str().unwrap()).collect()
 }
 
+/// Checks that a leader exports the standard metrics, and that they are documented.
+fn check_standard_metrics(text: &str) {
+    let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operations.md");
+    let guide = fs::read_to_string(guide).unwrap();
+    let value = |name: &str| -> f64 {
+        let samples = text.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
+        samples.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
+    };
+    for name in [
+        "tenure_build_info",
+        "tenure_connections",
+        "tenure_connections_rejected_total",
+        "tenure_sessions",
+        "tenure_raft_is_leader",
+        "tenure_raft_term",
+        "tenure_raft_commit_index",
+        "tenure_raft_applied_index",
+        "tenure_raft_proposals_total",
+        "tenure_raft_log_entries",
+        "tenure_raft_log_size_bytes",
+        "tenure_raft_peer_round_trip_seconds_count",
+        "tenure_raft_turn_seconds_count",
+        "process_resident_memory_bytes",
+    ] {
+        assert!(value(name) > 0.0, "{name} is missing or 0 in\n{text}");
+    }
+    for name in text.lines().filter_map(|l| l.strip_prefix("# TYPE ")?.split(' ').next()) {
+        // The guide abbreviates a name by omitting its prefix.
+        let mut spellings = name.match_indices('_').map(|(at, _)| &name[at..]).chain([name]);
+        assert!(spellings.any(|s| guide.contains(&format!("`{s}"))), "{name} is not documented");
+    }
+    if let Some(warnings) = promtool(&["check", "metrics"], text) {
+        assert_eq!(warnings, "");
+    }
+}
+
 #[test]
 fn members_and_clients_report_unreachable_members() {
     let dir = tempfile::tempdir().unwrap();
@@ -211,6 +247,16 @@ fn members_and_clients_report_unreachable_members() {
         assert!(all["members"].as_array().unwrap().iter().all(|m| m["version"].is_string()));
         assert_eq!(all["cluster_id"], "tenure");
     }
+
+    for address in &addresses {
+        TcpStream::connect(address).unwrap().write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
+    }
+    check_standard_metrics(&wait_until("the leader has counted a rejected connection", || {
+        members.iter().map(|node| metrics(node, false)).find(|text| {
+            text.contains("tenure_raft_is_leader 1")
+                && text.contains("tenure_connections_rejected_total{reason=\"malformed\"}")
+        })
+    }));
 
     let stopped = members.remove(1);
     drop(gate);

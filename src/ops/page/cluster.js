@@ -37,22 +37,24 @@ export function alerts(items, now) {
       }</h2><p>${item.text}</p></div>${item.fix ? command(item.fix) : nothing}</li>`)}</ul>`;
 }
 
-/** Describes the remaining fault tolerance. Empty if a voter's state is unknown. */
-function faultTolerance(members) {
+/** Counts the healthy members. Without a leader, only their reachability is known. */
+function tally(members) {
+  const of = (name, rows = members) => rows.filter((m) => m.state === name).length;
+  const responding = members.filter((m) => m.rtt_us != null).length;
+  if (!responding) return "last known";
+  if (of("unknown")) return `${responding} of ${members.length} reachable`;
   const voters = members.filter((m) => m.role !== "learner");
-  if (voters.some((m) => m.state !== "healthy" && m.state !== "unreachable")) return "";
-  const up = voters.filter((m) => m.state === "healthy").length;
-  const spare = up - Math.floor(voters.length / 2) - 1;
-  if (spare < 0) return ", no quorum";
-  if (voters.length === 1) return "";
-  return `, tolerates ${plural(spare, "failure", "failures")}`;
+  const spare = of("healthy", voters) - Math.floor(voters.length / 2) - 1;
+  return `${of("healthy")} of ${members.length} healthy${spare < 0 ? ", no quorum"
+    : voters.length > 1 ? `, tolerates ${plural(spare, "failure", "failures")}` : ""}`;
 }
 
 function memberState(m) {
   if (m.state === "unreachable") {
     return state("critical", `unreachable ${m.unreachable_ms ? duration(m.unreachable_ms) : ""}`);
   }
-  if (m.state !== "healthy") return state("info", m.state ?? "unknown");
+  if (m.state === "lagging") return state("critical", m.state);
+  if (m.state !== "healthy") return state("info", m.rtt_us == null ? "unknown" : "reachable");
   if (m.rtt_us === 0) return state("ok", "this server");
   return state("ok", m.rtt_us ? `healthy, ${latency(m.rtt_us)}` : "healthy");
 }
@@ -76,11 +78,8 @@ const memberRow = (m) => html`<tr>
 
 export function members(all) {
   const rows = list(all);
-  const up = rows.filter((m) => m.state === "healthy").length;
-  const queried = rows.some((m) => m.state === "healthy" || m.state === "unreachable");
   const shown = rows.filter((m) => matches(m.name, m.address));
-  const note = queried ? `${up} of ${rows.length} healthy${faultTolerance(rows)}` : "last known";
-  return card("members", "Members", rows.length ? note : "", table({
+  return card("members", "Members", rows.length ? tally(rows) : "", table({
     all, shown, empty: "No known members.",
     head: html`<th>Member</th><th>State</th><th class="right">Lag</th>
       <th class="right mid">Fsync p99</th><th class="right mid">Certificate</th>`,

@@ -9,6 +9,8 @@ export const ui = {
   open: new Set(),
   /** Whether the lock list is expanded. */
   allLocks: false,
+  /** The `tenure` command with its connection options. Unset for a standalone node. */
+  tenure: null,
   /** The last command copied. */
   copied: "",
   /** When the page was paused, by `performance.now()`; `null` while live. */
@@ -64,3 +66,7 @@ export const command = (text) => html`<span class="command"><code>${text}</code>
   aria-label="Copy ${text}" @click=${(event) => copy(event, text)}>${
     ui.copied === text ? "copied" : "copy"
   }</button></span>`;
+
+/** A `tenure` command for this cluster. A standalone node has no address to connect to. */
+export const tenure = (args) => (ui.tenure ? command(`${ui.tenure} ${args}`)
+  : html`<p class="soft">The <code>tenure</code> command requires a cluster.</p>`);

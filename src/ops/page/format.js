@@ -48,7 +48,5 @@ export function quoted(name) {
   return `$'${name.replace(/[\p{Cc}\p{Cf}'\\]/gu, code)}'`;
 }
 
-/** Quotes a command's last argument, which the command must not mistake for an option. */
-export function positional(name) {
-  return name.startsWith("-") ? `-- ${quoted(name)}` : quoted(name);
-}
+/** Formats a name as an argument of the `tenure` command, which unescapes it. */
+export const nameArgument = (name) => quoted(name.replaceAll("\\", "\\\\").replace(/^-/, "\\x2d"));

@@ -10,13 +10,10 @@ const DATA = { empty: "no data", resyncing: "resyncing", unreported: "not report
 
 const position = (p) => `${p.epoch ?? "–"}:${p.offset ?? "–"}`;
 
-function replicaState(group, r) {
-  if (r.node && r.node === group.primary) return state("ok", "primary");
-  if (r.alive === false) return state("critical", "down");
-  if (r.in_sync === false) return state("warning", r.proven ? "learner" : "learner, unproven");
-  if (r.proven === false) return state("warning", "unproven");
-  return r.in_sync ? state("ok", "in sync") : state("info", "unknown");
-}
+const LEVELS = { primary: "ok", "in sync": "ok", down: "critical", unknown: "info" };
+
+const replicaState = ({ state: name }) =>
+  name ? state(LEVELS[name] ?? "warning", name) : state("info", "unknown");
 
 const groupCell = (g) => html`<td rowspan=${list(g.replicas).length}><b>${g.name}</b>
   ${g.primary ? nothing : state("critical", "no primary")}<span class="sub">${g.mode}${
@@ -29,15 +26,15 @@ const error = (e) => html`<span class="sub ${e.is_failing ? "critical" : ""}">${
 
 const replicaRow = (group, r, i) => html`<tr>${i ? nothing : groupCell(group)}
   <td><bdi>${r.node}</bdi> <bdi class="soft mid">${r.address}</bdi>${list(r.errors).map(error)}</td>
-  <td>${replicaState(group, r)}</td>
+  <td>${replicaState(r)}</td>
   <td class="right nowrap">${r.position ? position(r.position) : DATA[r.data] ?? "unknown"}</td>
   <td class="right nowrap">${duration(r.lag_ms)}</td>
   <td class="right nowrap mid">${count(r.lag_offset)}</td></tr>`;
 
 /** Renders the groups, if there may be any. `failure` is set while the status is stale. */
-export function groups({ groups: all, leader, counts }, failure) {
+export function groups({ groups: all, engine, counts }, failure) {
   const rows = list(all);
-  if (!rows.length && (all || leader)) return nothing;
+  if (!rows.length && (all || engine === "lock_service")) return nothing;
   const shown = rows.filter((g) => matches(g.name, ...list(g.replicas).map((r) => r.node)));
   const note = counts?.groups > rows.length ? `the least healthy of ${count(counts.groups)}` : "";
   return card("groups", "Replica groups", note, table({

@@ -3,43 +3,37 @@
 import { html, nothing } from "./lit-html/lit-html.js";
 import { repeat } from "./lit-html/directives/repeat.js";
 import { card, list, table } from "./card.js";
-import { change, command, detailRow, toggle, matches, expander, ui } from "./controls.js";
+import { change, command, detailRow, toggle, matches, expander, tenure, ui } from "./controls.js";
 import { lease, state } from "./graphics.js";
-import { count, plural, positional, duration } from "./format.js";
+import { count, plural, quoted, duration } from "./format.js";
 
-const PHASES = {
-  open: ["ok", "open"],
-  draining: ["busy", "draining"],
-  closed: ["critical", "closed"],
-  unknown: ["info", "unknown"],
-};
-
-/** Returns a gate's level and label. */
-function phase(gate, all) {
-  const elsewhere = all.some((g) => g !== gate && g.name === gate.name && g.phase === "open");
-  if (gate.phase === "closed" && elsewhere) return ["info", "standby"];
-  if (gate.phase === "open" && gate.renewal_late) return ["warning", "open, late"];
-  return PHASES[gate.phase] ?? ["info", gate.phase ?? "unknown"];
+/** Returns the label of a gate's state. */
+function phase(gate) {
+  if (gate.phase === "unknown" && gate.lease === "held") return "lease held";
+  return gate.renewal_late && gate.phase === "open" ? "open, late" : gate.phase ?? "unknown";
 }
 
-function gateRow(gate, all) {
-  const [level, word] = phase(gate, all);
+const sub = (text) => (text ? html`<span class="sub">${text}</span>` : nothing);
+
+function gateRow(gate) {
   const unsafe = gate.mode && gate.mode !== "block-write";
+  const candidates = list(gate.candidates).join(", ");
+  const isUnknown = gate.phase === "unknown";
   return html`<tr>
-    <td><b>${gate.name}</b>${unsafe
-      ? html`<span class="sub">${gate.mode}: not enforced</span>` : nothing}</td>
-    <td>${state(level, word)}</td><td><bdi>${gate.node ?? "–"}</bdi></td>
-    <td>${lease(gate.remaining_ms, gate.ttl_ms, level, gate.reason)}</td>
+    <td><b>${gate.name}</b>${sub(unsafe && `${gate.mode}: not enforced`)}</td>
+    <td>${state(gate.level, phase(gate))}${sub(isUnknown && gate.reason && `gate: ${gate.reason}`)}
+    </td><td><bdi>${gate.node || "–"}</bdi>${sub(candidates && `next: ${candidates}`)}</td>
+    <td>${lease(gate.remaining_ms, gate.ttl_ms, gate.level ?? "info",
+      isUnknown ? null : gate.reason)}</td>
     <td class="right wide nowrap ${gate.renewal_late ? "warning" : "soft"}">${
       duration(gate.min_remaining_ms)}</td>
     <td class="right mid">${count(gate.in_flight)}</td>
     <td class="right mid">${count(gate.rejected_1h)}</td>
-    <td class="right soft wide">${count(gate.epoch)}</td></tr>`;
+    <td class="right soft wide">${count(gate.epoch || null)}</td></tr>`;
 }
 
 export function gates(all) {
-  const rows = list(all);
-  const shown = rows.filter((g) => matches(g.name, g.node));
+  const shown = list(all).filter((g) => matches(g.name, g.node));
   return card("gates", "Gates", "write leases and their remaining time", table({
     all, shown,
     empty: html`No gates. Create one in your write path:
@@ -48,7 +42,7 @@ export function gates(all) {
       <th class="right wide" title="Minimum lease time left at renewal">Min. remaining</th>
       <th class="right mid">Writes in flight</th><th class="right mid">Rejected, 1 h</th>
       <th class="right wide">Epoch</th>`,
-    row: shown.map((gate) => gateRow(gate, rows)),
+    row: shown.map(gateRow),
   }));
 }
 
@@ -60,7 +54,7 @@ const waiter = ([name, metadata, ms], i) => html`<li><span class="num">${i + 1}<
 const lockDetails = (lock, waiters) => html`<div><h3>Wait queue</h3>${waiters.length
     ? html`<ol>${waiters.map(waiter)}</ol>` : html`<p class="soft">No waiters.</p>`}</div>
   <div><h3>Force-release from <bdi>${lock.holder ?? "its holder"}</bdi></h3>
-    ${command(`tenure locks release ${positional(String(lock.key))}`)}
+    ${tenure(`locks release ${quoted(String(lock.key))}`)}
     <p class="soft small">The holder is notified. Its later writes carry a stale token.</p></div>`;
 
 function lockRow(lock) {
@@ -87,10 +81,9 @@ export function locks(all, found, total) {
   const shown = ui.allLocks || ui.find ? rows : rows.slice(0, SHOWN);
   const rest = rows.length - shown.length;
   return card("locks", "Locks", "longest wait queue first", html`${table({
-    all: total == null && !known.size ? null : [...known.values()], shown,
-    unknown: "Lock state is unavailable without a quorum. Holders stop when their leases expire.",
-    empty: html`No locks are held. Try:
-      ${command("tenure lock nightly -- echo once in the cluster")}`,
+    all: !all && !known.size ? null : [...known.values()], shown,
+    unknown: "Unknown. Holders stop when their leases expire.",
+    empty: html`No locks are held. ${ui.tenure && tenure("lock example -- sleep 10")}`,
     head: html`<th>Lock</th><th>Holder</th><th class="mid">Lease</th><th class="right">Held for</th>
       <th class="right">Waiting</th><th class="right wide">Token</th>`,
     row: repeat(shown, (lock) => lock.key, lockRow),

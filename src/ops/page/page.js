@@ -98,17 +98,20 @@ function aged(status, age, down) {
     held_ms: plus(l.held_ms, age),
     waiters: l.waiters && list(l.waiters).map((w) => [w[0], w[1], plus(w[2], age)]),
   });
+  // If the server could not read the ledger, an empty list means unknown.
+  const known = (rows) => (status.ledger_known === false && !rows?.length ? null : rows);
   return {
     ...status,
+    schedules: known(status.schedules),
     now_ms: (status.now_ms ?? Date.now() - age) + age,
-    gates: each(status.gates, (g) => ({
+    gates: each(known(status.gates), (g) => ({
       remaining_ms: minus(g.remaining_ms, age),
-      ...(down && { phase: "unknown", in_flight: null, reason: "may have expired" }),
+      ...(down && { phase: "unknown", lease: "unknown", level: "info", in_flight: null }),
     })),
-    locks: each(status.locks, lock),
+    locks: each(known(status.locks), lock),
     found: each(status.found, lock),
     members: each(status.members, (m) =>
-      down ? { state: "unknown" } : { unreachable_ms: plus(m.unreachable_ms, age) }),
+      down ? { state: "unknown", rtt_us: null } : { unreachable_ms: plus(m.unreachable_ms, age) }),
     migrations: each(status.migrations, (m) => ({ for_ms: plus(m.for_ms, age) })),
   };
 }
@@ -171,10 +174,13 @@ const page = (s, failure) => html`<main class=${failure ? "stale" : ""}>
   ${groups(s, failure)}${gates(s.gates)}
   <div class="pair">${members(s.members)}${events(s.events, s.now_ms)}</div>
   ${locks(s.locks, s.found, s.counts?.locks)}${schedules(s.schedules, s.now_ms)}
-  ${shards(s.shards, s.migrations, s.members)}
+  ${shards(s)}
   <footer><span>Tenure ${s.version}</span>${token.value ? nothing
     : html`<a href="status?cluster">JSON</a>`}<a href="metrics">metrics</a>
-    <span>This page is read-only.</span></footer></main>`;
+    <span>This page is read-only.${s.tls ? html` Commands need a client certificate: set
+      <code>TENURE_CONFIG</code> to a file with its <code>node_id</code> and
+      <code>tls_*</code> settings.` : nothing}</span>
+</footer></main>`;
 
 const MARKS = { ok: "●", busy: "●", warning: "▲", critical: "■" };
 
@@ -192,6 +198,7 @@ function draw() {
   const failure = down || (server.error && age === null) ? outage(age) : null;
   const { status: last, found } = server;
   const status = last && aged({ ...last, found }, age, failure !== null);
+  ui.tenure = last?.command;
   const first = failure ?? { level: "info", headline: "Loading status.", text: "" };
   document.title = title(status, server.locked ? null : (failure ?? status?.health));
   render(html`${bar(server.locked ? null : status, failure !== null)}${server.locked ? login()

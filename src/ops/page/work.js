@@ -2,9 +2,9 @@
 
 import { html, nothing } from "./lit-html/lit-html.js";
 import { card, list, placeholder, table } from "./card.js";
-import { command, detailRow, toggle, matches, expander } from "./controls.js";
+import { command, detailRow, toggle, matches, expander, tenure } from "./controls.js";
 import { day, dayScale, runs, shardLegend, shardRow, shardScale, state } from "./graphics.js";
-import { count, positional, duration } from "./format.js";
+import { count, nameArgument, duration } from "./format.js";
 
 function scheduleState({ paused, run, error }) {
   if (paused) return state("paused", "paused");
@@ -26,8 +26,8 @@ const scheduleDetails = (s) => html`<div><h3>Tasks</h3><p>${s.tasks ?? "Unknown"
     s.scope ? `, on ${s.scope}` : ""}.${s.last ? ` Last duration: ${s.last}.` : ""}</p>${
     s.paused ? html`<p>Paused: ${s.paused}.</p>` : nothing}${
     s.error ? html`<p class="critical">Last run ${s.error}</p>` : nothing}</div>
-  <div><h3>${s.paused ? "Resume" : "Run now"}</h3>${command(
-    `tenure schedule ${s.paused ? "resume" : "run --wait"} ${positional(String(s.id))}`)}</div>`;
+  <div><h3>${s.paused ? "Resume" : "Run now"}</h3>${tenure(
+    `schedule ${s.paused ? "resume" : "run --wait"} ${nameArgument(String(s.id))}`)}</div>`;
 
 function scheduleRow(s, now) {
   const id = `schedule ${s.id}`;
@@ -90,11 +90,14 @@ function nodeRow(map, m, down) {
 }
 
 /** Renders the shard map, if any. Above 64 shards, each column is a group. */
-export function shards(map, migrations, all) {
+export function shards({ shards: map, migrations, members, groups: statuses }) {
   if (!map) return nothing;
   const names = Array.isArray(map.members) ? map.members : [];
   const columns = map.owner?.length;
-  const down = new Set(list(all).filter((m) => m.state === "unreachable").map((m) => m.name));
+  const down = new Set([
+    ...list(members).filter((m) => m.state === "unreachable").map((m) => m.name),
+    ...list(statuses).flatMap((g) => list(g.replicas)).filter((r) => !r.alive).map((r) => r.node),
+  ]);
   const groups = map.groups ? ` in ${columns} groups` : "";
   const copies = map.copies > 1 ? `, ${map.copies} replicas each` : "";
   const note = `${count(map.count ?? columns)}${groups} on ${names.length} nodes${copies}`;
@@ -103,6 +106,5 @@ export function shards(map, migrations, all) {
         shardScale(map.groups ?? map.owner.map((_, i) => i))}</td></tr></thead><tbody>${
         names.map((name, m) => nodeRow(map, m, down.has(name)))}</tbody></table>
       ${shardLegend(down.size > 0, Boolean(map.load))}${list(migrations).map(migrationRow)}`
-    : placeholder(map.owner
-      ? html`No shards yet. ${command("tenure shard define 16384")}` : "Unknown."));
+    : placeholder("Unknown."));
 }

@@ -1,7 +1,9 @@
-"""The status page of a real cluster with a migration in progress, while members are killed."""
+"""The status page of a real cluster, while members are killed and leases change hands."""
 
 from __future__ import annotations
 
+import os
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -9,12 +11,19 @@ import pytest
 import tenure
 from busycluster import SlowDatabase
 from cluster import Cluster, free_address
+from shell import COMMAND
 from statuspage import open_browser
-from waiting import wait_until
+from waiting import LIMIT, wait_until
 
 pytestmark = pytest.mark.suite("browser")
 
 HOSTILE = "<img src=x onerror=\"document.title='run'\">"
+
+
+def run(command: str) -> None:
+    """Runs a command that was copied from the page."""
+    path = f"{Path(COMMAND[0]).parent}:{os.environ['PATH']}"
+    subprocess.run(["bash", "-c", command], env={**os.environ, "PATH": path}, check=True)
 
 
 def test_headline_tracks_member_failures(tmp_path: Path) -> None:
@@ -28,18 +37,50 @@ def test_headline_tracks_member_failures(tmp_path: Path) -> None:
         grant = wait_until(lambda: host.try_acquire(HOSTILE, ttl=600))
         assert grant.held
         browser.get(f"http://{address}/")
-        browser.wait("#locks", HOSTILE)
+        browser.wait("#locks", HOSTILE.replace("'", r"\x27"))
         browser.wait("#shards h3", "Shard 0-7 migrating from g1 to g2")
         assert browser.execute_script("return document.images.length") == 0
         leader = cluster.leader()
         first = cluster.others(leader)[0]
         cluster.kill(first)
         browser.wait(".alerts h2", f"n{first} is unreachable")
-        browser.wait("h1", "Serving writes.")
+        browser.wait("h1", "Degraded.")
         cluster.kill(leader)
-        browser.wait("h1", "No quorum. Gated writes have stopped.")
-        browser.wait("#members", "1 of 3 healthy")
+        browser.wait("h1", "No quorum. Gates close when their leases expire.")
+        browser.wait("#members", "1 of 3 reachable")
+        browser.wait("#locks", "Unknown.")
+        browser.wait("#schedules", "Unknown.")
         assert browser.errors() == []
         # Without a quorum, the clients would use up their close timeouts.
         cluster.restart(leader)
-        browser.wait("h1", "Serving writes.")
+        browser.wait("h1", "Degraded.")
+
+
+def test_database_that_is_a_client_of_the_cluster(tmp_path: Path) -> None:
+    """A member's page shows the client's lease, and its commands work as shown."""
+    address = free_address()
+    with (
+        Cluster(tmp_path / "ledger", 1, ops_listen=address) as cluster,
+        tenure.connect(cluster.addresses, node_id="db-1", session_ttl=4 * LIMIT) as server,
+        open_browser(tmp_path / "profile") as browser,
+    ):
+        gate = server.gate("orders")
+        gate.hold("orders/primary", ttl=4 * LIMIT)
+        browser.get(f"http://{address}/")
+        browser.wait("#gates tbody", "lease held")
+        assert "db-1" in browser.text("#gates tbody")
+        assert "open" not in browser.text("#gates tbody")
+
+        gate.resign()
+        browser.wait("h1", "Rejecting writes.")
+        browser.wait(".alerts h2", "Gate orders has no lease holder")
+        browser.wait("#gates tbody", "no holder")
+        run(browser.text(".alerts .critical code"))
+
+        grant = server.try_acquire("-it's mine", ttl=4 * LIMIT)
+        browser.wait("#locks", "mine")
+        browser.find_element("css selector", "#locks .expander").click()
+        browser.wait("#locks .more code", "locks release")
+        run(browser.text("#locks .more code"))
+        wait_until(lambda: not grant.held, "the lock is released")
+        assert browser.errors() == []

@@ -224,7 +224,7 @@ def test_command_can_be_copied_and_its_row_collapsed(
     show(browser, server, "healthy")
     row = browser.find_element("css selector", "#locks .expander")
     row.click()
-    browser.wait("#locks .more code", "tenure locks release schema/orders")
+    browser.wait("#locks .more code", "tenure --connect 10.0.4.11:7001 locks release schema/orders")
     browser.find_element("css selector", "#locks .more .command button").click()
     browser.wait("#locks .more .command button", "copied")
     row.click()

@@ -66,7 +66,9 @@ def busy_cluster(root: Path) -> Iterator[tuple[str, Member]]:
         second = stack.enter_context(tenure.Node(**settings("db-2")))
         for node in (first, second):
             node.wait_ready(timeout=LIMIT)
-        for node, name in ((first, "orders/master"), (second, "billing/master")):
+        search = stack.enter_context(tenure.connect(list(addresses.values()), node_id="search-1"))
+        gates = {"orders/primary": first, "billing/primary": second, "search/primary": search}
+        for name, node in gates.items():
             stack.enter_context(node.gate(name)).hold(f"lease/{name}")
 
         stack.enter_context(first.acquire("schema/orders", metadata=b"ALTER orders ADD region"))

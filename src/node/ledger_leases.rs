@@ -1,0 +1,84 @@
+//! The gate leases in a node's copy of the ledger, for its report to operators.
+//!
+//! A database server is usually a client of the cluster, and clients are not asked for reports.
+//! The ledger is then the only source of information about its gates.
+
+use serde::{Deserialize, Serialize};
+
+use super::context::NodeContext;
+use super::switchover::read_gate_leases;
+use crate::base::Result;
+use crate::engine::{ClusterEngine, LedgerReader, LocalLedger};
+
+/// Maximum number of leases in a report.
+const LEASES_MAX: usize = 500;
+/// Maximum total size of their names and keys, so that the report fits in one RPC response.
+const NAME_BYTES_MAX: usize = 128 << 10;
+/// Maximum number of candidates listed per lease.
+const CANDIDATES_MAX: usize = 8;
+
+/// A gate lease as recorded in the ledger.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LedgerLease {
+    /// Name of the gate. For a lease issued by a granter, the ledger knows only the lease key,
+    /// which is used instead.
+    pub gate: String,
+    /// The lease key, in printable form.
+    pub lease_key: String,
+    /// Name of the holder, if any.
+    pub holder: Option<String>,
+    /// The holder's epoch, or 0 if the lease is free.
+    pub epoch: u64,
+    /// Time until the lease expires unless it has been renewed, in ms.
+    pub remaining_ms: u64,
+    /// The first 8 candidates, in queue order.
+    pub candidates: Vec<String>,
+}
+
+/// Returns up to 500 leases, those without a holder first. Returns `None` if the node has no copy
+/// of the ledger, or has stopped.
+pub(super) fn read(context: &NodeContext) -> Option<Vec<LedgerLease>> {
+    context.check().ok()?;
+    let age_ms = match context.engine.as_cluster() {
+        Some(ClusterEngine::Client(_)) => return None,
+        // The ledger clock stands still between entries, and thus during a quorum loss.
+        Some(ClusterEngine::Member(engine)) => engine.consensus().applied_age().as_millis() as u64,
+        None => 0,
+    };
+    let mut leases = read_all(&LocalLedger(&context.engine)).ok()?;
+    leases.sort_by_key(|lease| lease.holder.is_some());
+    leases.truncate(LEASES_MAX);
+    let mut bytes = 0;
+    leases.retain(|lease| {
+        bytes += lease.gate.len() + lease.lease_key.len();
+        bytes <= NAME_BYTES_MAX
+    });
+    for lease in &mut leases {
+        lease.remaining_ms = lease.remaining_ms.saturating_sub(age_ms);
+        lease.candidates.truncate(CANDIDATES_MAX);
+    }
+    Some(leases)
+}
+
+fn read_all(ledger: &LocalLedger<'_>) -> Result<Vec<LedgerLease>> {
+    let campaigned = read_gate_leases(ledger)?.into_iter().map(|lease| LedgerLease {
+        gate: lease.gate,
+        lease_key: lease.key.to_string(),
+        holder: lease.holder,
+        epoch: lease.epoch,
+        remaining_ms: lease.remaining_ms,
+        candidates: lease.candidates,
+    });
+    // A granter's record outlives the use of its lease, so an expired one is not an outage.
+    let issued = ledger.issued_leases(b"", LEASES_MAX)?.into_iter();
+    let issued = issued.filter(|lease| lease.remaining_ms != 0).map(|lease| LedgerLease {
+        gate: lease.lease_key.to_string(),
+        lease_key: lease.lease_key.to_string(),
+        holder: Some(lease.holder),
+        epoch: lease.epoch,
+        remaining_ms: lease.remaining_ms,
+        candidates: Vec::new(),
+    });
+    Ok(campaigned.chain(issued).collect())
+}

@@ -1,0 +1,143 @@
+//! Builds the gate list of a status from two sources.
+//!
+//! A process knows whether its own gates are open, but only the members and the responding process
+//! report that. The ledger knows who holds each lease, whatever the holder is, but not whether the
+//! holder has opened its gate. A row says only what one of the two sources supports.
+
+use super::alerts::AlertLevel;
+use super::reported::ReportedGate;
+use super::view::GateRow;
+use crate::node::LedgerLease;
+
+/// Converts a gate that `node` has reported.
+pub(super) fn reported_row(node: &str, gate: &ReportedGate) -> GateRow {
+    let min_remaining_ms = gate.recent_min_remaining_us.map(|us| us / 1_000);
+    let is_open = gate.phase == "open";
+    GateRow {
+        name: gate.name.clone(),
+        node: node.to_owned(),
+        phase: gate.phase.clone(),
+        lease: "unknown".to_owned(),
+        reason: gate.reason.clone(),
+        epoch: gate.epoch,
+        remaining_ms: gate.remaining_ms,
+        ttl_ms: gate.ttl_ms,
+        in_flight: Some(gate.in_flight),
+        rejected_1h: Some(gate.rejected_1h),
+        rejected_recent: gate.rejected_recent,
+        passed_recent: gate.passed_recent,
+        min_remaining_ms,
+        mode: gate.mode.clone(),
+        renewal_late: is_open && min_remaining_ms.is_some_and(|lowest| lowest < gate.ttl_ms / 3),
+        ..GateRow::default()
+    }
+}
+
+/// Returns the row for a gate that was open when its member last responded, `age_ms` ago.
+pub(super) fn last_seen_row(gate: &GateRow, age_ms: u64) -> GateRow {
+    GateRow {
+        name: gate.name.clone(),
+        node: gate.node.clone(),
+        phase: "unknown".to_owned(),
+        lease: "unknown".to_owned(),
+        reason: Some("unreachable".to_owned()),
+        epoch: gate.epoch,
+        remaining_ms: gate.remaining_ms.saturating_sub(age_ms),
+        ttl_ms: gate.ttl_ms,
+        mode: gate.mode.clone(),
+        ..GateRow::default()
+    }
+}
+
+/// Combines the gates of processes with the ledger's leases. Without a quorum, the leases may be
+/// out of date, so they only identify the last known holders.
+pub(super) fn merge(
+    mut gates: Vec<GateRow>,
+    leases: &[LedgerLease],
+    has_quorum: bool,
+) -> Vec<GateRow> {
+    for lease in leases {
+        if let Some(holder) = &lease.holder {
+            add_held_lease(&mut gates, lease, holder, has_quorum);
+        }
+    }
+    // The ledger supersedes what an unreachable member reported earlier.
+    gates.retain(|gate| {
+        gate.phase != "unknown"
+            || gate.lease_key.is_some()
+            || !leases.iter().any(|lease| lease.gate == gate.name)
+    });
+    remove_standbys(&mut gates);
+    for lease in leases.iter().filter(|lease| has_quorum && lease.holder.is_none()) {
+        add_free_lease(&mut gates, lease);
+    }
+    for gate in &mut gates {
+        gate.level = level(gate);
+    }
+    gates.sort_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));
+    gates
+}
+
+fn add_held_lease(gates: &mut Vec<GateRow>, lease: &LedgerLease, holder: &str, has_quorum: bool) {
+    // The names can differ: a session need not be named after its node, and the ledger does not
+    // know the gate's name if a granter issued the lease. Any two of the three identify the gate.
+    let is_same = |gate: &GateRow| {
+        let matches = [gate.name == lease.gate, gate.node == holder, gate.epoch == lease.epoch];
+        gate.lease_key.is_none() && matches.into_iter().filter(|is_equal| *is_equal).count() >= 2
+    };
+    let mut gate = match gates.iter().position(is_same) {
+        Some(at) => gates.swap_remove(at),
+        None => GateRow {
+            name: lease.gate.clone(),
+            node: holder.to_owned(),
+            phase: "unknown".to_owned(),
+            reason: Some(if has_quorum { "not reported" } else { "no quorum" }.to_owned()),
+            ..GateRow::default()
+        },
+    };
+    if gate.phase == "unknown" {
+        (gate.epoch, gate.remaining_ms) = (lease.epoch, lease.remaining_ms);
+    }
+    set_lease(&mut gate, lease, if has_quorum { "held" } else { "unknown" });
+    gates.push(gate);
+}
+
+fn add_free_lease(gates: &mut Vec<GateRow>, lease: &LedgerLease) {
+    let is_candidate = |gate: &GateRow| gate.name == lease.gate && gate.lease_key.is_none();
+    if !gates.iter().any(is_candidate) {
+        gates.push(GateRow {
+            name: lease.gate.clone(),
+            phase: "closed".to_owned(),
+            reason: Some("no holder".to_owned()),
+            ..GateRow::default()
+        });
+    }
+    // A gate that is open has acquired the lease since the ledger was read.
+    for gate in gates.iter_mut().filter(|gate| is_candidate(gate) && !gate.is_open()) {
+        set_lease(gate, lease, "free");
+    }
+}
+
+fn set_lease(gate: &mut GateRow, lease: &LedgerLease, state: &str) {
+    gate.lease = state.to_owned();
+    gate.lease_key = Some(lease.lease_key.clone());
+    gate.candidates.clone_from(&lease.candidates);
+}
+
+/// Removes standby gates: those that are closed because another server has the lease.
+fn remove_standbys(gates: &mut Vec<GateRow>) {
+    let active = gates.iter().filter(|gate| gate.is_active());
+    let active: Vec<String> = active.map(|gate| gate.name.clone()).collect();
+    gates.retain(|gate| {
+        gate.phase != "closed" || gate.lease_key.is_some() || !active.contains(&gate.name)
+    });
+}
+
+fn level(gate: &GateRow) -> AlertLevel {
+    match gate.phase.as_str() {
+        "open" if gate.renewal_late => AlertLevel::Warning,
+        "open" => AlertLevel::Ok,
+        "closed" => AlertLevel::Critical,
+        _ => AlertLevel::Info,
+    }
+}

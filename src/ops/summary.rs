@@ -1,0 +1,102 @@
+//! The health summary of a status. It claims that writes are served or rejected only if a gate, a
+//! lease or a group shows it.
+
+use super::alerts::{AlertLevel, voter_counts};
+use super::format::{count, responding_members};
+use super::view::{HealthRow, StatusView};
+
+/// The alerts that prove that writes are being rejected.
+const OUTAGES: [&str; 4] =
+    ["writes_rejected", "gate_no_holder", "group_no_primary", "group_below_min_in_sync"];
+
+/// Summarizes a status whose alerts have been evaluated.
+pub(super) fn health(status: &StatusView) -> HealthRow {
+    if status.is_cluster() && status.leader.is_none() {
+        return without_leader(status);
+    }
+    let (level, headline) = headline(status);
+    let is_unreadable = status.is_cluster() && status.whole_cluster && !status.ledger_known;
+    let unreadable = is_unreadable.then(|| {
+        "Cannot read the ledger; a client needs the read permission on all keys.".to_owned()
+    });
+    let sentences = unreadable.into_iter().chain(describe_gates(status));
+    let text = Vec::from_iter(sentences.chain([describe_members(status)])).join(" ");
+    HealthRow { level, headline, text }
+}
+
+fn without_leader(status: &StatusView) -> HealthRow {
+    let voters = voter_counts(status);
+    let (headline, text) = if status.whole_cluster && voters.responding == 0 {
+        let text = "The state of the cluster is unknown. Check this process's connection to it.";
+        ("No member is reachable.", text.to_owned())
+    } else if status.whole_cluster && voters.responding < voters.quorum {
+        let members = responding_members(voters.responding, voters.total);
+        (
+            "No quorum. Gates close when their leases expire.",
+            format!("{members}; a quorum requires {}. Acknowledged data is safe.", voters.quorum),
+        )
+    } else {
+        ("No leader.", "No leader is known. Acknowledged data is safe.".to_owned())
+    };
+    HealthRow { level: AlertLevel::Critical, headline: headline.to_owned(), text }
+}
+
+fn headline(status: &StatusView) -> (AlertLevel, String) {
+    let urgent = status.alerts.iter().filter(|alert| alert.level >= AlertLevel::Warning).count();
+    let alerts = count(urgent as u64, "alert");
+    let is_any_open = status.gates.iter().any(|gate| gate.is_open());
+    let (level, headline) = match urgent {
+        _ if status.alerts.iter().any(|alert| OUTAGES.contains(&alert.id)) => {
+            return (AlertLevel::Critical, format!("Rejecting writes. {alerts}."));
+        }
+        1.. if is_any_open => return (AlertLevel::Warning, format!("Serving writes. {alerts}.")),
+        1.. => return (AlertLevel::Warning, format!("Degraded. {alerts}.")),
+        0 if status.is_cluster() && !status.whole_cluster => {
+            (AlertLevel::Ok, "No alerts in this process.")
+        }
+        0 if status.is_cluster() && !status.ledger_known => (AlertLevel::Info, "Health unknown."),
+        0 if status.counts.locks == Some(0) && !status.gates.iter().any(|g| g.is_active()) => {
+            (AlertLevel::Ok, "No locks or leases are held.")
+        }
+        0 if !status.gates.iter().all(|gate| gate.is_open()) => (AlertLevel::Ok, "No alerts."),
+        0 => (AlertLevel::Ok, "Healthy."),
+    };
+    (level, headline.to_owned())
+}
+
+/// Returns a sentence that counts the gates in each state, if there are any gates.
+fn describe_gates(status: &StatusView) -> Option<String> {
+    let mut counts = Vec::new();
+    for (phase, is_held, label) in [
+        ("open", None, "open"),
+        ("draining", None, "draining"),
+        ("closed", None, "closed"),
+        ("unknown", Some(true), "with a lease holder that does not report its state"),
+        ("unknown", Some(false), "unknown"),
+    ] {
+        let gates = status.gates.iter().filter(|gate| gate.phase == phase);
+        let gates = gates.filter(|gate| is_held.is_none_or(|held| held == (gate.lease == "held")));
+        counts.extend(Some(gates.count()).filter(|n| *n != 0).map(|n| format!("{n} {label}")));
+    }
+    (!counts.is_empty()).then(|| format!("Gates: {}.", counts.join(", ")))
+}
+
+fn describe_members(status: &StatusView) -> String {
+    let voters = voter_counts(status);
+    let leader = status.leader.as_deref().unwrap_or_default();
+    match status.engine.as_str() {
+        "memory" => "Standalone, in memory. State is lost when the process exits.".to_owned(),
+        "durable" => "Standalone, on disk.".to_owned(),
+        "lock_service" => "Locks are stored in an external lock service.".to_owned(),
+        _ if status.members.len() == 1 => format!("{leader} is the only member."),
+        _ if !status.whole_cluster || voters.unknown != 0 => format!("{leader} is the leader."),
+        _ => {
+            let tolerance = match voters.healthy.saturating_sub(voters.quorum) {
+                0 => "the next failure loses the quorum".to_owned(),
+                n => format!("the cluster can tolerate {}", count(n as u64, "more failure")),
+            };
+            let (healthy, total) = (voters.healthy, voters.total);
+            format!("{leader} is the leader. {healthy} of {total} members healthy; {tolerance}.")
+        }
+    }
+}
