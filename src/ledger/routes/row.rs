@@ -51,6 +51,18 @@ pub enum NodeState {
     Decommissioned,
 }
 
+impl NodeState {
+    /// Returns the lowercase name of the state.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            NodeState::Active => "active",
+            NodeState::Evacuating => "evacuating",
+            NodeState::Decommissioning => "decommissioning",
+            NodeState::Decommissioned => "decommissioned",
+        }
+    }
+}
+
 /// Identifies the process that is registered under a node's name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
 pub struct ProcessIdentity {

@@ -159,7 +159,8 @@ fn field<T: DeserializeOwned>(object: &JsonObject, name: &str) -> Result<T> {
 }
 
 impl ShardPlan {
-    pub(crate) fn to_json(&self) -> Value {
+    /// Returns the plan as JSON. [`ShardCommand::from_json`] accepts each of its `commands`.
+    pub fn to_json(&self) -> Value {
         let changes: Vec<Value> = self.changes.iter().map(change_to_json).collect();
         json!({"rejections": self.rejections, "commands": changes, "notes": self.notes})
     }
@@ -182,7 +183,7 @@ fn change_to_json(change: &RouteCommand) -> Value {
 }
 
 /// Formats shards as `0-4095,5000`.
-pub(crate) fn format_ranges(ranges: &[ShardRange]) -> String {
+pub fn format_ranges(ranges: &[ShardRange]) -> String {
     let format = |range: &ShardRange| match range.first == range.last {
         true => range.first.to_string(),
         false => format!("{}-{}", range.first, range.last),
@@ -191,7 +192,10 @@ pub(crate) fn format_ranges(ranges: &[ShardRange]) -> String {
 }
 
 /// Parses shard ranges such as `0-4095,5000`, in any order. Returns them sorted and merged.
-pub(crate) fn parse_ranges(text: &str) -> Result<Vec<ShardRange>> {
+///
+/// # Errors
+/// [`crate::base::Status::InvalidArgument`] if a range is malformed, or if there is none.
+pub fn parse_ranges(text: &str) -> Result<Vec<ShardRange>> {
     let number = |part: &str| -> Result<u32> {
         let invalid = |_| Error::invalid("shards", format_args!("{part:?} is not a number"));
         part.trim().parse().map_err(invalid)

@@ -185,6 +185,15 @@ fn replica_status(
     }
 }
 
+/// One reason why a group, a node or a migration is blocked.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Explanation {
+    /// What is blocked, such as `group g1`.
+    pub subject: String,
+    /// The reason, for operators.
+    pub reason: String,
+}
+
 impl ShardsCore {
     /// Reads the reported positions of the groups that pass `filter`. Returns an empty page if the
     /// ledger is unavailable.
@@ -250,9 +259,12 @@ impl Shards {
         self.0.core.groups(|_| true)
     }
 
-    /// Returns (subject, explanation) pairs for what blocks the group or node `name` and the
-    /// migration `id`. Covers all subjects if `name` is empty and `id` is 0.
-    pub(super) fn explain(&self, name: &str, id: u64) -> Result<Vec<(String, String)>> {
+    /// Explains what blocks the group or node `name` and the migration `id`. Covers all subjects if
+    /// `name` is empty and `id` is 0.
+    ///
+    /// # Errors
+    /// The common errors.
+    pub fn explain(&self, name: &str, id: u64) -> Result<Vec<Explanation>> {
         let core = &self.0.core;
         let page = core.progress(|group| name.is_empty() && id == 0 || group.name == name)?;
         let progress: BTreeMap<u32, GroupProgress> =
@@ -266,7 +278,7 @@ impl Shards {
                 reasons
                     .push((format!("node {own}"), format!("cannot register: {}", error.message())));
             }
-            reasons
+            reasons.into_iter().map(|(subject, reason)| Explanation { subject, reason }).collect()
         })
     }
 

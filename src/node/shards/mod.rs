@@ -31,17 +31,17 @@ use std::time::Duration;
 
 use serde_json::json;
 
-pub use self::command::{ShardCommand, ShardPlan};
-pub(crate) use self::command::{format_ranges, parse_ranges};
-pub use self::groups::{GroupStatus, ReplicaStatus};
+pub use self::command::{ShardCommand, ShardPlan, format_ranges, parse_ranges};
+pub use self::groups::{Explanation, GroupStatus, ReplicaStatus};
 pub use self::host::{ReplicaHost, ShardHost};
 pub use self::reads::ReadTicket;
 pub use self::replica::Replica;
 pub use self::routing::{Redirect, RouteGroup, RouteRange, RouteReplica, Routing, ShardLocation};
+pub use self::views::{HostStatus, MigrationStatus, MigrationSubject, RangeStatus};
 pub use self::writes::{CopyPermit, WriteCallback};
 pub use crate::ledger::routes::{
-    CallbackError, GroupChange, GroupSpec, LogPosition, ReplicaPosition, ReplicationMode,
-    RouteCommand, ShardRange,
+    CallbackError, GroupChange, GroupSpec, LogPosition, MigrationStep, NodeState, ReplicaPosition,
+    ReplicationMode, RouteCommand, ShardRange,
 };
 pub use crate::shards::{
     CopyOutcome, CopyProgress, LoadWeights, NodeLoad, ReadDecision, ReadLevel, ShardCopy,
@@ -332,7 +332,7 @@ impl Shards {
     /// Returns a timeout error that explains what the operation is waiting for.
     fn timeout_error(&self, subject: &str, name: &str, id: u64) -> Result<Error> {
         let reasons = self.explain(name, id)?;
-        let reasons: Vec<String> = reasons.into_iter().map(|(_, reason)| reason).collect();
+        let reasons: Vec<String> = reasons.into_iter().map(|blocker| blocker.reason).collect();
         Ok(Error::new(
             Status::Timeout,
             format!("timed out waiting for {subject}: {}", reasons.join("; ")),
@@ -354,10 +354,7 @@ impl Shards {
                 self.plan(command.transpose()?)?.to_json()
             }
             "groups" => json!(self.groups()?),
-            "explain" => {
-                let reasons = self.explain(name, number)?.into_iter();
-                reasons.map(|(subject, why)| json!({"subject": subject, "reason": why})).collect()
-            }
+            "explain" => json!(self.explain(name, number)?),
             _ => self.0.core.with_state(|state| state.view().query(kind, number))??,
         };
         Ok(result.to_string())
