@@ -15,6 +15,7 @@ mod parser;
 pub mod settings;
 pub mod signals;
 pub mod time;
+mod wait;
 
 use std::ffi::OsString;
 

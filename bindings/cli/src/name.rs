@@ -3,12 +3,25 @@
 use std::ffi::OsString;
 use std::fmt;
 use std::os::unix::ffi::OsStrExt;
+use std::str::FromStr;
 
 use clap::builder::{OsStringValueParser, TypedValueParser, ValueParser, ValueParserFactory};
+use serde_json::Value;
 use tenure::base::escape::{escape, unescape};
+use tenure::base::ids::{NODE_ID_MAX, NodeId};
 use tenure::base::suggestions;
 
 use crate::error::{Error, Result};
+
+/// The fields of the library's reports that hold a name or a list of names.
+#[rustfmt::skip]
+const NAME_FIELDS: &[&str] = &[
+    "dropping", "from", "group", "groups", "id", "key", "name", "node", "primary", "primary_of",
+    "replaces", "replica", "schedule", "successor", "target", "to",
+];
+
+/// The fields that hold maps with keys of the user's choice, which may coincide with the above.
+const FREE_FORM_FIELDS: &[&str] = &["attributes", "labels", "requires"];
 
 /// The name of a lock, job, schedule or other object.
 ///
@@ -37,6 +50,14 @@ impl Name {
             .map_err(|_| Error::usage(format!("cannot use the name {self}: it is not UTF-8")))
     }
 
+    /// Returns the name as one word of a suggested shell command.
+    pub fn shell_word(&self) -> String {
+        // The escaped text contains no single quote.
+        let text = self.to_string();
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/:@,+=".contains(c);
+        if !text.is_empty() && text.chars().all(is_plain) { text } else { format!("'{text}'") }
+    }
+
     /// Returns `; did you mean "NAME"?` if one of `names` is similar, or else an empty string.
     pub fn did_you_mean(&self, names: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
         let names: Vec<String> = names.into_iter().map(|name| escape(name.as_ref())).collect();
@@ -63,5 +84,72 @@ impl ValueParserFactory for Name {
     fn value_parser() -> ValueParser {
         let parse = |text: OsString| unescape(text.as_bytes()).map(Name).map_err(Error::from);
         OsStringValueParser::new().try_map(parse).into()
+    }
+}
+
+/// The name of a node or a replica group, as an argument. It is escaped like a [`Name`].
+///
+/// It is never empty. In a shard command, an empty name would mean "no node", and so turn the
+/// replacement of a replica into its removal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Id(NodeId);
+
+impl Id {
+    /// Returns the unescaped text.
+    pub fn as_str(&self) -> &str {
+        self.0.as_str()
+    }
+}
+
+impl FromStr for Id {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Id> {
+        let name = Name(unescape(text.as_bytes())?);
+        NodeId::new(name.to_str()?).map(Id).map_err(|_| {
+            Error::usage(format!(
+                "expected 1 to {NODE_ID_MAX} printable ASCII characters without spaces"
+            ))
+        })
+    }
+}
+
+impl From<&Id> for String {
+    fn from(id: &Id) -> String {
+        id.as_str().to_owned()
+    }
+}
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        Name::new(self.as_str()).fmt(f)
+    }
+}
+
+impl serde::Serialize for Id {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+/// Converts one of the library's reports to JSON, and escapes the names in it.
+///
+/// # Errors
+/// If the report cannot be serialized.
+pub fn escaped_json(report: &impl serde::Serialize) -> Result<Value> {
+    let mut value = serde_json::to_value(report)?;
+    escape_names(&mut value, false);
+    Ok(value)
+}
+
+fn escape_names(value: &mut Value, is_name: bool) {
+    match value {
+        Value::String(text) if is_name => *text = escape(text.as_bytes()),
+        Value::Array(items) => items.iter_mut().for_each(|item| escape_names(item, is_name)),
+        Value::Object(fields) => fields
+            .iter_mut()
+            .filter(|(field, _)| !FREE_FORM_FIELDS.contains(&field.as_str()))
+            .for_each(|(field, item)| escape_names(item, NAME_FIELDS.contains(&field.as_str()))),
+        _ => {}
     }
 }

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import threading
 import urllib.request
+from datetime import datetime
 
 import pytest
 
@@ -234,7 +235,7 @@ def test_dev_node_starts_and_cleans_up(tmp_path):
 
 
 def test_schedule_is_shown_as_plain_text(member):
-    """``schedules show`` prints no Python syntax, and names the node of each run."""
+    """``schedule show`` prints no JSON syntax, and names the node of each run."""
     node, address = member
     with node.orchestrator() as orch:
         finish = threading.Event()
@@ -254,6 +255,22 @@ def test_schedule_is_shown_as_plain_text(member):
         assert not re.search(r"[{'\[]", shown), shown
         heading, row = shown.splitlines()[-2:]
         assert row[heading.index("NODE") :].split()[0] == "a"
+
+
+def test_printed_schedule_id_can_be_pasted_back(member):
+    node, address = member
+    at = ["--connect", address, *LONG_TIMEOUTS]
+    with node.orchestrator() as orch:
+        orch.schedule("-a\\n", "flush", every=86400, scope="singleton")
+        (row,) = values(tenure_command("schedule", "list", "--json", *at).stdout)
+        assert tenure_command("schedule", "list", *at).stdout.splitlines()[1].startswith(row["id"])
+        (paused,) = values(
+            tenure_command("schedule", "pause", row["id"], "--for", "1h", "--json", *at).stdout
+        )
+        (shown,) = values(tenure_command("schedule", "show", row["id"], "--json", *at).stdout)
+        assert (shown["definition"]["id"], shown["paused"]["until"]) == (row["id"], paused["until"])
+        until = orch.get("-a\\n")["paused"]["until"]
+        assert until == datetime.fromisoformat(paused["until"])
 
 
 def test_client_status_counts_its_sessions_and_locks(cluster):

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import concurrent.futures
 import json
+import signal
 import sys
 
 import pytest
 
 from cluster import Cluster
 from dictdb import HALF, Database, primaries, two_groups
-from shell import COMMAND, tenure_command, values
+from shell import COMMAND, LONG_TIMEOUTS, start, tenure_command, values
 from waiting import LIMIT, wait_until
 
 pytestmark = pytest.mark.suite("integration")
@@ -152,6 +153,52 @@ def test_roll_stops_at_the_first_failure(db, run):
     assert rejected.returncode == 64
     assert "s2: it is evacuating" in rejected.stderr
     assert run("server", "restore", "s2").returncode == 0
+
+
+def test_interrupted_roll_names_the_evacuated_node(db, run, tmp_path):
+    wait_until(lambda: not any(g["problems"] for g in db["s1"].shards.groups()), "all are in sync")
+    script = f"cd {tmp_path}; touch {{node}}; until [ -e stop ]; do sleep 0.05; done"
+    at = ["--connect", db.addresses[0], *LONG_TIMEOUTS]
+    with start("server", "roll", *at, "--nodes", "s4", "sh", "-c", script) as rolling:
+        try:
+            wait_until((tmp_path / "s4").exists, "the command has started")
+            rolling.send_signal(signal.SIGTERM)
+            assert rolling.wait(LIMIT) == -signal.SIGTERM
+        finally:
+            (tmp_path / "stop").touch()
+        assert "s4 remains evacuated" in rolling.stderr.read()
+    assert run("server", "restore", "s4").returncode == 0
+
+
+def test_empty_name_does_not_turn_a_replacement_into_a_removal(run):
+    rejected = run("group", "add", "g1", "", "--replaces", "s2")
+    assert (rejected.returncode, rejected.stdout) == (64, "")
+
+
+def test_printed_names_can_be_pasted_back(tmp_path):
+    node, group = "-s\\1", "it's\\n"
+    with Cluster(tmp_path / "ledger", 1) as cluster, Database(cluster.addresses, [node]) as db:
+
+        def ok(*arguments):
+            result = tenure_command(*arguments, "--connect", cluster.addresses[0], *LONG_TIMEOUTS)
+            assert result.returncode == 0, result
+            return result.stdout
+
+        shards = db[node].shards
+        wait_until(shards.nodes, "the server is registered")
+        shards.execute(group=group, replicas=[node])
+        wait_until(lambda: shards.groups()[0]["primary"], "the group has a primary")
+        shown_group, shown_node, *_ = ok("shard", "list").splitlines()[1].split()
+        (listed,) = values(ok("shard", "list", "--json"))
+        assert (listed["nodes"][0]["name"], listed["nodes"][0]["groups"]) == (
+            shown_node,
+            [shown_group],
+        )
+        (status,) = values(ok("group", "status", shown_group, "--json"))
+        assert (status["name"], status["primary"]) == (shown_group, shown_node)
+        assert f"primary {shown_node}," in ok("group", "status", shown_group)
+        assert ok("server", "restore", shown_node) == f"{shown_node} is in service\n"
+        assert ok("group", "drop", shown_group) == f"dropped group {shown_group}\n"
 
 
 def test_sharding_is_set_up_from_the_cli(tmp_path):

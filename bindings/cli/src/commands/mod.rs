@@ -1,5 +1,9 @@
 //! The commands. The comment on each variant of [`Command`] is its help text.
 
+mod group;
+mod schedule;
+mod server;
+mod shard;
 mod version;
 
 use crate::context::Context;
@@ -16,6 +20,18 @@ pub enum Command {
     // Backup.
 
     // Replica groups, shards and schedules.
+    /// Show, create and change replica groups
+    #[command(subcommand)]
+    Group(group::Action),
+    /// Show and change shard placement
+    #[command(subcommand)]
+    Shard(shard::Action),
+    /// Take database servers out of service, and restart them
+    #[command(subcommand)]
+    Server(server::Action),
+    /// Inspect, pause and run schedules
+    #[command(subcommand)]
+    Schedule(schedule::Action),
 
     // Tools.
     /// Print version information
@@ -34,6 +50,10 @@ impl Command {
             // Backup.
 
             // Replica groups, shards and schedules.
+            Command::Group(action) => group::run(action, context),
+            Command::Shard(action) => shard::run(action, context),
+            Command::Server(action) => server::run(action, context),
+            Command::Schedule(action) => schedule::run(action, context),
 
             // Tools.
             Command::Version => version::run(context),

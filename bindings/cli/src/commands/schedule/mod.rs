@@ -1,0 +1,259 @@
+//! `tenure schedule`: inspects and controls the orchestrator's schedules.
+//!
+//! A *tick* is one scheduled time, and a *run* is one execution of a schedule's tasks.
+
+mod format;
+
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+use serde::Serialize;
+use serde_json::{Value, json};
+use tenure::ledger::schedules::{OrchQuery, OrchQueryResult, RunState, ScheduleInfo};
+use tenure::node::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
+
+use self::format::{Precision, ScheduleRow, definition_lines, report, timestamp};
+use crate::context::Context;
+use crate::error::{Error, Exit, Result};
+use crate::name::Name;
+use crate::output::Output;
+use crate::{signals, time, wait};
+
+/// Number of schedules per request.
+const PAGE_SIZE: u32 = 1_000;
+
+const SCHEDULE_COLUMNS: &[&str] = &["id", "fires", "tasks", "scope", "enabled", "paused", "next"];
+const RUN_COLUMNS: &[&str] =
+    &["run", "tick", "target", "state", "attempt", "node", "started", "ended", "reason"];
+
+#[derive(clap::Subcommand)]
+pub enum Action {
+    #[command(flatten)]
+    Schedule(ScheduleAction),
+}
+
+#[derive(clap::Subcommand)]
+pub enum ScheduleAction {
+    /// List the schedules and their next ticks
+    List,
+    /// Show a schedule's definition, pause state and active runs
+    Show {
+        /// Schedule ID
+        schedule: Name,
+    },
+    /// Stop starting new runs; active runs continue
+    Pause {
+        /// Schedule ID
+        schedule: Name,
+        /// Reason for the pause, shown to other operators
+        #[arg(long, value_name = "TEXT")]
+        note: Option<String>,
+        /// Resume automatically after this time [default: stay paused until resumed]
+        #[arg(long = "for", value_name = "SECONDS", value_parser = time::duration)]
+        duration: Option<Duration>,
+    },
+    /// Resume a paused schedule
+    Resume {
+        /// Schedule ID
+        schedule: Name,
+    },
+    /// Start a run now
+    Run(Run),
+    /// List recently finished runs, oldest first
+    History {
+        /// Schedule ID
+        schedule: Name,
+        /// Maximum number of runs
+        #[arg(short = 'n', value_name = "N", default_value = "20")]
+        count: u32,
+    },
+    /// Show a schedule's next ticks
+    Next {
+        /// Schedule ID
+        schedule: Name,
+        /// Number of ticks
+        #[arg(short = 'n', value_name = "N", default_value = "5")]
+        count: usize,
+    },
+    /// Reschedule the ticks that were processed while cluster time was ahead
+    ///
+    /// Ticks that already ran then will run again.
+    Reset {
+        /// Schedule ID
+        schedule: Name,
+    },
+}
+
+#[derive(clap::Args)]
+pub struct Run {
+    /// Schedule ID
+    schedule: Name,
+    /// Idempotency key: repeating the request does not start another run
+    #[arg(long)]
+    key: Option<Name>,
+    /// Target of an each_node or each_target schedule
+    #[arg(long)]
+    target: Option<Name>,
+    /// Run even outside the schedule's windows
+    #[arg(long)]
+    force: bool,
+    /// Parameters of this run
+    #[arg(long, value_name = "JSON")]
+    params: Option<String>,
+    /// Wait for the run to finish; exit status 1 unless it succeeds
+    #[arg(long)]
+    wait: bool,
+}
+
+pub fn run(action: Action, context: &Context) -> Result<Exit> {
+    match action {
+        Action::Schedule(action) => {
+            let client = context.connect()?;
+            let options = OrchestratorOptions { drive: false, ..OrchestratorOptions::default() };
+            execute(&action, &client.orchestrator(options)?, &context.out)
+        }
+    }
+}
+
+fn execute(action: &ScheduleAction, orchestrator: &Orchestrator, out: &Output) -> Result<Exit> {
+    match action {
+        ScheduleAction::List => list(orchestrator, out)?,
+        ScheduleAction::Show { schedule } => show(&find(schedule, orchestrator)?, out)?,
+        ScheduleAction::Pause { schedule, note, duration } => {
+            pause(schedule, note.as_deref().unwrap_or_default(), *duration, orchestrator, out)?;
+        }
+        ScheduleAction::Resume { schedule } => {
+            orchestrator.unpause(Some(schedule.to_str()?))?;
+            out.value(&json!({ "resumed": schedule }), format_args!("{schedule}: resumed"))?;
+        }
+        ScheduleAction::Run(args) => return start_run(args, orchestrator, out),
+        ScheduleAction::History { schedule, count } => {
+            history(schedule, *count, orchestrator, out)?;
+        }
+        ScheduleAction::Next { schedule, count } => {
+            let id = find(schedule, orchestrator)?.definition.id;
+            for tick_ms in orchestrator.next_fires(&id, None, *count)? {
+                let tick = timestamp(tick_ms, Precision::Milliseconds);
+                out.lines(&tick, &tick)?;
+            }
+        }
+        ScheduleAction::Reset { schedule } => {
+            orchestrator.reset(Some(schedule.to_str()?))?;
+            let text = format_args!("{schedule}: reset; upcoming ticks will run");
+            out.value(&json!({ "reset": schedule }), text)?;
+        }
+    }
+    Ok(Exit::SUCCESS)
+}
+
+fn all_schedules(orchestrator: &Orchestrator) -> Result<Vec<ScheduleInfo>> {
+    let mut schedules: Vec<ScheduleInfo> = Vec::new();
+    loop {
+        let after = schedules.last().map(|last| last.definition.id.clone()).unwrap_or_default();
+        match orchestrator.query(OrchQuery::Schedules { after, limit: PAGE_SIZE })? {
+            OrchQueryResult::Schedules(page) if !page.is_empty() => schedules.extend(page),
+            _ => return Ok(schedules),
+        }
+    }
+}
+
+fn find(id: &Name, orchestrator: &Orchestrator) -> Result<ScheduleInfo> {
+    match orchestrator.query(OrchQuery::Schedule(id.to_str()?.to_owned()))? {
+        OrchQueryResult::Schedule(schedule) => Ok(*schedule),
+        _ => Err(unknown_schedule(id, &all_schedules(orchestrator)?)),
+    }
+}
+
+fn unknown_schedule(id: &Name, known: &[ScheduleInfo]) -> Error {
+    let hint = id.did_you_mean(known.iter().map(|schedule| &schedule.definition.id));
+    Error::usage(format!("unknown schedule {id}{hint}"))
+}
+
+fn list(orchestrator: &Orchestrator, out: &Output) -> Result<()> {
+    let (schedules, now_ms) = (all_schedules(orchestrator)?, Timestamp::now().as_millisecond());
+    let row = |schedule| ScheduleRow::new(schedule, now_ms, Precision::of(out));
+    out.table(&Vec::from_iter(schedules.iter().map(row)), SCHEDULE_COLUMNS, "no schedules")
+}
+
+fn show(schedule: &ScheduleInfo, out: &Output) -> Result<()> {
+    let value = report(schedule, Precision::of(out))?;
+    out.lines(&value, definition_lines(&value["definition"]))?;
+    if out.is_json() {
+        return Ok(());
+    }
+    if let Some(pause) = &schedule.paused {
+        let until = timestamp(pause.until_ms, Precision::Seconds);
+        let note = if pause.note.is_empty() { "no note" } else { &pause.note };
+        out.text(format_args!("paused until {}: {note}", until.as_deref().unwrap_or("resumed")))?;
+    }
+    print_runs(&schedule.runs, "no active runs", out)
+}
+
+fn history(id: &Name, limit: u32, orchestrator: &Orchestrator, out: &Output) -> Result<()> {
+    match orchestrator.query(OrchQuery::History { schedule: id.to_str()?.to_owned(), limit })? {
+        OrchQueryResult::History(runs) => print_runs(&runs, "no finished runs", out),
+        _ => Err(unknown_schedule(id, &all_schedules(orchestrator)?)),
+    }
+}
+
+fn print_runs(runs: &[impl Serialize], empty: &str, out: &Output) -> Result<()> {
+    let rows: Result<Vec<Value>> = runs.iter().map(|run| report(run, Precision::of(out))).collect();
+    out.table(&rows?, RUN_COLUMNS, empty)
+}
+
+fn pause(
+    id: &Name,
+    note: &str,
+    duration: Option<Duration>,
+    orchestrator: &Orchestrator,
+    out: &Output,
+) -> Result<()> {
+    let until = duration.and_then(|duration| Timestamp::now().checked_add(duration).ok());
+    let until_ms = until.map_or(i64::MAX, Timestamp::as_millisecond);
+    orchestrator.pause(Some(id.to_str()?), note, until_ms)?;
+    let until = timestamp(until_ms, Precision::of(out));
+    let suffix = until.as_ref().map(|until| format!(" until {until}")).unwrap_or_default();
+    out.value(&json!({ "paused": id, "until": until }), format_args!("{id}: paused{suffix}"))
+}
+
+fn start_run(args: &Run, orchestrator: &Orchestrator, out: &Output) -> Result<Exit> {
+    let text = |name: &Option<Name>| name.as_ref().map_or(Ok(""), Name::to_str).map(str::to_owned);
+    let request = RunNow {
+        target: text(&args.target)?,
+        key: text(&args.key)?,
+        force: args.force,
+        tick_ms: None,
+        params: args.params.clone(),
+    };
+    let id = &args.schedule;
+    let run = orchestrator.run_now(id.to_str()?, &request)?;
+    out.value(&json!({ "schedule": id, "run": run }), format_args!("{id}: run {run}"))?;
+    if args.wait { wait_for_run(run, orchestrator, out) } else { Ok(Exit::SUCCESS) }
+}
+
+fn wait_for_run(run: u64, orchestrator: &Orchestrator, out: &Output) -> Result<Exit> {
+    let start = Instant::now();
+    loop {
+        let result = orchestrator.query(OrchQuery::Run(run))?;
+        match &result {
+            OrchQueryResult::ActiveRun(active) => {
+                let (state, seconds) = (active.state.as_str(), start.elapsed().as_secs());
+                out.progress(format_args!("tenure: run {run}: {state}, {seconds} s"));
+                signals::sleep(wait::POLL_INTERVAL)?;
+            }
+            OrchQueryResult::FinishedRun { record, .. } => {
+                let separator = if record.reason.is_empty() { "" } else { ": " };
+                let (state, reason) = (record.state.as_str(), &record.reason);
+                let value = report(&result, Precision::Milliseconds)?;
+                out.value(&value, format_args!("run {run}: {state}{separator}{reason}"))?;
+                return Ok(Exit::success_if(record.state == RunState::Succeeded));
+            }
+            _ => {
+                let reason = "the run is no longer in the history";
+                let value = json!({ "state": "unknown", "reason": reason });
+                out.value(&value, format_args!("run {run}: unknown: {reason}"))?;
+                return Ok(Exit::FAILURE);
+            }
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! `tenure server`: maintenance of the database servers, that is, the nodes that store replicas.
+
+mod roll;
+
+use std::time::Duration;
+
+use serde_json::json;
+use tenure::node::shards::{GroupStatus, RouteCommand, ShardOptions, Shards};
+
+use super::group::why_no_primary;
+use crate::context::Context;
+use crate::error::{Exit, Result};
+use crate::name::{Id, Name};
+use crate::output::Output;
+use crate::time;
+use crate::wait::{self, Deadline};
+
+#[derive(clap::Subcommand)]
+pub enum Action {
+    /// Move all primaries off a node, for example before a restart
+    ///
+    /// The node remains a replica of its groups and keeps its data. It does not become a primary
+    /// again until `tenure server restore`, even after a restart. Exit status 1: a switchover has
+    /// not completed; the error gives the reason, and the evacuation continues.
+    Evacuate {
+        /// Node name
+        node: Id,
+        /// Maximum time to wait for the evacuation
+        #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = time::duration)]
+        timeout: Duration,
+    },
+    /// Return an evacuated node to service
+    ///
+    /// Also cancels `tenure server decommission` for replicas that have not been migrated yet.
+    Restore {
+        /// Node name
+        node: Id,
+    },
+    /// Move all replicas off nodes, so that they can be shut down permanently
+    ///
+    /// List all nodes in one command, so that their replacements are planned together. If too few
+    /// nodes would remain, nothing is changed and the error names the affected groups. Dead nodes
+    /// can be decommissioned too. Ctrl-C stops waiting, but the decommission continues.
+    Decommission {
+        /// Node names
+        #[arg(value_name = "NODE", required = true)]
+        nodes: Vec<Id>,
+        /// Maximum time to wait for the decommission [default: no limit]
+        #[arg(long, value_name = "SECONDS", value_parser = time::duration)]
+        timeout: Option<Duration>,
+    },
+    /// Perform a rolling restart or upgrade of all nodes
+    ///
+    /// For each node in turn, this checks that all replicas of its groups are in sync and proven,
+    /// evacuates the node, and runs COMMAND once its groups have other primaries. It then waits
+    /// until the node's new process has been in sync and proven for --settle, and restores the
+    /// node. It stops at the first failure, and leaves that node evacuated.
+    ///
+    /// Example: `tenure server roll -- ssh {node} systemctl restart mydb`
+    Roll(roll::Roll),
+}
+
+pub fn run(action: Action, context: &Context) -> Result<Exit> {
+    let (client, out) = (context.connect()?, &context.out);
+    let shards = &client.shards(None, &ShardOptions::default())?;
+    match &action {
+        Action::Evacuate { node, timeout } => evacuate(node, *timeout, shards, out)?,
+        Action::Restore { node } => {
+            shards.execute(RouteCommand::Restore(node.into()).into())?;
+            out.value(&json!({ "restored": node }), format_args!("{node} is in service"))?;
+        }
+        Action::Decommission { nodes, timeout } => decommission(nodes, *timeout, shards, out)?,
+        Action::Roll(roll) => roll.run(shards, out)?,
+    }
+    Ok(Exit::SUCCESS)
+}
+
+fn evacuate(node: &Id, timeout: Duration, shards: &Shards, out: &Output) -> Result<()> {
+    let name = node.as_str();
+    let mut served = shards.groups()?;
+    served.retain(|group| group.primary.as_deref() == Some(name));
+    let blockers = || {
+        let groups = shards.groups()?;
+        let groups = groups.iter().filter(|group| served.iter().any(|g| g.name == group.name));
+        Ok(groups.filter_map(|group| missing_successor(name, group)).collect())
+    };
+    evacuate_until_clear(name, timeout, shards, out, blockers)?;
+    out.value(&json!({ "evacuated": node }), format_args!("{node} is evacuated"))
+}
+
+/// Evacuates a node, and waits until it is no longer a primary and `blockers` returns nothing.
+fn evacuate_until_clear(
+    node: &str,
+    timeout: Duration,
+    shards: &Shards,
+    out: &Output,
+    blockers: impl Fn() -> Result<Vec<String>>,
+) -> Result<()> {
+    let deadline = Deadline::after(timeout);
+    shards.execute(RouteCommand::Evacuate(node.to_owned()).into())?;
+    wait::with_progress(out, deadline, |timeout| shards.wait_node(node, timeout))?;
+    let subject = format!("node {}", Name::new(node));
+    wait::until_clear(out, subject, deadline, Duration::ZERO, blockers)
+}
+
+/// Describes a group that has no primary other than `node`.
+///
+/// The node stops being primary before its successor is promoted. If that promotion fails, the node
+/// may be elected again.
+fn missing_successor(node: &str, group: &GroupStatus) -> Option<String> {
+    let reason = match group.primary.as_deref() {
+        Some(primary) if primary != node => return None,
+        Some(_) if group.problems.is_empty() => format!("{} is the primary", Name::new(node)),
+        Some(_) => group.problems.join("; "),
+        None => why_no_primary(group),
+    };
+    Some(format!("group {}: {reason}", Name::new(&group.name)))
+}
+
+fn decommission(
+    nodes: &[Id],
+    timeout: Option<Duration>,
+    shards: &Shards,
+    out: &Output,
+) -> Result<()> {
+    shards.execute(RouteCommand::Decommission(nodes.iter().map(String::from).collect()).into())?;
+    let deadline = Deadline::after(timeout);
+    nodes.iter().try_for_each(|node| {
+        wait::with_progress(out, deadline, |timeout| shards.wait_node(node.as_str(), timeout))?;
+        let text = format_args!("{node} is decommissioned and can be shut down");
+        out.value(&json!({ "decommissioned": node }), text)
+    })
+}

@@ -1,0 +1,205 @@
+//! `tenure server roll`: restarts the database servers one at a time.
+//!
+//! A restart must not cost a group its last good copy. So a node is restarted only when each of its
+//! groups has another primary and all replicas are in sync and proven, and the next node waits
+//! until that holds again. The state of the old process does not count: a killed process appears
+//! alive, in sync and proven until its session expires.
+
+use std::path::Path;
+use std::process::{Command, ExitStatus};
+use std::time::Duration;
+use std::{env, io};
+
+use rustix::fs::{Access, access};
+use serde_json::json;
+use tenure::base::{self, Status};
+use tenure::node::shards::{GroupStatus, HostStatus, NodeState, RouteCommand, Shards};
+
+use super::{evacuate_until_clear, missing_successor};
+use crate::error::{Error, Exit, Result};
+use crate::name::{Id, Name};
+use crate::output::Output;
+use crate::wait::{self, Deadline};
+use crate::{signals, time};
+
+/// The text in the command that stands for the node's name.
+const PLACEHOLDER: &str = "{node}";
+
+#[derive(clap::Args)]
+pub struct Roll {
+    /// The nodes to restart, in order [default: all, sorted by name]
+    #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
+    nodes: Vec<Id>,
+    /// How long a node must stay in sync before the next one is restarted
+    #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = time::duration)]
+    settle: Duration,
+    /// Timeout for evacuating a node, and separately for it to catch up
+    #[arg(long, value_name = "SECONDS", default_value = "600", value_parser = time::duration)]
+    timeout: Duration,
+    /// The command that restarts one node; {node} is replaced with the node's name
+    #[arg(required = true, trailing_var_arg = true)]
+    command: Vec<String>,
+}
+
+impl Roll {
+    pub(super) fn run(&self, shards: &Shards, out: &Output) -> Result<()> {
+        let program = self.program()?;
+        for node in self.select(&shards.nodes()?)? {
+            let name = Name::new(node.as_str());
+            let problems = degraded(&groups_of(&node, shards)?).join("; ");
+            if !problems.is_empty() {
+                let message = format!("cannot roll {name}: {problems}; see `tenure group status`");
+                return Err(base::Error::new(Status::Unsafe, message).into());
+            }
+            self.restart(&node, program, shards, out)
+                .map_err(|error| left_evacuated(&name, &error, out))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the program, after checking what can be checked before the first node is evacuated.
+    fn program(&self) -> Result<&str> {
+        let has_placeholder = self.command.iter().any(|word| word.contains(PLACEHOLDER));
+        let Some(program) = self.command.first().filter(|_| has_placeholder) else {
+            return Err(Error::usage(
+                "the command must contain {node}, as in `tenure server roll -- ssh {node} \
+                 systemctl restart mydb`",
+            ));
+        };
+        if !program.contains(PLACEHOLDER) && !is_installed(program) {
+            return Err(Error::usage(format!("cannot run {program}: program not found")));
+        }
+        Ok(program)
+    }
+
+    /// Returns the names of the nodes to restart, after checking that all are in service.
+    fn select(&self, known: &[HostStatus]) -> Result<Vec<String>> {
+        let names: Vec<String> = if self.nodes.is_empty() {
+            known.iter().map(|node| node.name.clone()).collect()
+        } else {
+            self.nodes.iter().map(String::from).collect()
+        };
+        names.iter().try_for_each(|name| check_in_service(name, known))?;
+        Ok(names)
+    }
+
+    fn restart(&self, node: &str, program: &str, shards: &Shards, out: &Output) -> Result<()> {
+        let name = Name::new(node);
+        let report = |step: &str, text: &str| {
+            out.value(&json!({ "node": name, "step": step }), format_args!("{name}: {text}"))
+        };
+        evacuate_until_clear(node, self.timeout, shards, out, || {
+            let groups = groups_of(node, shards)?;
+            let pending: Vec<_> =
+                groups.iter().filter_map(|g| missing_successor(node, g)).collect();
+            Ok(if pending.is_empty() { degraded(&groups) } else { pending })
+        })?;
+        report("evacuated", "evacuated")?;
+
+        let old_process = process(node, shards)?;
+        self.run_command(node, program, out)?;
+        let deadline = Deadline::after(self.timeout);
+        wait::until_clear(out, format!("node {name}"), deadline, self.settle, || {
+            Ok(match process(node, shards)? {
+                Some(new) if Some(new) != old_process => degraded(&groups_of(node, shards)?),
+                _ => vec!["no new process has registered".to_owned()],
+            })
+        })?;
+        shards.execute(RouteCommand::Restore(node.to_owned()).into())?;
+        report("restored", "in service")
+    }
+
+    fn run_command(&self, node: &str, program: &str, out: &Output) -> Result<()> {
+        let mut command = Command::new(program.replace(PLACEHOLDER, node));
+        command.args(self.command.iter().skip(1).map(|word| word.replace(PLACEHOLDER, node)));
+        if out.is_json() {
+            // Standard output must contain only JSON.
+            command.stdout(io::stderr());
+        }
+        match Exit::from(run_to_completion(&mut command)?) {
+            Exit::SUCCESS => Ok(()),
+            exit => {
+                let message = format!("the command exited with status {}", exit.0);
+                Err(Error::Failed { code: "failed", message, exit })
+            }
+        }
+    }
+}
+
+/// Runs a program. An interruption does not kill it, because it may be halfway through a restart.
+fn run_to_completion(command: &mut Command) -> Result<ExitStatus> {
+    let action = format!("run {}", command.get_program().to_string_lossy());
+    let failed = |error| Error::io(&action, &error);
+    let mut child = command.spawn().map_err(failed)?;
+    loop {
+        match child.try_wait().map_err(failed)? {
+            Some(status) => return Ok(status),
+            None => signals::sleep(wait::POLL_INTERVAL)?,
+        }
+    }
+}
+
+fn is_installed(program: &str) -> bool {
+    let is_executable = |path: &Path| path.is_file() && access(path, Access::EXEC_OK).is_ok();
+    if program.contains('/') {
+        return is_executable(Path::new(program));
+    }
+    // Without PATH, the C library searches its own default directories.
+    env::var_os("PATH")
+        .is_none_or(|path| env::split_paths(&path).any(|dir| is_executable(&dir.join(program))))
+}
+
+fn check_in_service(node: &str, known: &[HostStatus]) -> Result<()> {
+    let name = Name::new(node);
+    match known.iter().find(|known| known.name == node).map(|known| known.state) {
+        Some(NodeState::Active) => Ok(()),
+        Some(state) => Err(Error::usage(format!(
+            "cannot roll {name}: it is {}; run `tenure server restore {}`, or exclude it with \
+             --nodes",
+            state.as_str(),
+            name.shell_word(),
+        ))),
+        None => {
+            let hint = name.did_you_mean(known.iter().map(|known| &known.name));
+            Err(Error::usage(format!("unknown node {name}{hint}")))
+        }
+    }
+}
+
+/// Adds to an error that the node is out of service, and how to restore it.
+fn left_evacuated(node: &Name, error: &Error, out: &Output) -> Error {
+    let word = node.shell_word();
+    let hint = format!("{node} remains evacuated: fix it, then run `tenure server restore {word}`");
+    if signals::check().is_err() {
+        // The error of an interrupted command is not printed.
+        out.error("evacuated", &hint);
+    }
+    let exit = if let Error::Failed { exit, .. } = error { *exit } else { Exit::FAILURE };
+    Error::Failed { code: error.code(), message: format!("{error}; {hint}"), exit }
+}
+
+fn groups_of(node: &str, shards: &Shards) -> Result<Vec<GroupStatus>> {
+    let mut groups = shards.groups()?;
+    groups.retain(|group| group.replicas.iter().any(|replica| replica.node == node));
+    Ok(groups)
+}
+
+/// Describes each missing primary, and each replica that is not in sync and proven.
+fn degraded(groups: &[GroupStatus]) -> Vec<String> {
+    let mut problems = Vec::new();
+    for group in groups {
+        let name = Name::new(&group.name);
+        problems.extend(group.primary.is_none().then(|| format!("group {name} has no primary")));
+        for replica in group.replicas.iter().filter(|r| !(r.alive && r.in_sync && r.proven)) {
+            let (node, state) = (Name::new(&replica.node), replica.state);
+            problems.push(format!("{node} is not in sync in group {name} ({state})"));
+        }
+    }
+    problems
+}
+
+/// Returns the ID of the process that is registered as `node`; `None` if the node is down.
+fn process(node: &str, shards: &Shards) -> Result<Option<u64>> {
+    let found = shards.nodes()?.into_iter().find(|known| known.name == node && known.alive);
+    Ok(found.map(|known| known.process))
+}

@@ -1,0 +1,79 @@
+//! Waiting for the cluster, with a progress line that says what the command is waiting for.
+
+use std::fmt::Display;
+use std::time::{Duration, Instant};
+
+use tenure::base::{self, Status};
+
+use crate::error::Result;
+use crate::output::Output;
+use crate::signals;
+
+/// Interval between polls of the cluster.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Interval between progress reports during a blocking call.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A time limit that may span several waits.
+#[derive(Clone, Copy)]
+pub struct Deadline(Option<Instant>);
+
+impl Deadline {
+    /// Returns the deadline `timeout` from now. `None` means no limit.
+    pub fn after(timeout: impl Into<Option<Duration>>) -> Deadline {
+        Deadline(timeout.into().map(|timeout| Instant::now() + timeout))
+    }
+
+    fn remaining(self) -> Duration {
+        self.0.map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()))
+    }
+}
+
+/// Calls `wait` with short timeouts until it succeeds or the deadline passes. The library's timeout
+/// errors explain what blocks the operation, so they serve as progress reports.
+pub fn with_progress(
+    out: &Output,
+    deadline: Deadline,
+    wait: impl Fn(Duration) -> base::Result<()>,
+) -> Result<()> {
+    loop {
+        let remaining = deadline.remaining();
+        match wait(remaining.min(REPORT_INTERVAL)) {
+            Err(error) if error.status() == Status::Timeout && remaining > REPORT_INTERVAL => {
+                let message = error.message();
+                out.progress(format_args!("tenure: {}", message.trim_start_matches("timed out ")));
+                signals::check()?;
+            }
+            result => return Ok(result?),
+        }
+    }
+}
+
+/// Polls until `blockers` has returned nothing for `settle`. Fails if it returns anything after the
+/// deadline.
+pub fn until_clear(
+    out: &Output,
+    subject: impl Display,
+    deadline: Deadline,
+    settle: Duration,
+    blockers: impl Fn() -> Result<Vec<String>>,
+) -> Result<()> {
+    let mut clear_since = None;
+    loop {
+        let reasons = blockers()?.join("; ");
+        if reasons.is_empty() {
+            if clear_since.get_or_insert_with(Instant::now).elapsed() >= settle {
+                return Ok(());
+            }
+            out.progress(format_args!("tenure: {subject}: waiting for --settle"));
+        } else if deadline.remaining().is_zero() {
+            let message = format!("timed out waiting for {subject}: {reasons}");
+            return Err(base::Error::new(Status::Timeout, message).into());
+        } else {
+            clear_since = None;
+            out.progress(format_args!("tenure: {subject}: {reasons}"));
+        }
+        signals::sleep(POLL_INTERVAL)?;
+    }
+}
