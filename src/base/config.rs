@@ -198,7 +198,8 @@ pub const SETTINGS: &[Setting] = &[
         default: "1099511627776",
         description: "Maximum epoch increase in one heartbeat. A larger increase is rejected with \
                       an error. Keep it above 549755813888, because `tenure recover` can raise \
-                      epochs by that much.",
+                      epochs by that much. Epochs from 2^50 to 2^53, which follow `tenure snapshot \
+                      restore`, are exempt.",
     },
     Setting {
         name: "gate.mode",

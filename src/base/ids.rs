@@ -52,6 +52,10 @@ impl fmt::Display for NodeId {
     }
 }
 
+/// The tokens and epochs of clusters that were restored from a snapshot: the Unix times in
+/// microseconds from 2005 to 2255.
+pub const RESTORED_TOKENS: std::ops::Range<u64> = 1 << 50..1 << 53;
+
 /// A fencing token. Tokens strictly increase across all grants of a ledger, and are in the range
 /// `1..2^63`.
 #[derive(

@@ -7,6 +7,7 @@
 //! [`Publisher::tick`] periodically to move them forward. The deadlines are in CLOCK_BOOTTIME and,
 //! optionally, in ticks of the CPU's time stamp counter (TSC).
 
+use crate::base::ids::RESTORED_TOKENS;
 use crate::base::mutant::mutant;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release, SeqCst};
@@ -481,7 +482,8 @@ impl Publisher {
 
     /// Checks that `epoch` is in range and not below the highest seen. If it came from an external
     /// message (`is_external`), also limits the increase, so that one bogus epoch cannot fence out
-    /// every legitimate holder.
+    /// every legitimate holder. A restore from a snapshot may raise epochs by any amount, but only
+    /// within [`RESTORED_TOKENS`].
     pub(super) fn check_epoch(&self, epoch: u64, is_external: bool) -> Result<()> {
         let seen = self.epoch_seen;
         if epoch == 0 || epoch >= EPOCH_END {
@@ -491,7 +493,8 @@ impl Publisher {
             let text = format!("election version mismatch: local={seen}, received={epoch}");
             return Err(Error::new(Status::Fenced, text).with_token(seen));
         }
-        if is_external && epoch - seen > self.options.epoch_jump_max {
+        let is_limited = is_external && !RESTORED_TOKENS.contains(&epoch);
+        if is_limited && epoch - seen > self.options.epoch_jump_max {
             let max_jump = self.options.epoch_jump_max;
             return Err(Error::invalid(
                 "epoch",

@@ -13,6 +13,7 @@ use super::acl::ClientUsage;
 use super::history::HistoryEvent;
 use super::issued_leases::RequiredLock;
 use super::params::Params;
+use super::recovery::{Recovery, RecoveryFloors};
 use super::rejection::Rejection;
 use super::schedules::OrchestratorState;
 
@@ -123,6 +124,11 @@ pub trait Component: Send {
     where
         Self: Sized;
 
+    /// Makes the state safe to use after a forced recovery, which has lost later changes that hosts
+    /// may have acted on. All sessions have ended at this point. There is no default, so that every
+    /// component considers this case.
+    fn recover(&mut self, recovery: Recovery, cx: &mut ComponentContext<'_>);
+
     /// Returns whether a session may be granted a lock. Called only for reserved keys; see
     /// [`Key::is_reserved`].
     fn eligibility(&self, _lock: &Key, _session: SessionId) -> Eligibility {
@@ -191,6 +197,9 @@ pub trait LedgerAccess {
 
     /// Allocates the next fencing token.
     fn next_token(&self) -> Token;
+
+    /// Returns the lower bounds from the last forced recovery.
+    fn floors(&self) -> RecoveryFloors;
 
     /// Returns the resource usage for each session name, sorted by name.
     fn usages(&self) -> Vec<ClientUsage>;

@@ -33,11 +33,13 @@ mod params;
 mod parts;
 mod pattern_map;
 mod reads;
+mod recovery;
 mod rejection;
 pub mod routes;
 pub mod schedules;
 mod snapshot;
 mod state;
+mod summary;
 mod view;
 
 pub(crate) use acl::Demand;
@@ -84,6 +86,7 @@ pub use reads::{PAGE_MAX, Query, QueryResult};
 pub use rejection::{InvalidField, LimitKind, Rejection};
 pub use snapshot::Restore;
 pub use state::{Ledger, LogId};
+pub use summary::LedgerSummary;
 pub use view::{
     BusiestLocks, FirstHolder, GrantId, GrantStatus, HolderChange, HolderView, KeyPattern,
     LedgerCounts, LockView, SessionAuth, SessionGrant, SessionInfo, WaiterView, WatchStart,

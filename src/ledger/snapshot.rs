@@ -21,6 +21,7 @@ use super::locks::stripe::Requester;
 use super::locks::timer::ExpiryTarget;
 use super::params::Params;
 use super::parts::{PART_BYTES, split};
+use super::recovery::RecoveryFloors;
 use super::state::{Ledger, LogId};
 
 /// Maximum number of records in one part.
@@ -58,6 +59,8 @@ enum SnapshotPart {
     /// The feature level required to read the ledger. If present, it is the first part after the
     /// header. It is omitted at the initial level, so that the first release can read the snapshot.
     Level(FeatureLevel),
+    /// Omitted unless the ledger has undergone a forced recovery.
+    Floors(RecoveryFloors),
 }
 
 #[derive(Debug, Encode, Decode)]
@@ -181,6 +184,9 @@ impl Ledger {
     fn write_parts(&self, out: &mut dyn FnMut(SnapshotPart) -> Result<()>) -> Result<()> {
         if self.level > FeatureLevel::FIRST {
             out(SnapshotPart::Level(self.level))?;
+        }
+        if self.common.floors != RecoveryFloors::default() {
+            out(SnapshotPart::Floors(self.common.floors))?;
         }
         let image = |id: SessionId| {
             let slot = self.common.sessions.find(id)?;
@@ -377,6 +383,7 @@ impl Restore {
                 ));
             }
             SnapshotPart::Level(level) => ledger.level = level,
+            SnapshotPart::Floors(floors) => ledger.common.floors = floors,
             SnapshotPart::TerminatedSessions(sessions) => self.terminated.extend(sessions),
             SnapshotPart::End { digest } => {
                 if digest != expected_digest {

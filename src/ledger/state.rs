@@ -2,8 +2,7 @@
 //! events.
 //!
 //! A *stripe* is one partition of the lock table. A *lock-delay* keeps a key unavailable for a
-//! while after its holder has lost it. A *forced recovery* restarts a cluster from a surviving
-//! member after permanent quorum loss, and may lose the latest log entries.
+//! while after its holder has lost it.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -33,12 +32,6 @@ use super::view::{
 };
 use super::view::{GrantId, GrantStatus};
 use super::{HashedKey, schedules};
-
-/// How far a forced recovery advances the token counter. This exceeds the number of tokens that
-/// the lost log entries can have issued.
-const RECOVERY_TOKEN_GAP: u64 = 1 << 32;
-/// How far a forced recovery advances the session serial number, for the same reason.
-const RECOVERY_SESSION_GAP: u64 = 1 << 28;
 
 /// The position of an entry in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -274,53 +267,9 @@ impl Ledger {
         self.level
     }
 
-    /// Returns the number of forced recoveries that this ledger has undergone.
-    pub fn generation(&self) -> u64 {
-        self.generation
-    }
-
-    /// Makes the state safe to use after a forced recovery, which may have lost the latest entries.
-    ///
-    /// - Future tokens exceed `last_known_token` by at least `steps` * 2^32, so they exceed any
-    ///   token that the lost entries can have issued. Session serial numbers skip 2^28 for the same
-    ///   reason. The caller picks `steps` at random, so that two members that are both recovered by
-    ///   mistake are unlikely to issue the same tokens.
-    /// - All sessions are closed. Their holders may not know that yet, so each held lock stays
-    ///   unavailable until its lease must have expired, and then for the lock-delay that its holder
-    ///   requested.
-    /// - The routing table is frozen until an operator confirms it.
-    /// - Catalog hosts and gossip participants must reload their cached state.
-    pub fn recover(&mut self, last_known_token: u64, steps: u64) {
-        self.generation += 1;
-        self.common.set_last_token(
-            self.common.last_token().max(last_known_token) + steps * RECOVERY_TOKEN_GAP,
-        );
-        self.common.sessions.index().serial += RECOVERY_SESSION_GAP;
-        // The lost entries may have renewed sessions at unknown times, so assume that every session
-        // was renewed just now. The lock-delays that start below must then run in full. Resetting
-        // the anchor keeps the next log entry from adding the downtime to the ledger clock, which
-        // would shorten them.
-        self.clock.reset_anchor();
-        let mut all_stripes = AllStripes {
-            stripes: &mut self.stripes,
-            cx: OpContext::new(&self.common, OpTime::At(self.clock.now()), true),
-        };
-        all_stripes.close_all_sessions();
-        lock(&self.common.components.routes).freeze();
-        lock(&self.common.components.catalog).recover();
-        lock(&self.common.components.gossip).recover();
-    }
-
     /// Ensures that all future tokens exceed `last`.
     pub(crate) fn advance_tokens_past(&self, last: Token) {
         self.common.set_last_token(self.common.last_token().max(last.0));
-    }
-
-    /// Ensures that future tokens exceed any token that a lost ledger can have issued. `last` is
-    /// the last known token of that ledger. Call this before granting anything.
-    pub(crate) fn skip_lost_tokens(&self, last: u64) {
-        // The cap leaves headroom below 2^63, the upper bound on tokens.
-        self.advance_tokens_past(Token(last.min(1 << 62) + RECOVERY_TOKEN_GAP));
     }
 
     /// Returns the longest time that any lease can outlive its last renewal, in ms. This is the

@@ -154,8 +154,8 @@ impl Granter {
     }
 
     /// Assigns the lease `key` to `holder` and returns the new epoch: `epoch` if given,
-    /// otherwise the previous epoch plus 1. The holder may not act until it receives its first
-    /// lease grant from [`Granter::heartbeat`].
+    /// otherwise the previous epoch plus 1, or more after a recovery or a restore. The holder may
+    /// not act until it receives its first lease grant from [`Granter::heartbeat`].
     ///
     /// # Errors
     /// - [`Status::TooEarly`] while the previous holder may still act. [`Error::retry_after_ms`]

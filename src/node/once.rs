@@ -75,7 +75,7 @@ impl Node {
     ///
     /// # Errors
     /// - [`Status::Busy`] if this tick or a later one is already claimed. The error carries the
-    ///   last claim's token.
+    ///   last claim's token. A restore from a snapshot claims all earlier ticks, without a token.
     /// - [`Status::InvalidArgument`] for an invalid name, or a tick more than [`TICK_AHEAD_MAX`]
     ///   ahead of this node's clock.
     /// - [`Status::Limit`] if the ledger already has 16384 jobs. Jobs that have not been claimed
@@ -112,6 +112,13 @@ impl Node {
         };
         match outcome {
             ClaimOutcome::Claimed { token } => Ok(token),
+            ClaimOutcome::BeforeRestore { restored_ms } => {
+                let message = format!(
+                    "cannot claim tick {tick_ms}: it may have run before the cluster was restored \
+                     from a snapshot at {restored_ms}"
+                );
+                Err(Error::new(Status::Busy, message))
+            }
             ClaimOutcome::Taken { tick_ms: last_ms, token } => {
                 if last_ms > latest_ms {
                     tracing::warn!(

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::base::Result;
 
 use super::super::component::{Component, ComponentContext, QueryContext};
+use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
 use super::op::{AclOp, AclOutcome, AclQuery, AclQueryResult};
 use super::table::AclTable;
@@ -60,6 +61,9 @@ impl Component for Acl {
             AclQuery::Usage => AclQueryResult::Usage(cx.ledger.usages()),
         }
     }
+
+    // Only an operator knows whether the ACL has changed since this state.
+    fn recover(&mut self, _: Recovery, _: &mut ComponentContext<'_>) {}
 
     fn write_snapshot(&self, out: &mut dyn FnMut(String) -> Result<()>) -> Result<()> {
         if self.text.is_empty() { Ok(()) } else { out(self.text.clone()) }

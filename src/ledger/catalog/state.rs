@@ -14,6 +14,7 @@ use std::sync::Arc;
 use super::super::bounds::limit_to_usize;
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::parts::split;
+use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
 use super::super::schedules::{OrchestratorState, ScheduleValidator};
 use super::batch::{BatchEffects, BatchExecutor};
@@ -45,9 +46,6 @@ const ANCESTORS_MAX: usize = 64;
 const NAMES_MAX: usize = 256;
 /// Maximum number of names in one response row.
 const ROW_NAMES_MAX: usize = 16;
-/// A forced recovery adds this to all versions and counters. It exceeds the number of changes that
-/// the recovery can have lost, so no value is reused.
-const RECOVERY_VERSION_GAP: u64 = 1 << 32;
 
 /// The catalog, its hosts and its recent batches.
 #[derive(Clone, Debug, Default)]
@@ -108,24 +106,9 @@ fn live_hosts<'a>(
 }
 
 impl CatalogState {
-    /// Retires the current incarnation after a forced recovery, which may have lost batches that
-    /// hosts have already applied. All sessions have ended at this point.
-    pub(in crate::ledger) fn recover(&mut self) {
-        let head = &mut self.head;
-        if head.incarnation == 0 {
-            return;
-        }
-        head.ancestors.push_back(std::mem::take(&mut head.incarnation));
-        if head.ancestors.len() > ANCESTORS_MAX {
-            head.ancestors.pop_front();
-        }
-        head.version += RECOVERY_VERSION_GAP;
-        head.last_id += RECOVERY_VERSION_GAP;
-        head.rev += RECOVERY_VERSION_GAP;
-        self.history.reset_to(head.version);
-        self.table.bump_versions(RECOVERY_VERSION_GAP);
-        self.hosts.clear();
-        self.unconverged = UnconvergedChanges::default();
+    /// Returns the number of objects.
+    pub(in crate::ledger) fn object_count(&self) -> usize {
+        self.table.len()
     }
 
     /// Assigns an incarnation if there is none: the first nonzero value from `seed` onwards that is
@@ -517,6 +500,29 @@ impl Component for CatalogState {
                 CatalogQueryResult::Position(CatalogPosition { incarnation, version })
             }
         }
+    }
+
+    // Retires the current incarnation, so that hosts reload the catalog: they may have applied
+    // batches that the recovery lost.
+    fn recover(&mut self, recovery: Recovery, _: &mut ComponentContext<'_>) {
+        let head = &mut self.head;
+        if *head == CatalogHead::default() {
+            return;
+        }
+        // The incarnation is 0 if no host has registered since the previous recovery.
+        if head.incarnation != 0 {
+            head.ancestors.push_back(std::mem::take(&mut head.incarnation));
+        }
+        if head.ancestors.len() > ANCESTORS_MAX {
+            head.ancestors.pop_front();
+        }
+        for counter in [&mut head.version, &mut head.last_id, &mut head.rev] {
+            *counter = recovery.advance(*counter);
+        }
+        self.history.reset_to(head.version);
+        self.table.map_versions(|version| recovery.advance(version));
+        self.hosts.clear();
+        self.unconverged = UnconvergedChanges::default();
     }
 
     fn write_snapshot(&self, out: &mut dyn FnMut(CatalogImage) -> Result<()>) -> Result<()> {

@@ -159,9 +159,9 @@ impl CatalogTable {
         }
     }
 
-    pub(super) fn bump_versions(&mut self, by: u64) {
+    pub(super) fn map_versions(&mut self, map: impl Fn(u64) -> u64) {
         for object in std::mem::take(self).objects.into_values() {
-            let version = object.version + by;
+            let version = map(object.version);
             self.put(Arc::new(CatalogObject { version, ..(*object).clone() }));
         }
     }

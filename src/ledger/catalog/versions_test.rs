@@ -4,6 +4,7 @@
 //! The rule is that live hosts use at most two consecutive versions of an object.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+use crate::ledger::recovery::RecoveryFloors;
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Mutex;
@@ -30,6 +31,9 @@ impl LedgerAccess for StubLedger {
     }
     fn next_token(&self) -> Token {
         Token(0)
+    }
+    fn floors(&self) -> RecoveryFloors {
+        RecoveryFloors::default()
     }
     fn usages(&self) -> Vec<ClientUsage> {
         Vec::new()

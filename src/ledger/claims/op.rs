@@ -35,6 +35,12 @@ pub enum ClaimOutcome {
         /// The last claim's fencing token.
         token: Token,
     },
+    /// The tick may have been claimed before the cluster was restored from a snapshot. Nothing was
+    /// changed.
+    BeforeRestore {
+        /// The time of the restore, in ms since the Unix epoch.
+        restored_ms: i64,
+    },
 }
 
 /// Lists the last claim of each job, sorted by job name.

@@ -13,6 +13,7 @@ use super::super::bounds::limit_to_usize;
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::key_range::KeyRange;
 use super::super::parts::split;
+use super::super::recovery::Recovery;
 use super::super::rejection::{LimitKind, Rejection};
 use super::op::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimQuery};
 
@@ -62,6 +63,11 @@ impl Claims {
         range.scan(&self.0).take(limit).map(info).collect()
     }
 
+    /// Returns the number of jobs.
+    pub(in crate::ledger) fn job_count(&self) -> usize {
+        self.0.len()
+    }
+
     /// If the table is full, evicts the jobs that have not been claimed for [`RETENTION_MS`].
     fn evict_if_full(&mut self, now: u64) -> std::result::Result<(), Rejection> {
         let is_full = |jobs: &BTreeMap<Key, JobRecord>| jobs.len() as u64 >= JOBS_MAX;
@@ -101,6 +107,11 @@ impl Component for Claims {
         cx: &mut ComponentContext<'_>,
     ) -> std::result::Result<ClaimOutcome, Rejection> {
         let ClaimOp::Claim { job, tick_ms, nonce } = op;
+        if let Some(restored_ms) =
+            cx.ledger.floors().tick_ms.filter(|restored_ms| tick_ms <= restored_ms)
+        {
+            return Ok(ClaimOutcome::BeforeRestore { restored_ms });
+        }
         let mut earlier = Vec::new();
         if let Some(record) = self.0.get_mut(job) {
             let is_same_claim =
@@ -134,6 +145,9 @@ impl Component for Claims {
     fn query(&self, query: &ClaimQuery, cx: &QueryContext<'_>) -> Vec<ClaimInfo> {
         self.infos(&KeyRange::prefix(&query.prefix), limit_to_usize(query.limit), cx.now)
     }
+
+    // `apply` enforces the recovery's tick floor, which also covers jobs without a record.
+    fn recover(&mut self, _: Recovery, _: &mut ComponentContext<'_>) {}
 
     fn write_snapshot(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {
         split(self.0.iter().map(|(job, record)| (job.clone(), record.clone())), PART_ITEMS, out)

@@ -10,6 +10,7 @@ use super::super::bounds::{check_bytes, limit_to_usize};
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::history::{HistoryEvent, HistoryKind};
 use super::super::parts::split;
+use super::super::recovery::Recovery;
 use super::super::rejection::{LimitKind, Rejection};
 use super::GATES_WATCH_KEY;
 use super::op::{
@@ -394,6 +395,10 @@ impl Component for GateCampaigns {
                 )
             }
         }
+    }
+
+    fn recover(&mut self, recovery: Recovery, _: &mut ComponentContext<'_>) {
+        self.revision = recovery.advance(self.revision);
     }
 
     fn write_snapshot(&self, out: &mut dyn FnMut(GateImage) -> Result<()>) -> Result<()> {

@@ -9,6 +9,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use super::super::bounds::check_bytes;
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::parts::split;
+use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
 use super::keys::{GossipKeyOp, GossipKeys};
 use super::op::{
@@ -22,9 +23,6 @@ use crate::base::{Result, SessionId};
 pub(super) const PAGE_ROWS: usize = 512;
 /// Maximum number of tombstones retained for incremental readers.
 pub(super) const DEPARTURES_MAX: usize = 4_096;
-/// A forced recovery adds this to the revision. It exceeds the number of changes that the recovery
-/// can have lost, so no revision is reused.
-const RECOVERY_REVISION_GAP: u64 = 1 << 32;
 
 /// The gossip participants and keys.
 #[derive(Debug, Default)]
@@ -49,13 +47,6 @@ pub enum GossipImage {
 }
 
 impl GossipRegistry {
-    /// Invalidates all cached copies after a forced recovery, because they may contain changes that
-    /// the recovery lost.
-    pub(in crate::ledger) fn recover(&mut self) {
-        self.rev += RECOVERY_REVISION_GAP;
-        self.floor = self.rev;
-    }
-
     fn insert(&mut self, rev: u64, row: GossipRow) {
         match row.status {
             ParticipantStatus::Listed(_) => _ = self.listed.insert(row.name.clone(), rev),
@@ -168,6 +159,12 @@ impl Component for GossipRegistry {
             next: page.get(PAGE_ROWS - 1).map(|(rev, _)| **rev),
             rows: page.into_iter().map(|(_, row)| row.clone()).collect(),
         }
+    }
+
+    // Invalidates all cached copies, because they may contain changes that the recovery lost.
+    fn recover(&mut self, recovery: Recovery, _: &mut ComponentContext<'_>) {
+        self.rev = recovery.advance(self.rev);
+        self.floor = self.rev;
     }
 
     fn write_snapshot(&self, out: &mut dyn FnMut(GossipImage) -> Result<()>) -> Result<()> {

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::parts::split;
+use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
 use super::HISTORY_WATCH_KEY;
 use super::entry::{HistoryEntry, HistoryEvent, HistoryKind, HistoryOp, HistoryPage};
@@ -105,6 +106,12 @@ impl Component for History {
     fn query(&self, after: &u64, cx: &QueryContext<'_>) -> HistoryPage {
         let newer = self.entries.iter().filter(|entry| entry.seq > *after);
         HistoryPage { clock_ms: cx.now, last: self.last(), entries: newer.cloned().collect() }
+    }
+
+    fn recover(&mut self, recovery: Recovery, _: &mut ComponentContext<'_>) {
+        // Readers request the entries after the last one that they have seen, which may be lost.
+        let shift = recovery.advance(self.last()) - self.last();
+        self.entries.iter_mut().for_each(|entry| entry.seq += shift);
     }
 
     fn write_snapshot(&self, out: &mut dyn FnMut(Vec<HistoryEntry>) -> Result<()>) -> Result<()> {

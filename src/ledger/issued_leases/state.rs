@@ -16,6 +16,7 @@ use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::key_range::KeyRange;
 use super::super::parts::split;
+use super::super::recovery::Recovery;
 use super::super::rejection::{InvalidField, LimitKind, Rejection};
 use super::op::{
     IssuedLeaseInfo, IssuedLeaseOp, IssuedLeaseOutcome, IssuedLeaseQuery, RequiredLock,
@@ -93,7 +94,8 @@ impl IssuedLeases {
         lease_key: &Key,
         holder: &str,
         epoch: u64,
-        (granter_token, now): (Token, u64),
+        granter_token: Token,
+        cx: &ComponentContext<'_>,
     ) -> std::result::Result<IssuedLeaseOutcome, Rejection> {
         if holder.is_empty() || holder.len() > NODE_ID_MAX {
             return Err(Rejection::Invalid(InvalidField::Name));
@@ -103,11 +105,12 @@ impl IssuedLeases {
             return Err(Rejection::Limit { kind: LimitKind::Leases, max: LEASES_MAX });
         }
         let last = previous.map_or(0, |record| record.epoch);
-        let epoch = if epoch == 0 { last + 1 } else { epoch };
+        // A forced recovery may have lost promotions, so skip the epochs that they can have used.
+        let epoch = if epoch == 0 { last.max(cx.ledger.floors().token.0) + 1 } else { epoch };
         if epoch <= last || epoch >= EPOCH_END {
             return Ok(IssuedLeaseOutcome::Stale { epoch: last });
         }
-        let remaining_ms = previous.map_or(0, |record| record.remaining_ms(now));
+        let remaining_ms = previous.map_or(0, |record| record.remaining_ms(cx.now));
         if remaining_ms > 0 && !mutant!("promotion-too-early") {
             return Ok(IssuedLeaseOutcome::TooEarly { remaining_ms, epoch: last });
         }
@@ -116,7 +119,7 @@ impl IssuedLeases {
         let next = IssuedLeaseRecord {
             epoch,
             holder,
-            expires_at: now,
+            expires_at: cx.now,
             acknowledged: false,
             granter_token,
         };
@@ -168,13 +171,15 @@ impl Component for IssuedLeases {
         let now = cx.now;
         match op {
             IssuedLeaseOp::Promote { by, lease_key, holder, epoch } => {
-                self.promote(lease_key, holder, *epoch, (by.token, now))
+                self.promote(lease_key, holder, *epoch, by.token, cx)
             }
             IssuedLeaseOp::Extend { lease_key, epoch, ttl_ms, .. } => {
                 if *ttl_ms == 0 || *ttl_ms > cx.ledger.params().max_ttl_ms {
                     return Err(Rejection::Invalid(InvalidField::Ttl));
                 }
-                match self.0.get_mut(lease_key) {
+                // A holder from before a forced recovery may have been replaced since.
+                let floor = cx.ledger.floors().token;
+                match self.0.get_mut(lease_key).filter(|record| record.granter_token > floor) {
                     Some(record) if record.epoch == *epoch && !record.acknowledged => {
                         // Never shorten the record: an earlier, longer lease may still be valid.
                         record.expires_at =
@@ -199,6 +204,9 @@ impl Component for IssuedLeases {
     fn query(&self, query: &IssuedLeaseQuery, cx: &QueryContext<'_>) -> Vec<IssuedLeaseInfo> {
         self.infos(&KeyRange::prefix(&query.prefix), limit_to_usize(query.limit), cx.now)
     }
+
+    // `apply` enforces the recovery's token floor, which also covers leases without a record.
+    fn recover(&mut self, _: Recovery, _: &mut ComponentContext<'_>) {}
 
     fn write_snapshot(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {
         split(

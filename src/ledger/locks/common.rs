@@ -21,6 +21,7 @@ use super::super::components::Components;
 use super::super::event::Event;
 use super::super::outcome::Outcome;
 use super::super::params::Params;
+use super::super::recovery::RecoveryFloors;
 use super::super::rejection::{InvalidField, LimitKind, Rejection};
 use super::super::view::SessionInfo;
 use super::session::Sessions;
@@ -64,6 +65,7 @@ pub(crate) struct CommonState {
     batch: u64,
     next_deadline: CachePadded<AtomicU64>,
     pub(crate) components: Components,
+    pub(crate) floors: RecoveryFloors,
 }
 
 impl CommonState {
@@ -82,6 +84,7 @@ impl CommonState {
             batch: (params.max_locks / (4 * stripes as u64)).clamp(1, 64),
             next_deadline: CachePadded(AtomicU64::new(NEVER)),
             components: Components::default(),
+            floors: RecoveryFloors::default(),
         }
     }
 

@@ -17,6 +17,7 @@ use super::super::event::Event;
 use super::super::history::{HistoryEvent, HistoryKind};
 use super::super::outcome::{Outcome, TerminationReason};
 use super::super::params::Params;
+use super::super::recovery::{Recovery, RecoveryFloors};
 use super::super::rejection::Rejection;
 use super::super::schedules::OrchestratorState;
 use super::all_stripes::{AllStripes, StripeSet};
@@ -37,6 +38,10 @@ impl LedgerAccess for CommonState {
 
     fn next_token(&self) -> Token {
         Token(self.allocate_tokens(1))
+    }
+
+    fn floors(&self) -> RecoveryFloors {
+        self.floors
     }
 
     fn usages(&self) -> Vec<ClientUsage> {
@@ -139,6 +144,15 @@ impl OpContext<'_> {
                     state.remove_session(session, cx);
                 });
             }
+        }
+    }
+
+    /// Calls [`Component::recover`] on every component.
+    pub(crate) fn recover_components(&mut self, recovery: Recovery) {
+        for component in self.common.components.all() {
+            self.with_component(component, SessionId(0), LockReads::NONE, |state, cx| {
+                state.recover(recovery, cx);
+            });
         }
     }
 

@@ -53,7 +53,7 @@ pub use row::{
     NodeState, PageCursor, PrimaryElect, ProcessIdentity, PromotionCause, ReplicationMode,
     RouteRow, RouteSettings, ShardRange,
 };
-pub use state::{RECOVERY_REVISIONS, Routes, RoutesImage};
+pub use state::{Routes, RoutesImage};
 pub use table::RouteTable;
 
 use crate::base::Key;

@@ -9,6 +9,7 @@ use super::super::component::{Component, ComponentContext, Eligibility, QueryCon
 use super::super::history::HistoryEvent;
 use super::super::issued_leases::RequiredLock;
 use super::super::parts::split;
+use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
 use super::op::{
     PrimaryOp, ProgressPage, RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteQuery,
@@ -34,9 +35,6 @@ const CHANGE_LOG_MAX: usize = 4_096;
 const PAGE_BYTES: usize = 256 << 10;
 /// Maximum size of a response to `RouteQuery::Changes`.
 const CHANGES_BYTES: usize = 512 << 10;
-/// A forced recovery adds this to the revision. It exceeds the number of changes that the recovery
-/// can have lost, so no revision is reused.
-pub const RECOVERY_REVISIONS: u64 = 1 << 32;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum RouteKey {
@@ -248,10 +246,14 @@ impl RouteChange<'_> {
 }
 
 impl Routes {
+    pub(in crate::ledger) fn table(&self) -> &RouteTable {
+        &self.table
+    }
+
     /// Freezes the table after a forced recovery, which may have lost changes that hosts have
     /// already executed.
-    pub(in crate::ledger) fn freeze(&mut self) {
-        self.table.rev += RECOVERY_REVISIONS;
+    fn freeze(&mut self, recovery: Recovery) {
+        self.table.rev = recovery.advance(self.table.rev);
         self.table.settings.frozen = true;
         let rev = self.table.rev;
         for node in self.table.nodes.values_mut() {
@@ -558,6 +560,10 @@ impl Component for Routes {
                 RouteQueryResult::Progress(ProgressPage { rev, clock_ms: cx.now, groups })
             }
         }
+    }
+
+    fn recover(&mut self, recovery: Recovery, _: &mut ComponentContext<'_>) {
+        self.freeze(recovery);
     }
 
     fn write_snapshot(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {

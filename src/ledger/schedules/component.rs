@@ -3,6 +3,7 @@
 use crate::base::{Result, SessionId};
 
 use super::super::component::{Component, ComponentContext, QueryContext};
+use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
 use super::bounds;
 use super::op::{OrchOp, OrchOutcome};
@@ -44,6 +45,10 @@ impl Component for OrchestratorState {
 
     fn query(&self, query: &OrchQuery, cx: &QueryContext<'_>) -> OrchQueryResult {
         self.execute_query(query, cx.now)
+    }
+
+    fn recover(&mut self, recovery: Recovery, cx: &mut ComponentContext<'_>) {
+        self.force_recovery(recovery, cx);
     }
 
     fn write_snapshot(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {

@@ -46,6 +46,7 @@ mod claim;
 mod component;
 mod op;
 mod query;
+mod recovery;
 mod schedule;
 mod snapshot;
 mod state;

@@ -419,6 +419,11 @@ impl OrchestratorState {
         self.version == 0 && self.nominal_ms == 0 && self.counts == OrchCounts::default()
     }
 
+    /// Returns the number of schedules.
+    pub(in crate::ledger) fn schedule_count(&self) -> usize {
+        self.schedules.len()
+    }
+
     #[cfg(test)]
     pub(crate) fn definition_bytes(&self) -> u64 {
         self.definition_bytes

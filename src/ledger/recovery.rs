@@ -1,0 +1,193 @@
+//! Makes an outdated ledger safe to use again.
+//!
+//! # Problem
+//!
+//! A *forced recovery* restarts a cluster from a state that lacks later log entries: that of a
+//! surviving member, or that of a snapshot file. The lost entries issued fencing tokens, granted
+//! leases and claimed ticks, and hosts have acted on all of these.
+//!
+//! # Algorithm
+//!
+//! - Every counter jumps past the values that the lost entries can have used; see [`Recovery`].
+//! - All sessions are closed. Their holders may not know that yet, so each held lock stays
+//!   unavailable until its lease must have expired, and then for the lock-delay that its holder
+//!   requested.
+//! - Each component discards the state that the lost entries may have changed, or marks it as
+//!   unconfirmed; see [`super::component::Component::recover`].
+//!
+//! The caller waits until the leases that only the lost entries recorded have expired.
+//!
+//! # Why no token is issued twice
+//!
+//! A survivor lacks only the last few entries, so a fixed gap covers their tokens.
+//!
+//! A fixed gap is not enough for a snapshot file. The file can be restored many times, and no disk
+//! remembers the earlier restores. Only the wall clock orders them, so a restore raises the token
+//! counter to the Unix time in microseconds. A cluster that averages less than one token per
+//! microsecond never overtakes that clock, so each restore starts above all earlier tokens. This
+//! assumes that the clock is correct at each restore. Microseconds keep tokens below 2^53, which
+//! JSON and Prometheus represent exactly.
+//!
+//! A counter can be ahead of the clock, because a gap or an operator has raised it. It then
+//! advances by the age of the snapshot instead, which still orders the restores of one file.
+
+use crate::base::Token;
+use crate::base::codec::{Decode, Encode};
+
+use super::locks::all_stripes::AllStripes;
+use super::locks::common::{OpContext, OpTime};
+use super::state::Ledger;
+
+/// Exceeds the number of values that a survivor's lost entries can have taken from any counter.
+const COUNTER_GAP: u64 = 1 << 32;
+/// The gap for session serial numbers, which have only 40 bits. They need not follow the clock: a
+/// client never reaches two clusters that were restored from the same state, because it is pinned
+/// to the first.
+const SESSION_GAP: u64 = 1 << 28;
+
+/// Describes what a forced recovery has lost.
+#[derive(Clone, Copy, Debug)]
+pub enum Recovery {
+    /// The state of a surviving member, which may lack the last log entries.
+    Survivor,
+    /// The state in a snapshot file, which lacks everything since the file was saved.
+    Snapshot {
+        /// When the file was saved, in Unix µs.
+        saved_us: u64,
+        /// The current time, in Unix µs.
+        now_us: u64,
+    },
+}
+
+impl Recovery {
+    /// Returns a value for `counter` that is above all values that the lost entries can have used.
+    pub(super) fn advance(self, counter: u64) -> u64 {
+        match self {
+            Recovery::Snapshot { saved_us, now_us } if now_us > saved_us => {
+                counter.saturating_add(now_us - saved_us).max(now_us)
+            }
+            // The clock is behind, so the age of the snapshot is unknown.
+            Recovery::Snapshot { saved_us, .. } => {
+                counter.saturating_add(COUNTER_GAP).max(saved_us)
+            }
+            Recovery::Survivor => counter.saturating_add(COUNTER_GAP),
+        }
+    }
+
+    /// Returns the time up to which every tick counts as claimed, in Unix ms. A survivor knows all
+    /// but the last claims, so it skips no ticks.
+    pub(super) fn tick_floor_ms(self) -> Option<i64> {
+        match self {
+            Recovery::Survivor => None,
+            Recovery::Snapshot { saved_us, now_us } => Some((now_us.max(saved_us) / 1_000) as i64),
+        }
+    }
+}
+
+/// Lower bounds from the last forced recovery. They also cover leases and jobs that only the lost
+/// entries recorded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct RecoveryFloors {
+    /// Tokens up to this one may have been issued before the recovery; 0 if there was none.
+    pub(super) token: Token,
+    /// Ticks up to this time may have been claimed before the recovery, in Unix ms.
+    pub(super) tick_ms: Option<i64>,
+}
+
+impl Ledger {
+    /// Returns the number of forced recoveries that this ledger has undergone.
+    pub fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Recovers the ledger of a surviving member.
+    ///
+    /// Future tokens exceed `last_known_token` by at least `steps` * 2^32. The caller picks `steps`
+    /// at random, so that two members that are both recovered by mistake are unlikely to issue the
+    /// same tokens.
+    pub fn recover(&mut self, last_known_token: u64, steps: u64) {
+        let last_token = self.common.last_token().max(last_known_token) + steps * COUNTER_GAP;
+        self.force_recovery(Recovery::Survivor, last_token);
+    }
+
+    /// Recovers a ledger that was saved at `saved_us`. Both times are in Unix µs.
+    /// `last_known_token` is the highest token known to have been issued, or 0.
+    pub fn recover_snapshot(&mut self, last_known_token: u64, saved_us: u64, now_us: u64) {
+        let recovery = Recovery::Snapshot { saved_us, now_us };
+        let last_token = recovery.advance(self.common.last_token());
+        self.force_recovery(recovery, last_token.max(last_known_token + COUNTER_GAP));
+    }
+
+    fn force_recovery(&mut self, recovery: Recovery, last_token: u64) {
+        self.generation += 1;
+        self.common.set_last_token(last_token);
+        self.common.sessions.index().serial += SESSION_GAP;
+        let tick_ms = self.common.floors.tick_ms.max(recovery.tick_floor_ms());
+        self.common.floors = RecoveryFloors { token: Token(last_token), tick_ms };
+        // The lost entries may have renewed sessions at unknown times, so assume that every session
+        // was renewed just now. The lock-delays that start below must then run in full. Resetting
+        // the anchor keeps the next log entry from adding the downtime to the ledger clock, which
+        // would shorten them.
+        self.clock.reset_anchor();
+        let mut all_stripes = AllStripes {
+            stripes: &mut self.stripes,
+            cx: OpContext::new(&self.common, OpTime::At(self.clock.now()), true),
+        };
+        all_stripes.close_all_sessions();
+        all_stripes.cx.recover_components(recovery);
+    }
+
+    /// Ensures that future tokens exceed any token that a lost ledger can have issued. `last` is
+    /// the last known token of that ledger. Call this before granting anything.
+    pub(crate) fn skip_lost_tokens(&self, last: u64) {
+        // The cap leaves headroom below 2^63, the upper bound on tokens.
+        self.advance_tokens_past(Token(last.min(1 << 62) + COUNTER_GAP));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::RESTORED_TOKENS;
+    use crate::ledger::Params;
+
+    const HOUR_US: u64 = 3_600_000_000;
+    /// 2027-01-15.
+    const START_US: u64 = 1_800_000_000_000_000;
+
+    fn restored_token(last_token: u64, known: u64, saved_us: u64, now_us: u64) -> u64 {
+        let mut ledger = Ledger::new(Params::default());
+        ledger.advance_tokens_past(Token(last_token));
+        ledger.recover_snapshot(known, saved_us, now_us);
+        ledger.last_token().0
+    }
+
+    // I-05.
+    #[test]
+    fn restores_of_any_snapshots_in_any_order_issue_increasing_tokens() {
+        // Each cluster issues a million tokens per second for an hour, is saved, and is then lost.
+        for choices in 0..4usize.pow(4) {
+            let (mut saved, mut highest) = (vec![(700, START_US)], 900);
+            for round in 0..4 {
+                let now_us = START_US + (round + 1) * (HOUR_US + 1);
+                let (last_token, saved_us) = saved[(choices >> (2 * round) & 3) % saved.len()];
+                let first = restored_token(last_token, 0, saved_us, now_us);
+                assert!(first > highest && RESTORED_TOKENS.contains(&first), "{choices}, {round}");
+                highest = first + HOUR_US;
+                saved.push((highest, now_us + HOUR_US));
+            }
+        }
+    }
+
+    #[test]
+    fn counter_ahead_of_the_clock_advances_by_the_snapshot_age() {
+        let restored = |age_us| restored_token(1 << 60, 0, START_US, START_US + age_us);
+        assert_eq!([1, 2].map(|n| restored(n * HOUR_US) - (1 << 60)), [HOUR_US, 2 * HOUR_US]);
+    }
+
+    #[test]
+    fn known_token_applies_if_the_clock_is_behind() {
+        let known = START_US + HOUR_US;
+        assert_eq!(restored_token(700, known, START_US, 0), known + COUNTER_GAP);
+    }
+}

@@ -1,0 +1,42 @@
+//! The orchestrator's part of a forced recovery; see [`crate::ledger::recovery`].
+
+use super::super::component::ComponentContext;
+use super::super::recovery::Recovery;
+use super::state::{OrchestratorState, RunState};
+use super::time::ClusterTime;
+
+impl OrchestratorState {
+    pub(super) fn force_recovery(&mut self, recovery: Recovery, cx: &mut ComponentContext<'_>) {
+        self.last_run = recovery.advance(self.last_run);
+        self.last_revision = recovery.advance(self.last_revision);
+        if let Some(floor_ms) = recovery.tick_floor_ms() {
+            self.skip_ticks_upto(floor_ms);
+            self.abandon_waiting_runs(floor_ms, cx);
+        }
+        self.touch_common();
+    }
+
+    /// Marks all ticks up to `floor_ms` as processed, because they may have started already.
+    fn skip_ticks_upto(&mut self, floor_ms: i64) {
+        // The stored offset dates from the snapshot. The next clock report sets a new one.
+        (self.time, self.cluster_time_ms) = (ClusterTime::default(), None);
+        self.nominal_ms = self.nominal_ms.max(floor_ms);
+        for entry in self.schedules.values_mut() {
+            entry.created_ms = entry.created_ms.max(floor_ms);
+            entry.watermarks.values_mut().for_each(|at_ms| *at_ms = floor_ms.max(*at_ms));
+            entry.buffer.clear();
+        }
+        let ids: Vec<String> = self.schedules.keys().cloned().collect();
+        ids.iter().for_each(|id| self.touch(id));
+    }
+
+    /// Ends the runs that were waiting for a worker, because they may have run already. An assigned
+    /// run keeps its lease, and is handled like any run whose worker is lost.
+    fn abandon_waiting_runs(&mut self, now_ms: i64, cx: &mut ComponentContext<'_>) {
+        let waiting = self.runs.values().filter(|run| run.state == RunState::Due);
+        for run in waiting.map(|run| run.id).collect::<Vec<_>>() {
+            let reason = "outcome unknown: the cluster was restored from a snapshot";
+            self.finish_run(run, RunState::Lost, reason, now_ms, cx);
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! [`LedgerSummary`]: the size of each part of a ledger.
+
+use crate::base::sync::lock;
+
+use super::state::Ledger;
+
+/// Counts of what a ledger contains.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+pub struct LedgerSummary {
+    /// Highest fencing token issued.
+    pub last_token: u64,
+    /// Number of open sessions.
+    pub sessions: u64,
+    /// Number of grants and waiters.
+    pub locks: u64,
+    /// Whether the ledger has an ACL.
+    pub has_acl: bool,
+    /// Number of schedules.
+    pub schedules: usize,
+    /// Number of jobs with a claimed tick.
+    pub jobs: usize,
+    /// Number of objects in the catalog.
+    pub catalog_objects: usize,
+    /// Number of replica groups.
+    pub groups: usize,
+    /// Number of shards.
+    pub shards: u32,
+}
+
+impl Ledger {
+    /// Returns counts of the ledger's contents.
+    pub fn summary(&self) -> LedgerSummary {
+        let (counts, components) = (self.counts(), &self.common.components);
+        let routes = lock(&components.routes);
+        LedgerSummary {
+            last_token: counts.last_token,
+            sessions: counts.sessions,
+            locks: counts.locks,
+            has_acl: !self.acl().is_empty(),
+            schedules: lock(&components.schedules).schedule_count(),
+            jobs: lock(&components.claims).job_count(),
+            catalog_objects: lock(&components.catalog).object_count(),
+            groups: routes.table().groups.len(),
+            shards: routes.table().settings.shards,
+        }
+    }
+}
