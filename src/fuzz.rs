@@ -43,6 +43,7 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "entry", run: entry, seeds: entry_seeds },
     FuzzTarget { name: "program", run: program, seeds: program_seeds },
     FuzzTarget { name: "snapshot", run: snapshot, seeds: snapshot_seeds },
+    FuzzTarget { name: "snapshot_file", run: snapshot_file, seeds: snapshot_file_seeds },
     FuzzTarget { name: "segment", run: segment, seeds: segment_seeds },
     FuzzTarget { name: "config", run: config, seeds: config_seeds },
     FuzzTarget {
@@ -405,6 +406,20 @@ fn snapshot_seeds() -> Vec<Vec<u8>> {
         })
         .unwrap();
     vec![seed]
+}
+
+/// Decodes a snapshot file from the raw input, and from the input followed by a valid digest.
+fn snapshot_file(data: &[u8]) {
+    let digest = ring::digest::digest(&ring::digest::SHA256, data);
+    for bytes in [data, &[data, digest.as_ref()].concat()] {
+        let _ = crate::consensus::SnapshotFile::decode(bytes).map(|file| file.status());
+    }
+}
+
+fn snapshot_file_seeds() -> Vec<Vec<u8>> {
+    let mut file = crate::consensus::sample_snapshot_file();
+    file.truncate(file.len() - ring::digest::SHA256_OUTPUT_LEN);
+    vec![file]
 }
 
 const SEGMENT_SIZE: u64 = 16 << 10;

@@ -104,7 +104,8 @@ class NodeOptions(TypedDict, total=False):
     gate_drain_budget_ms: int | None
     gate_epoch_jump_max: int | None
     """Maximum epoch increase in one heartbeat. A larger increase is rejected with an error. Keep
-    it above 549755813888, because `tenure recover` can raise epochs by that much.
+    it above 549755813888, because `tenure recover` can raise epochs by that much. Epochs from 2^50
+    to 2^53, which follow `tenure snapshot restore`, are exempt.
     """
     gate_mode: Literal["disabled", "log-only", "block-write"] | None
     """How a closed gate treats writes. `block-write` rejects them. `disabled` and `log-only` are
@@ -315,7 +316,8 @@ class GateOptions(TypedDict, total=False):
     drain_budget_ms: int | None
     epoch_jump_max: int | None
     """Maximum epoch increase in one heartbeat. A larger increase is rejected with an error. Keep
-    it above 549755813888, because `tenure recover` can raise epochs by that much.
+    it above 549755813888, because `tenure recover` can raise epochs by that much. Epochs from 2^50
+    to 2^53, which follow `tenure snapshot restore`, are exempt.
     """
     on_expiry: Literal["none", "abort", "abort-always"] | None
     """Action when a lease expires without a switchover. `abort` terminates the process with

@@ -531,6 +531,15 @@ impl RequestDispatcher {
         self: Arc<RequestDispatcher>,
         request: ClientRequest,
     ) -> Result<ClientResponse> {
+        Ok(self.find_responder(request).await?.1)
+    }
+
+    /// Like [`RequestDispatcher::send_with_retries`], but also returns the connection to the member
+    /// that responded.
+    pub async fn find_responder(
+        self: Arc<RequestDispatcher>,
+        request: ClientRequest,
+    ) -> Result<(Connection, ClientResponse)> {
         let deadline = now() + self.timeout;
         let mut call = HedgedCall::new(self);
         loop {
@@ -542,7 +551,7 @@ impl RequestDispatcher {
                 Progress::Finished((), _, Err(error)) if error.status() == Status::Unavailable => {
                     call.record_error(error);
                 }
-                Progress::Finished((), _, response) => return response,
+                Progress::Finished((), connection, response) => return Ok((connection, response?)),
             }
         }
     }

@@ -324,6 +324,18 @@ impl ClusterLink {
         receive(&receiver)
     }
 
+    /// Downloads a snapshot that contains every operation acknowledged before this call, and
+    /// returns its chunks. Blocks.
+    ///
+    /// # Errors
+    /// [`Status::Forbidden`], [`Status::Unavailable`], [`Status::Closed`].
+    pub fn download_snapshot(&self) -> Result<Vec<Vec<u8>>> {
+        let (sender, receiver) = mpsc::sync_channel(1);
+        let download = self.dispatcher.clone().download_snapshot();
+        drop(self.runtime.spawn(async move { drop(sender.send(download.await)) }));
+        receive(&receiver)?
+    }
+
     /// Like [`ClusterLink::query`], but also returns the query's duration. The member read the
     /// result at some point during the query, so the result has aged by at most that much on its
     /// way here.

@@ -5,6 +5,7 @@
 //! receives their events. The `dispatch` module describes the retry protocol.
 
 mod dispatch;
+mod download;
 mod hedging;
 mod link;
 #[cfg(test)]
@@ -21,8 +22,8 @@ pub use survey::MemberReport;
 pub(crate) use wire::round_trips;
 pub use wire::{
     CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, EVENTS, Member,
-    OPERATIONS_MAX, SessionEvent, decode_request, encode_events, encode_long_response,
-    encode_response, event_batches,
+    OPERATIONS_MAX, SNAPSHOT_CHUNK_BYTES, SessionEvent, decode_request, encode_events,
+    encode_long_response, encode_response, event_batches,
 };
 #[cfg(any(test, tenure_fuzz))]
 pub(crate) use wire::{

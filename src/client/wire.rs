@@ -21,6 +21,8 @@ pub const OPERATIONS_MAX: usize = 1024;
 const MESSAGE_MAX: usize = 1 << 20;
 /// Maximum size of the response to a [`ClientRequest::LongQuery`], in bytes.
 pub const LONG_RESPONSE_MAX: usize = 16 << 20;
+/// Maximum size of a chunk of a snapshot, in bytes.
+pub const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
 /// Approximate size at which a batch of events is split into another message, in bytes.
 const EVENTS_BYTES: usize = 256 << 10;
 
@@ -52,6 +54,11 @@ pub enum ClientRequest {
     Admin(AdminCommand),
     /// Like [`ClientRequest::Query`], but allows a chunked response larger than 1 MiB.
     LongQuery(ClientQuery),
+    /// Reads the next chunk of a snapshot of the replicated state. Requires `admin`.
+    SnapshotChunk {
+        /// Starts a new snapshot, which is at least as recent as this request.
+        is_first: bool,
+    },
 }
 
 /// A read of cluster state.
@@ -99,6 +106,8 @@ pub enum ClientQueryResult {
     /// Result of [`ClientQuery::LocalLedger`]: the query result, the member's last applied index,
     /// and the milliseconds since that entry was applied.
     LocalLedger(QueryResult, u64, u64),
+    /// Result of [`ClientRequest::SnapshotChunk`]. An empty chunk marks the end.
+    SnapshotChunk(Vec<u8>),
 }
 
 /// A member's response to a [`ClientRequest`].

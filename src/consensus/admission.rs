@@ -100,20 +100,22 @@ impl MemberCore {
             _ => {}
         }
         let (sender, response) = wire::decode_response(bytes)?;
-        if !self.is_recorded(&sender) {
-            self.admit_instance(&sender, true)?;
-        }
-        check_response(self, &sender, &response)?;
         if let PeerResponse::Removed(failure) = response {
             // One member's report suffices, because a removal is committed and irreversible.
             // Waiting for more reports is unsafe. After a recovery from quorum loss (see
             // `recovery`), only the recovered member knows of the removal. The removed members
             // would never get a second report, and would keep running as a separate cluster.
+            // The roster is not checked first, because a member that was restored from a snapshot
+            // has a new data directory.
             let error = Error::from(failure);
             self.shared.observer.removed(&error);
             self.stop(&error);
             return Err(error);
         }
+        if !self.is_recorded(&sender) {
+            self.admit_instance(&sender, true)?;
+        }
+        check_response(self, &sender, &response)?;
         let PeerResponse::Failed(failure) = response else {
             self.rejections().remove(&sender.name);
             return Ok((sender, response));

@@ -45,6 +45,7 @@ mod simulated;
 #[cfg(test)]
 mod simulated_watch;
 mod snapshot;
+mod snapshot_file;
 mod stamper;
 mod state_machine;
 #[cfg(test)]
@@ -53,6 +54,8 @@ mod types;
 mod vote_timeout;
 mod wire;
 
+#[cfg(any(test, tenure_fuzz))]
+pub(crate) use snapshot_file::sample_snapshot_file;
 #[cfg(any(test, tenure_fuzz))]
 pub(crate) use wire::{encode_join_request, failure, fuzz_message, sample_messages};
 
@@ -84,6 +87,8 @@ pub use recovery::{Survivor, SurvivorStatus};
 pub use roster::token_digest;
 pub(crate) use runtime::now;
 pub use serve::PeerServer;
+pub use snapshot_file::{SnapshotFile, SnapshotStatus};
 pub use state_machine::ConsensusObserver;
+pub(crate) use types::MemberIdentity;
 #[cfg(test)]
 pub(crate) use wire::{MessageLane, is_message};

@@ -28,6 +28,7 @@ use super::roster::NodeInstance;
 use super::runtime::{now, spawn, spawn_on};
 use super::serve::{self, PeerServer};
 use super::snapshot;
+use super::snapshot_file;
 use super::stamper::Stamper;
 use super::state_machine::{
     AppliedState, ConsensusObserver, LedgerStateMachine, Raft, StateMachineContext,
@@ -435,6 +436,15 @@ impl Consensus {
         })
     }
 
+    /// Returns the parts of a snapshot that contains every operation acknowledged before this call.
+    /// Blocks.
+    ///
+    /// # Errors
+    /// See [`Consensus::read`]. Also any storage error.
+    pub fn export_snapshot(&self) -> Result<Vec<Vec<u8>>> {
+        self.run(snapshot_file::export(self.core.clone()))
+    }
+
     /// Reads the locally applied ledger, which may be stale.
     pub fn read_local<T>(&self, body: impl FnOnce(&Ledger) -> T) -> T {
         body(&self.core.shared.live().state.ledger)
@@ -578,6 +588,14 @@ impl ConsensusHandle {
         let core = self.core()?;
         linearize(&core).await?;
         Ok(body(&core.shared.live().state.ledger))
+    }
+
+    /// Async version of [`Consensus::export_snapshot`].
+    ///
+    /// # Errors
+    /// See [`Consensus::export_snapshot`].
+    pub async fn export_snapshot(&self) -> Result<Vec<Vec<u8>>> {
+        snapshot_file::export(self.core()?).await
     }
 
     /// See [`Consensus::read_local`].

@@ -62,6 +62,9 @@ impl net::ConnectionHandler for InboundRouter {
         let hello = &from.remote().hello;
         match &hello.party {
             Party::Node(name) if request.method == MESSAGE => {
+                if let Some(response) = self.server.reject_former(name, hello.incarnation) {
+                    return Box::pin(async { response });
+                }
                 self.server.serve(Some((name.clone(), hello.disk_id)), request.body.clone())
             }
             Party::Client(_) => self.clients.handle(from, request),

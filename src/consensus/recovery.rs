@@ -85,10 +85,7 @@ impl Survivor {
     pub fn read(log: Box<dyn LogStore>, store: &dyn StateStore, disk_id: u128) -> Result<Survivor> {
         let (log, _) = RaftLog::open(log, DiskSpace::default(), true)?;
         let (last, committed) = log.ends();
-        let (mut state, mut membership) = match snapshot::load(store)? {
-            Some((header, state)) => (state, header.membership.try_into()?),
-            None => (ReplicatedState::new(Params::default()), StoredMembership::default()),
-        };
+        let (mut state, mut membership) = snapshot::load_or_empty(store, Params::default())?;
         let end = |at: Option<RaftPosition>| at.map_or(0, |at| at.index + 1);
         let committed_end = end(committed).max(end(state.applied));
         if let Some(last) = last {
@@ -146,12 +143,7 @@ impl Survivor {
     /// [`Status::Misuse`] if this node is not a member or is already the sole voter.
     /// [`Status::InvalidArgument`] if `known_token` exceeds 2^62.
     pub fn check(&self, known_token: u64) -> Result<MemberIdentity> {
-        if known_token > KNOWN_TOKEN_MAX {
-            return Err(Error::invalid(
-                "tokens_above",
-                format_args!("{known_token} exceeds the limit of {KNOWN_TOKEN_MAX}"),
-            ));
-        }
+        check_known_token(known_token)?;
         let (members, own_raft_id) = (self.membership.membership(), raft_id_of(self.disk_id));
         let misuse = |reason: &'static str| Error::new(Status::Misuse, reason);
         let entry = members.nodes().find(|(raft_id, _)| **raft_id == own_raft_id);
@@ -181,23 +173,43 @@ impl Survivor {
         values: &[(&str, &[u8])],
     ) -> Result<()> {
         let member = self.check(known_token)?;
-        let disks: Vec<u128> =
-            self.membership.membership().nodes().map(|(_, m)| m.disk_id).collect();
         self.state.ledger.recover(known_token, (incarnation % RECOVERY_STEPS) as u64 + 1);
-        self.state.roster.recover(incarnation, self.disk_id, disks);
         // Place the snapshot one entry past the log, so that the next start discards the whole log.
         self.last.index += 1;
         self.committed_end = self.last.index + 1;
-        self.state.applied = Some(self.last);
-        let own_raft_id = raft_id_of(self.disk_id);
-        let sole_membership = Membership::new(
-            vec![BTreeSet::from([own_raft_id])],
-            BTreeMap::from([(own_raft_id, member)]),
-        )
-        .map_err(|e| Error::new(Status::Internal, format!("invalid membership: {e}")))?;
         self.membership =
-            StoredMembership::new(Some(RaftEntryId::from(self.last)), sole_membership);
+            start_incarnation(&mut self.state, &self.membership, incarnation, member, self.last)?;
         let membership = LoggedMembership::from(&self.membership);
         snapshot::store_with(store, &self.state, membership, values).map(drop)
     }
+}
+
+/// Checks the highest token that an operator knows to have been issued.
+pub(super) fn check_known_token(known_token: u64) -> Result<()> {
+    if known_token <= KNOWN_TOKEN_MAX {
+        return Ok(());
+    }
+    Err(Error::invalid(
+        "tokens_above",
+        format_args!("{known_token} exceeds the limit of {KNOWN_TOKEN_MAX}"),
+    ))
+}
+
+/// Starts a new cluster incarnation at the log position `last`, and retires the data directories of
+/// the `previous` members except that of `member`. Returns a membership with only `member`.
+pub(super) fn start_incarnation(
+    state: &mut ReplicatedState,
+    previous: &StoredMembership,
+    incarnation: u128,
+    member: MemberIdentity,
+    last: RaftPosition,
+) -> Result<StoredMembership> {
+    let disks = previous.membership().nodes().map(|(_, previous)| previous.disk_id).collect();
+    state.roster.recover(incarnation, member.disk_id, disks);
+    state.applied = Some(last);
+    let raft_id = raft_id_of(member.disk_id);
+    let sole =
+        Membership::new(vec![BTreeSet::from([raft_id])], BTreeMap::from([(raft_id, member)]))
+            .map_err(|e| Error::new(Status::Internal, format!("invalid membership: {e}")))?;
+    Ok(StoredMembership::new(Some(RaftEntryId::from(last)), sole))
 }

@@ -62,7 +62,7 @@ impl NodeRejection {
                 Status::DataForeign,
                 format!(
                     "node {name}: this data directory was removed from the cluster, or the \
-                     cluster was recovered without it; rejoin with an empty directory"
+                     cluster was recovered or restored without it; rejoin with an empty directory"
                 ),
             ),
             NodeRejection::DiskMismatch => Error::new(
@@ -380,9 +380,9 @@ impl Roster {
             .map(|known_instance| known_instance.committed_end)
     }
 
-    /// Returns whether this disk was removed from the cluster.
-    pub fn is_retired(&self, disk_id: u128) -> bool {
-        self.retired.contains(&disk_id)
+    /// Returns whether `id` identifies a removed disk or a former cluster incarnation.
+    pub fn is_retired(&self, id: u128) -> bool {
+        self.retired.contains(&id)
     }
 }
 

@@ -22,6 +22,7 @@ use super::peer_transport::PeerResponseFuture;
 use super::proposer::is_for_callers;
 use super::queue::Forwarding;
 use super::relay;
+use super::roster::NodeRejection;
 use super::snapshot::{ClusterSnapshotHeader, IncomingSnapshot, SnapshotContent};
 use super::types::{RaftEntryId, TypeConfig, Vote};
 use super::wire::{self, PeerRequest, PeerResponse, SenderIdentity};
@@ -47,6 +48,18 @@ impl PeerServer {
                 Box::pin(async { Err(Error::new(Status::Unavailable, "the node is starting")) })
             }
         }
+    }
+
+    /// Returns the response for a node that belongs to an incarnation from before a recovery, or
+    /// `None` for any other node. The roster cannot reject such a node by its disk ID if the node
+    /// joined after the recovered state.
+    pub(super) fn reject_former(&self, name: &str, incarnation: u128) -> Option<Result<Bytes>> {
+        let core = self.0.get()?.upgrade()?;
+        let is_former = core.shared.live().state.roster.is_retired(incarnation);
+        is_former.then(|| {
+            let response = PeerResponse::Removed((&NodeRejection::Removed.error(name)).into());
+            wire::encode_response(&core.me, &response).map(Bytes::from)
+        })
     }
 
     /// Returns whether a node is in the local membership. While the membership is unknown, returns

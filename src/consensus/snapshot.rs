@@ -152,6 +152,17 @@ pub(super) fn load(
     }
 }
 
+/// Loads the stored snapshot and its membership. Without a snapshot, returns an empty state.
+pub(super) fn load_or_empty(
+    store: &dyn StateStore,
+    params: Params,
+) -> Result<(ReplicatedState, StoredMembership)> {
+    match load(store)? {
+        Some((header, state)) => Ok((state, header.membership.try_into()?)),
+        None => Ok((ReplicatedState::new(params), StoredMembership::default())),
+    }
+}
+
 /// Reads the header of the stored snapshot, if there is one.
 pub(super) fn stored_header(store: &dyn StateStore) -> Result<Option<ClusterSnapshotHeader>> {
     let mut first = None;
@@ -183,6 +194,19 @@ pub(super) fn store_with(
     membership: LoggedMembership,
     values: &[(&str, &[u8])],
 ) -> Result<u64> {
+    let parts = encode(state, membership)?;
+    let bytes = parts.iter().map(|p| p.len() as u64).sum();
+    let index = state.applied.map_or(0, |last| last.index);
+    let head = SnapshotHead { index, clock_ms: state.ledger.clock_ms() };
+    store.save_snapshot(head, &mut parts.into_iter().map(Ok), values)?;
+    Ok(bytes)
+}
+
+/// Returns the parts of a snapshot of this state.
+pub(super) fn encode(
+    state: &ReplicatedState,
+    membership: LoggedMembership,
+) -> Result<Vec<Vec<u8>>> {
     let last = state
         .applied
         .ok_or_else(|| Error::new(Status::Internal, "cannot snapshot an empty state"))?;
@@ -192,10 +216,7 @@ pub(super) fn store_with(
         parts.push(part.to_vec());
         Ok(())
     })?;
-    let bytes = parts.iter().map(|p| p.len() as u64).sum();
-    let head = SnapshotHead { index: last.index, clock_ms: state.ledger.clock_ms() };
-    store.save_snapshot(head, &mut parts.into_iter().map(Ok), values)?;
-    Ok(bytes)
+    Ok(parts)
 }
 
 /// Applies the log entries after `state.applied`, up to and including index `upto`. Calls

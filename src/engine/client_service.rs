@@ -29,6 +29,7 @@ use tokio::task::JoinError;
 use super::client_access::{AdmittedRequest, ClientAccess, certified_name, is_over_quota};
 use super::client_scheduler::ReadScheduler;
 use super::client_sessions::{ClientSessions, check_names, hash_secrets, stored_secret};
+use super::client_snapshots::ClientSnapshots;
 use super::client_watches::ClientWatches;
 use super::watch::KeyWatches;
 use super::{CallOrigin, EventSink};
@@ -56,6 +57,7 @@ pub(super) struct ClientService {
     sink: Arc<dyn EventSink>,
     sessions: ClientSessions,
     watches: ClientWatches,
+    snapshots: ClientSnapshots,
     calls: Arc<Semaphore>,
     scheduler: ReadScheduler,
     member: OnceLock<(ConsensusHandle, Arc<KeyWatches>)>,
@@ -84,6 +86,7 @@ impl ClientService {
             sink,
             sessions: ClientSessions::default(),
             watches: ClientWatches::default(),
+            snapshots: ClientSnapshots::default(),
             calls: Arc::new(Semaphore::new(CALLS_MAX)),
             scheduler: ReadScheduler::default(),
             member: OnceLock::new(),
@@ -196,6 +199,9 @@ impl ClientService {
             ClientRequest::Admin(command) => self.admin(&from, command),
             ClientRequest::Run { ops, timeout_ms } => {
                 self.run(from, ops, Duration::from_millis(timeout_ms))
+            }
+            ClientRequest::SnapshotChunk { is_first } => {
+                Box::pin(self.clone().snapshot_chunk(from, is_first))
             }
             ClientRequest::Attach { sessions } => self.attach(from, sessions),
             ClientRequest::Query(query) => {
@@ -453,6 +459,24 @@ impl ClientService {
         acknowledge(member.leader())
     }
 
+    async fn snapshot_chunk(
+        self: Arc<ClientService>,
+        from: Connection,
+        is_first: bool,
+    ) -> Result<Bytes> {
+        // A snapshot reveals everything, including the gossip keys.
+        let (member, acl) = self.member_and_acl()?;
+        acl.require(certified_name(&from), Permission::Admin, b"")?;
+        if is_first {
+            self.snapshots.start(&from, member).await.map_err(error_for_peers)?;
+        }
+        let respond = || {
+            let chunk = ClientQueryResult::SnapshotChunk(self.snapshots.next_chunk(&from));
+            reply(&ClientResponse { leader: None, results: Vec::new(), query_result: Some(chunk) })
+        };
+        self.scheduler.run(&from, respond).await
+    }
+
     fn admin(&self, from: &Connection, command: AdminCommand) -> ResponseFuture {
         let allowed = self.member_and_acl().and_then(|(member, acl)| {
             acl.require(certified_name(from), Permission::Admin, b"")?;
@@ -573,6 +597,7 @@ impl ConnectionHandler for Arc<ClientService> {
         self.scheduler.closed(connection);
         self.sessions.closed(connection);
         self.watches.closed(connection);
+        self.snapshots.closed(connection);
         let (Party::Node(name) | Party::Client(name)) = &connection.remote().hello.party;
         self.sink.disconnected(name);
     }

@@ -3,6 +3,7 @@
 
 use super::{ClientEngine, RaftEngine};
 use crate::base::Result;
+use crate::consensus::SnapshotFile;
 use crate::net::AdminCommand;
 
 /// The engine of a node that belongs to a cluster.
@@ -40,6 +41,20 @@ impl<'a> ClusterEngine<'a> {
             ClusterEngine::Member(engine) => engine.consensus().admin(command),
             ClusterEngine::Client(engine) => engine.admin(command),
         }
+    }
+
+    /// Returns the contents of a snapshot file that is dated `now_us`, in Unix µs. Blocks.
+    ///
+    /// # Errors
+    /// [`crate::base::Status::Forbidden`] or [`crate::base::Status::Unavailable`].
+    pub fn snapshot(self, now_us: u64) -> Result<Vec<u8>> {
+        let (cluster, parts) = match self {
+            ClusterEngine::Member(engine) => {
+                (engine.cluster(), engine.consensus().export_snapshot()?)
+            }
+            ClusterEngine::Client(engine) => (engine.cluster(), engine.download_snapshot()?),
+        };
+        SnapshotFile::encode(cluster, now_us, &parts)
     }
 
     /// Returns the engine's network runtime. It is single-threaded and must not be blocked.

@@ -12,6 +12,8 @@ mod client_scheduler;
 mod client_service;
 #[cfg(feature = "cluster")]
 mod client_sessions;
+#[cfg(feature = "cluster")]
+mod client_snapshots;
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
 mod client_test;
@@ -39,6 +41,8 @@ mod reader;
 mod recovery;
 #[cfg(feature = "cluster")]
 mod remote;
+#[cfg(feature = "cluster")]
+mod restore;
 mod watch;
 
 use std::time::Duration;
@@ -63,6 +67,8 @@ pub use reader::LedgerReader;
 pub use recovery::{SurvivorReport, inspect_survivor, recover_survivor};
 #[cfg(feature = "cluster")]
 pub use remote::ClientEngine;
+#[cfg(feature = "cluster")]
+pub use restore::{RestoreOptions, RestoredMember, restore_snapshot};
 pub use watch::KeyWatch;
 
 /// Receives the result of an operation, exactly once. Runs on the thread that completed the

@@ -107,8 +107,7 @@ pub fn recover_survivor(
     let mut rng = SystemRng::new()?;
     let dir = DataDir::open(path, &owner, &mut rng, &mut |_, _| Ok(()))?;
     let (mut survivor, state) = read(dir.disk(), dir.identity().disk_id, true)?;
-    // Add 5%, so that a fast local clock does not cut the pause short.
-    let longest_lease = Duration::from_millis(survivor.status().longest_lease_ms).mul_f64(1.05);
+    let longest_lease = with_drift_margin(survivor.status().longest_lease_ms);
     let others =
         || if others_may_run { Ok(()) } else { check_others_stopped(&dir, &survivor.status()) };
     let checked = survivor.check(known_token).and_then(|_| others());
@@ -122,25 +121,34 @@ pub fn recover_survivor(
     Ok(SurvivorReport::new(&dir, &survivor))
 }
 
+/// Returns how long to wait for a lease to expire. Adds 5%, so that a fast local clock does not cut
+/// the wait short.
+pub(super) fn with_drift_margin(lease_ms: u64) -> Duration {
+    Duration::from_millis(lease_ms).mul_f64(1.05)
+}
+
+/// Returns the name and address of the first member that accepts a TCP connection.
+pub(super) fn find_reachable<'a>(
+    mut members: impl Iterator<Item = (&'a String, &'a String)>,
+) -> Option<(&'a String, &'a String)> {
+    members.find(|(_, address)| {
+        address.to_socket_addrs().is_ok_and(|mut all| {
+            all.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
+        })
+    })
+}
+
 /// Fails if another member's address accepts a TCP connection.
 fn check_others_stopped(dir: &DataDir, status: &SurvivorStatus) -> Result<()> {
-    let own = &dir.identity().node_id;
-    for (name, address) in status.addresses.iter().filter(|(name, _)| *name != own) {
-        let is_reachable = address.to_socket_addrs().is_ok_and(|mut all| {
-            all.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
-        });
-        if is_reachable {
-            return Err(Error::new(
-                Status::Misuse,
-                format!(
-                    "cannot recover: member {name} is reachable at {address}; if the cluster has \
-                     a quorum, no recovery is needed; otherwise stop all other members and \
-                     recover only one"
-                ),
-            ));
-        }
-    }
-    Ok(())
+    let others = status.addresses.iter().filter(|(name, _)| **name != dir.identity().node_id);
+    let Some((name, address)) = find_reachable(others) else { return Ok(()) };
+    Err(Error::new(
+        Status::Misuse,
+        format!(
+            "cannot recover: member {name} is reachable at {address}; if the cluster has a quorum, \
+             no recovery is needed; otherwise stop all other members and recover only one"
+        ),
+    ))
 }
 
 #[cfg(test)]

@@ -514,6 +514,11 @@ impl ClientEngine {
         self.link.survey(payload, timeout)
     }
 
+    /// See [`ClusterLink::download_snapshot`].
+    pub(super) fn download_snapshot(&self) -> Result<Vec<Vec<u8>>> {
+        self.link.download_snapshot()
+    }
+
     /// See [`super::Engine::call_cluster`].
     pub(super) fn call(&self, payload: Vec<u8>) -> Result<Vec<u8>> {
         match self.link.query(ClientQuery::Call(payload))? {

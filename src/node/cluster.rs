@@ -109,6 +109,16 @@ impl Node {
         self.cluster_engine()?.admin(AdminCommand::RemoveMember(name.to_owned()))
     }
 
+    /// Returns the contents of a [`super::SnapshotFile`]: a backup that contains every operation
+    /// acknowledged before this call. It includes secrets, such as the gossip keys. The call may
+    /// take longer than `request_timeout_ms` if the ledger is large.
+    ///
+    /// # Errors
+    /// [`Status::Forbidden`] if a client lacks `admin`; the common administration errors.
+    pub fn snapshot(&self) -> Result<Vec<u8>> {
+        self.cluster_engine()?.snapshot(self.0.context.clock.realtime_ns() / 1_000)
+    }
+
     /// Returns the client ACL exactly as it was passed to [`Node::set_acl`], or an empty string
     /// if none is set.
     ///

@@ -71,11 +71,14 @@ mod sync {
 #[cfg(feature = "cluster")]
 pub use crate::client::Member;
 #[cfg(feature = "cluster")]
-pub use crate::consensus::SurvivorStatus;
-#[cfg(feature = "cluster")]
 pub use crate::consensus::{ProposalCounts, RaftMetrics};
 #[cfg(feature = "cluster")]
-pub use crate::engine::{SurvivorReport, inspect_survivor, recover_survivor};
+pub use crate::consensus::{SnapshotFile, SnapshotStatus, SurvivorStatus};
+#[cfg(feature = "cluster")]
+pub use crate::engine::{
+    RestoreOptions, RestoredMember, SurvivorReport, inspect_survivor, recover_survivor,
+    restore_snapshot,
+};
 pub use crate::ledger::HANDOVER_RECORD_MAX;
 pub use crate::ledger::{ACL_MAX, ClientUsage, LockMode, REVOKE_REASON_MAX};
 #[cfg(feature = "cluster")]
