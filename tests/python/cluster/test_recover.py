@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import itertools
 import shutil
-import threading
-from pathlib import Path
 
 import pytest
 
@@ -18,57 +15,15 @@ from cluster import (
     wait_for_members,
     wait_for_rejection,
 )
+from fencedwriter import Writer
 from shell import tenure_command, values
 from tenure import recovery
-from waiting import LIMIT, scaled, scaled_ms, wait_until
+from waiting import scaled, scaled_ms, wait_until
 
 pytestmark = pytest.mark.suite("integration")
 
 TOKEN_GAP = 1 << 32
 """Number of tokens that a recovery skips."""
-
-
-class Writer:
-    """Writes a fenced table, under a new fencing token each time, until it is stopped."""
-
-    def __init__(self, addresses: list[str], table: Path) -> None:
-        tenure.EpochFence.create(table)
-        self.client = tenure.connect(
-            addresses, session_ttl=scaled(4.0), request_timeout=scaled(5.0)
-        )
-        self.fence = tenure.EpochFence(table)
-        self.tokens: list[int] = []
-        self.fenced = 0
-        self._stopped = threading.Event()
-        self._thread = threading.Thread(target=self._run)
-        self._thread.start()
-
-    def _run(self) -> None:
-        while not self._stopped.wait(0.005):
-            try:
-                grant = self.client.try_acquire("table")
-                if grant is None:
-                    continue
-                with grant, self.fence.enter(grant.token):
-                    self.tokens.append(grant.token)
-            except tenure.FencedError:
-                self.fenced += 1
-            except tenure.Error:
-                # There is no quorum, or the lock was lost along with it.
-                continue
-
-    def wait_for_progress(self) -> None:
-        """Waits until more writes have succeeded."""
-        enough = len(self.tokens) + 20
-        wait_until(lambda: len(self.tokens) >= enough, "the table is written")
-
-    def stop(self) -> None:
-        self._stopped.set()
-        self._thread.join(LIMIT)
-        self.fence.close()
-        # Without a cluster, closing the session times out.
-        with contextlib.suppress(tenure.OperationTimeout):
-            self.client.close()
 
 
 def wait_for_seeds_hint(waiting: Member) -> None:
@@ -145,7 +100,7 @@ def test_recovery_from_quorum_loss_keeps_tokens_increasing(tmp_path):
             assert acquired(cluster[2], "other") > tokens[-1]
             writer.wait_for_progress()
         finally:
-            writer.stop()
+            writer.close()
 
 
 def test_new_cluster_starts_above_first_token(tmp_path):

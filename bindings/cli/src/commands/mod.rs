@@ -4,6 +4,7 @@ mod group;
 mod schedule;
 mod server;
 mod shard;
+mod snapshot;
 mod version;
 
 use crate::context::Context;
@@ -18,6 +19,9 @@ pub enum Command {
     // Cluster administration.
 
     // Backup.
+    /// Back up a cluster, or restore it from a backup
+    #[command(subcommand)]
+    Snapshot(snapshot::Action),
 
     // Replica groups, shards and schedules.
     /// Show, create and change replica groups
@@ -48,6 +52,7 @@ impl Command {
             // Cluster administration.
 
             // Backup.
+            Command::Snapshot(action) => snapshot::run(action, context),
 
             // Replica groups, shards and schedules.
             Command::Group(action) => group::run(action, context),

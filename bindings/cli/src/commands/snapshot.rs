@@ -1,0 +1,177 @@
+//! `tenure snapshot`: backs up a cluster, and restores it after all data directories are lost.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tenure::base::{SystemClock, interrupt};
+use tenure::node::{RestoreOptions, SnapshotFile, SnapshotStatus, restore_snapshot};
+
+use crate::context::Context;
+use crate::error::{Error, Exit, Result};
+use crate::output::align;
+use crate::time::local_time;
+
+// The tests execute the indented commands.
+const RESTORE_PROCEDURE: &str = r#"To restore a cluster of three members:
+
+1. Stop all members of the old cluster, and empty their data directories.
+2. Restore the snapshot on ONE member, and start it as the only peer:
+
+    mkdir -p data
+    tenure snapshot restore backup.snapshot --node-id a --data-dir data/a
+    tenure node --node-id a --data-dir data/a --listen 127.0.0.1:7001 \
+      --peers a=127.0.0.1:7001 &
+    export TENURE_CONNECT=127.0.0.1:7001
+    until tenure member list; do sleep 1; done
+
+3. Start the others with empty directories, and with --seeds, not --peers:
+
+    tenure node --node-id b --data-dir data/b --listen 127.0.0.1:7002 \
+      --seeds 127.0.0.1:7001 --join-token "$(tenure member join-token b)" &
+    tenure node --node-id c --data-dir data/c --listen 127.0.0.1:7003 \
+      --seeds 127.0.0.1:7001 --join-token "$(tenure member join-token c)" &
+
+4. The routing table is frozen. Compare it with the data on the servers,
+   correct it with `tenure shard assign`, and confirm it, even if it is empty:
+
+    tenure shard list
+    tenure shard confirm
+
+Use your own names, directories and addresses. With TLS, add each member's
+--config to its commands, and an administrator's --config to the others.
+
+Changes since the snapshot are lost: review the ACL, schedules and catalog.
+Catalog hosts reload the snapshot's catalog, and so drop newer objects.
+
+New fencing tokens are derived from this machine's clock, which must be
+correct. The command first waits for the old leases to expire. If a session
+had a longer TTL than any in the snapshot, pass --set session_ttl_ms=TTL."#;
+
+#[derive(clap::Subcommand)]
+pub enum Action {
+    /// Save a snapshot of a running cluster
+    ///
+    /// The snapshot contains every operation that was acknowledged before the command started. It
+    /// includes secrets, so it requires the admin permission, and only its owner can read the file.
+    Save {
+        /// The file to create or replace atomically
+        file: PathBuf,
+    },
+    /// Verify a snapshot and show its contents, without contacting a cluster
+    Status {
+        /// A file from `tenure snapshot save`
+        file: PathBuf,
+    },
+    /// Create the first member of a new cluster from a snapshot
+    ///
+    /// Use this only if all data directories are lost. If one survives, use `tenure recover`.
+    #[command(after_help = RESTORE_PROCEDURE)]
+    Restore(RestoreArgs),
+}
+
+#[derive(clap::Args)]
+pub struct RestoreArgs {
+    /// A file from `tenure snapshot save`
+    file: PathBuf,
+    /// The member's name
+    #[arg(long, value_name = "NAME")]
+    node_id: Option<String>,
+    /// The member's data directory, which must be empty or missing
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<String>,
+    /// Issue fencing tokens above N, even if the clock gives a lower value
+    #[arg(long, value_name = "N")]
+    tokens_above: Option<u64>,
+    /// Proceed even if an old member's address responds, because it now belongs to an unrelated
+    /// process
+    #[arg(long)]
+    others_may_run: bool,
+}
+
+pub fn run(action: Action, context: &Context) -> Result<Exit> {
+    match action {
+        Action::Save { file } => save(&file, context)?,
+        Action::Status { file } => print_status(&SnapshotFile::read(&file)?.status(), context)?,
+        Action::Restore(args) => restore(&args, context)?,
+    }
+    Ok(Exit::SUCCESS)
+}
+
+fn save(path: &Path, context: &Context) -> Result<()> {
+    let bytes = context.connect()?.snapshot()?;
+    // Verify first, so that a bad snapshot never replaces a good one.
+    let status = SnapshotFile::decode(&bytes)?.status();
+    write_atomically(path, &bytes)
+        .map_err(|error| Error::io(format_args!("write snapshot {}", path.display()), &error))?;
+    print_status(&status, context)
+}
+
+/// Durably replaces the file at `path` with one of mode 0600.
+fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    // The rename would replace a device such as /dev/null, or a link such as /dev/stdout.
+    if fs::symlink_metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let directory = parent.unwrap_or(Path::new("."));
+    let mut temporary = tempfile::NamedTempFile::new_in(directory)?;
+    temporary.write_all(bytes)?;
+    temporary.as_file().sync_all()?;
+    temporary.persist(path)?;
+    File::open(directory)?.sync_all()
+}
+
+fn print_status(status: &SnapshotStatus, context: &Context) -> Result<()> {
+    let ledger = &status.ledger;
+    let members: Vec<&str> = status.members.keys().map(String::as_str).collect();
+    let rows = [
+        ("cluster", format!("{}, incarnation {}", status.cluster, status.incarnation)),
+        ("saved", local_time(status.saved_ms)),
+        ("last entry", format!("term {}, index {}", status.term, status.index)),
+        ("last token", ledger.last_token.to_string()),
+        ("members", members.join(" ")),
+        ("sessions", ledger.sessions.to_string()),
+        ("locks", ledger.locks.to_string()),
+        ("ACL", if ledger.has_acl { "yes" } else { "no" }.to_owned()),
+        ("schedules", ledger.schedules.to_string()),
+        ("jobs", ledger.jobs.to_string()),
+        ("catalog objects", ledger.catalog_objects.to_string()),
+        ("groups", ledger.groups.to_string()),
+        ("shards", ledger.shards.to_string()),
+        ("size", format!("{} bytes", status.bytes)),
+        ("checksum", status.checksum.clone()),
+    ];
+    context.out.lines(status, align(&rows.map(|(name, value)| vec![format!("{name}:"), value])))
+}
+
+fn restore(args: &RestoreArgs, context: &Context) -> Result<()> {
+    let mut settings = context.member_settings()?;
+    for (name, value) in [("node_id", &args.node_id), ("data_dir", &args.data_dir)] {
+        if let Some(value) = value {
+            settings.set(name, value)?;
+        }
+    }
+    let options = RestoreOptions {
+        tokens_above: args.tokens_above.unwrap_or(0),
+        others_may_run: args.others_may_run,
+    };
+    let mut pause = |wait: Duration| {
+        let seconds = wait.as_secs_f64().ceil();
+        context.out.progress(format_args!("waiting {seconds} s for the old leases to expire"));
+        interrupt::sleep(wait)
+    };
+    let (snapshot, config) = (SnapshotFile::read(&args.file)?, settings.to_config()?);
+    let member = restore_snapshot(snapshot, &config, options, &SystemClock, &mut pause)?;
+    let (node, cluster) = (&member.node, &member.cluster);
+    let lines = [
+        format!("node {node} of cluster {cluster}, incarnation {}", member.incarnation),
+        format!("last token: {}", member.last_token),
+        format!("{node} is the only member; do not restore the snapshot on any other"),
+        "start it, add the other members and confirm the routing table: see `tenure snapshot \
+         restore --help`"
+            .to_owned(),
+    ];
+    context.out.lines(&member, lines)
+}
