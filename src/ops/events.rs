@@ -7,7 +7,6 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use serde::Serialize;
-use serde_json::{Value, json};
 
 use super::format::{count, format_duration};
 use super::reported::ReportedNode;
@@ -15,28 +14,95 @@ use crate::node::{LedgerEvent, Node};
 
 /// Identical cluster-wide events within this many milliseconds are treated as duplicates.
 const DEDUP_WINDOW_MS: u64 = 60_000;
+/// Maximum number of events that [`SeenEvents`] remembers.
+const SEEN_MAX: usize = 10_000;
 
 /// An event formatted for the status: Unix time in milliseconds, level and text.
 pub(crate) type EventLine = (u64, String, String);
 
+/// Result of [`events`].
+#[derive(Clone, Debug, Serialize)]
+pub struct ClusterEvents {
+    /// Sequence number of the latest ledger event.
+    pub last: u64,
+    /// The events, oldest first.
+    pub events: Vec<ClusterEvent>,
+    /// Why the ledger's events could not be read.
+    pub error: Option<String>,
+}
+
+/// An event from either source. In JSON, both have `at_ms`, `level` and `text`.
+#[derive(Clone, Debug, Serialize)]
+#[serde(untagged)]
+pub enum ClusterEvent {
+    /// An event that is replicated in the ledger.
+    Ledger {
+        /// The recorded event.
+        #[serde(flatten)]
+        event: LedgerEvent,
+        /// Severity.
+        level: String,
+        /// Description.
+        text: String,
+    },
+    /// An event that a member keeps in memory.
+    Member(MemberEvent),
+}
+
+impl ClusterEvent {
+    /// Returns the time of the event, in Unix milliseconds.
+    pub fn at_ms(&self) -> u64 {
+        match self {
+            ClusterEvent::Ledger { event, .. } => event.at_ms,
+            ClusterEvent::Member(event) => event.at_ms,
+        }
+    }
+}
+
 /// An event reported by a member.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct MemberEvent {
-    at_ms: u64,
-    level: String,
-    text: String,
+pub struct MemberEvent {
+    /// Time of the event on the member's clock, in Unix milliseconds.
+    pub at_ms: u64,
+    /// Severity.
+    pub level: String,
+    /// Description.
+    pub text: String,
     /// The affected member, or `None` for a cluster-wide event.
-    member: Option<String>,
+    pub member: Option<String>,
 }
 
 impl MemberEvent {
     /// Formats the event for the status. Prefixes the member's name unless it is the only member.
-    pub fn line(self, is_only_member: bool) -> EventLine {
+    pub(super) fn line(self, is_only_member: bool) -> EventLine {
         let text = match self.member {
             Some(member) if !is_only_member => format!("{member}: {}", self.text),
             _ => self.text,
         };
         (self.at_ms, self.level, text)
+    }
+}
+
+/// Deduplicates member events. They have no sequence number, and every report repeats them.
+#[derive(Debug, Default)]
+pub struct SeenEvents {
+    /// The latest time of each event, by member and text.
+    latest_ms: HashMap<(Option<String>, String), u64>,
+}
+
+impl SeenEvents {
+    /// Records an event, and returns whether it is new. Pass the events of a report oldest first.
+    pub fn insert(&mut self, event: &MemberEvent) -> bool {
+        if self.latest_ms.len() >= SEEN_MAX {
+            let oldest_ms = self.latest_ms.values().copied().min();
+            self.latest_ms.retain(|_, at_ms| Some(*at_ms) != oldest_ms);
+        }
+        // Every member reports a cluster-wide event, each with its own timestamp.
+        let window_ms = if event.member.is_some() { 0 } else { DEDUP_WINDOW_MS };
+        let key = (event.member.clone(), event.text.clone());
+        let previous_ms = self.latest_ms.get(&key).copied();
+        self.latest_ms.insert(key, event.at_ms.max(previous_ms.unwrap_or(0)));
+        previous_ms.is_none_or(|previous_ms| event.at_ms.saturating_sub(previous_ms) > window_ms)
     }
 }
 
@@ -58,13 +124,8 @@ pub(super) fn member_events<'a>(
         })
         .collect();
     events.sort_by_key(|event| event.at_ms);
-    let mut last_seen: HashMap<String, u64> = HashMap::new();
-    events.retain(|event| {
-        event.member.is_some()
-            || last_seen
-                .insert(event.text.clone(), event.at_ms)
-                .is_none_or(|before| event.at_ms - before > DEDUP_WINDOW_MS)
-    });
+    let mut seen = SeenEvents::default();
+    events.retain(|event| event.member.is_some() || seen.insert(event));
     events
 }
 
@@ -134,19 +195,12 @@ pub(crate) fn line(event: &LedgerEvent) -> EventLine {
     (event.at_ms, level.to_owned(), text)
 }
 
-/// Returns recent events as the JSON object `{"last", "events", "error"}`. Waits up to `limit` for
-/// members to respond.
-///
-/// `events` is sorted oldest first, and includes ledger events only if their sequence number is
-/// greater than `after`. Every event has `at_ms`, `level` and `text`. A ledger event also has the
-/// fields of [`LedgerEvent`], and a member event has the member's name in `member`.
-///
-/// `last` is the sequence number of the latest ledger event. `error` is null, or the reason why the
-/// ledger's events could not be read.
-pub fn events(node: &Node, after: u64, limit: Duration) -> Value {
+/// Returns the members' recent events, and the ledger events with a sequence number above `after`.
+/// Waits up to `timeout` for members to respond.
+pub fn events(node: &Node, after: u64, timeout: Duration) -> ClusterEvents {
     let own = ReportedNode::parse(serde_json::to_value(node.report()).unwrap_or_default());
     // A node outside a cluster has no members to query.
-    let responses = node.member_reports(limit).unwrap_or_default().into_iter();
+    let responses = node.member_reports(timeout).unwrap_or_default().into_iter();
     let mut reports: Vec<(String, ReportedNode)> = responses
         .filter_map(|response| Some((response.name, ReportedNode::parse(response.report?))))
         .collect();
@@ -154,24 +208,25 @@ pub fn events(node: &Node, after: u64, limit: Duration) -> Value {
         reports.push((own.status.node_id.clone(), own));
     }
     let reported = member_events(reports.iter().map(|(name, report)| (name.as_str(), report)));
-    let mut rows: Vec<Value> = reported.iter().map(|event| json!(event)).collect();
+    let mut events: Vec<ClusterEvent> = reported.into_iter().map(ClusterEvent::Member).collect();
     let (last, error) = match node.ledger_events(after) {
         Ok(page) => {
-            rows.extend(page.events.iter().map(|event| {
-                let (mut row, (_, level, text)) = (json!(event), line(event));
-                (row["level"], row["text"]) = (json!(level), json!(text));
-                row
+            events.extend(page.events.into_iter().map(|event| {
+                let (_, level, text) = line(&event);
+                ClusterEvent::Ledger { event, level, text }
             }));
             (page.last, None)
         }
         Err(error) => (after, Some(error.message().to_owned())),
     };
-    rows.sort_by_key(|row| row["at_ms"].as_u64());
-    json!({"last": last, "events": rows, "error": error})
+    events.sort_by_key(ClusterEvent::at_ms);
+    ClusterEvents { last, events, error }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     fn report(events: Value) -> ReportedNode {
@@ -220,5 +275,21 @@ mod tests {
         let lines: Vec<_> = events.into_iter().map(|event| event.line(false)).collect();
         let shown: Vec<_> = lines.iter().map(|(at_ms, _, text)| (*at_ms, text.as_str())).collect();
         assert_eq!(shown, [(5, "c leads."), (7, "a: The gate g opened."), (900_000, "c leads.")]);
+    }
+
+    #[test]
+    fn repeated_report_has_no_new_events() {
+        let event = |at_ms, member: Option<&str>| MemberEvent {
+            at_ms,
+            level: "ok".to_owned(),
+            text: "text".to_owned(),
+            member: member.map(str::to_owned),
+        };
+        let report = [event(5, None), event(6, Some("a")), event(7, Some("a"))];
+        let mut seen = SeenEvents::default();
+        assert!(report.iter().all(|event| seen.insert(event)));
+        assert!(!report.iter().any(|event| seen.insert(event)));
+        assert!(!seen.insert(&event(9, None)), "another member reports the same change");
+        assert!(seen.insert(&event(9, Some("a"))));
     }
 }
