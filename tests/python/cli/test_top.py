@@ -7,9 +7,9 @@ import os
 import pty
 import re
 import select
+import signal
 import struct
 import subprocess
-import sys
 import termios
 import threading
 
@@ -17,8 +17,7 @@ import pytest
 
 import tenure
 from cluster import Cluster
-from shell import LONG_TIMEOUTS
-from tenure.cli import main
+from shell import COMMAND, LONG_TIMEOUTS, run_until, tenure_command
 from waiting import LIMIT, wait_until
 
 pytestmark = pytest.mark.suite("integration")
@@ -47,56 +46,81 @@ def address(tmp_path_factory):
 
 
 class Terminal:
-    """Runs the command in a pseudo-terminal."""
+    """Runs the command in a pseudo-terminal, and emulates the screen."""
 
     def __init__(self, *arguments: str) -> None:
-        self._pty, child_pty = pty.openpty()
+        self._pty, self._child_pty = pty.openpty()
         self.resize(80, 24)
-        environment = {**os.environ, "NO_COLOR": "1", "TERM": "xterm"}
-        for name in ("COLUMNS", "LINES"):
-            environment.pop(name, None)
-        command = [sys.executable, "-m", "tenure", *arguments]
+        self.initial_mode = self.mode()
         self.process = subprocess.Popen(
-            command, stdin=child_pty, stdout=child_pty, stderr=child_pty, env=environment
+            [*COMMAND, *arguments],
+            stdin=self._child_pty,
+            stdout=self._child_pty,
+            stderr=self._child_pty,
+            env={**os.environ, "NO_COLOR": "1", "TERM": "xterm"},
+            start_new_session=True,
         )
-        os.close(child_pty)
-        self.text = ""
+        self._output = b""
+
+    def mode(self) -> list[object]:
+        return termios.tcgetattr(self._child_pty)
 
     def resize(self, columns: int, lines: int) -> None:
         fcntl.ioctl(self._pty, termios.TIOCSWINSZ, struct.pack("HHHH", lines, columns, 0, 0))
 
     def press(self, keys: str) -> None:
-        self.text = ""
         os.write(self._pty, keys.encode())
 
-    def read(self) -> str:
-        """Returns the output since the last key press."""
+    def output(self) -> str:
+        """Returns everything that the command has written."""
         while select.select([self._pty], [], [], 0)[0]:
-            self.text += os.read(self._pty, 65_536).decode(errors="replace")
-        return self.text
+            self._output += os.read(self._pty, 65_536)
+        return self._output.decode(errors="replace")
+
+    def screen(self) -> list[str]:
+        """Returns the visible lines. Interprets only cursor positioning and screen erasure."""
+        lines: dict[int, str] = {}
+        row = column = 0
+        for arguments, code, text in re.findall(r"\x1b\[([\d;?]*)(\w)([^\x1b]*)", self.output()):
+            if code == "H":
+                row, column = (int(number) - 1 for number in arguments.split(";"))
+            elif code == "J":
+                lines.clear()
+            if text:
+                line = lines.get(row, "").ljust(column)
+                lines[row] = line[:column] + text + line[column + len(text) :]
+                column += len(text)
+        return [lines.get(row, "") for row in range(max(lines, default=-1) + 1)]
 
     def wait(self, pattern: str) -> None:
-        wait_until(lambda: re.search(pattern, self.read(), re.DOTALL), f"the output {pattern!r}")
+        wait_until(
+            lambda: re.search(pattern, "\n".join(self.screen()), re.DOTALL),
+            f"the screen shows {pattern!r}",
+        )
 
     def shows_frame_within(self, columns: int, lines: int) -> bool:
-        """Returns whether the latest complete frame fits the given size."""
-        frames = re.findall(r"\x1b\[H(.*?)\x1b\[J", self.read(), re.DOTALL)
-        if not frames:
-            return False
-        rows = frames[-1].replace("\x1b[K", "").split("\r\n")
-        return len(rows) <= lines and max(map(len, rows)) <= columns
+        screen = self.screen()
+        return 0 < len(screen) <= lines and max(map(len, screen)) <= columns
+
+    def wait_for_exit(self) -> int:
+        """Returns the exit status, after checking that the terminal was restored."""
+        status = self.process.wait(LIMIT)
+        assert self.mode() == self.initial_mode
+        assert "\x1b[?1049l" in self.output(), "the alternate screen is closed"
+        return status
 
     def close(self) -> None:
         self.process.kill()
         self.process.wait(LIMIT)
         os.close(self._pty)
+        os.close(self._child_pty)
 
 
 @pytest.fixture
 def terminal(address):
     terminal = Terminal("top", "--connect", address, *LONG_TIMEOUTS)
     yield terminal
-    print(repr(terminal.text[-2000:]))  # pytest shows this if the test failed.
+    print(*terminal.screen(), sep="\n")  # pytest shows this if the test failed.
     terminal.close()
 
 
@@ -112,20 +136,41 @@ def test_keys_select_and_filter_views(terminal):
     terminal.wait("no members")
     terminal.press("/\r")
     terminal.wait("n0 +127.*healthy")
-    assert "\x1b[3" not in terminal.text, "NO_COLOR must disable colours"
+    assert not re.search(r"\x1b\[3[0-8](;[\d;]*)?m", terminal.output()), "NO_COLOR is ignored"
     terminal.resize(30, 5)
     terminal.press("g")
     wait_until(lambda: terminal.shows_frame_within(30, 5), "the frame fits the new size")
+    terminal.wait(r"\[g\]ates .*…")
     terminal.press("q")
-    assert terminal.process.wait(LIMIT) == 0
+    assert terminal.wait_for_exit() == 0
 
 
-def test_once_prints_one_frame_without_a_terminal(address, capsys):
-    def shows_lock():
-        assert main(["top", "--once", "--view", "locks", "--connect", address, *LONG_TIMEOUTS]) == 0
-        return re.search(r"^backup +holder ", capsys.readouterr().out, re.MULTILINE)
+def test_signal_restores_the_terminal(terminal):
+    terminal.wait("GATE ")
+    terminal.process.send_signal(signal.SIGTERM)
+    assert terminal.wait_for_exit() == -signal.SIGTERM
 
+
+def test_ctrl_c_quits_while_typing_a_filter(terminal):
+    terminal.wait("GATE ")
+    terminal.press("/q")
+    terminal.wait("/q")
+    terminal.press("\x03")
+    assert terminal.wait_for_exit() == 0
+
+
+def test_once_prints_one_frame_without_a_terminal(address):
     # The status omits the locks if the member responds late.
-    wait_until(shows_lock, "the frame lists the lock")
-    assert main(["top", "--connect", address]) == 64
-    assert "use --once" in capsys.readouterr().err
+    shown = run_until(
+        lambda result: re.search(r"^backup +holder ", result.stdout, re.MULTILINE),
+        *("top", "--once", "--view", "locks", "--connect", address, *LONG_TIMEOUTS),
+    )
+    assert (shown.returncode, "\x1b" in shown.stdout) == (0, False)
+    live = tenure_command("top", "--connect", address)
+    assert (live.returncode, "use --once" in live.stderr) == (64, True)
+
+
+@pytest.mark.parametrize("view", ["gates", "replicas", "locks", "schedules"])
+def test_unreachable_cluster_is_shown_as_unknown(view):
+    shown = tenure_command("top", "--once", "--view", view, "--connect", "127.0.0.1:1").stdout
+    assert shown.endswith(f"unknown: the {view} cannot be read\n")

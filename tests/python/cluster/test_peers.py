@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import random
 import signal
 import socket
@@ -23,7 +22,7 @@ from cluster import (
     free_address,
 )
 from native import compile_program, dev_prefix
-from tenure.cli import main
+from shell import tenure_command, values
 from waiting import LIMIT, scaled, scaled_ms, wait_until
 
 pytestmark = pytest.mark.suite("integration")
@@ -274,20 +273,21 @@ def test_without_gossip_there_are_no_peers(tmp_path):
         tenure.Node(gossip_listen="127.0.0.1:0")
 
 
-def test_cli_lists_peers_and_rotates_the_gossip_key(tmp_path, capsys):
+def test_cli_lists_peers_and_rotates_the_gossip_key(tmp_path):
     with Cluster(tmp_path, 1, gossip_listen=f"{free_address()}") as cluster:
         connect = ["--connect", cluster.addresses[0], "--json"]
         connect += ["--set", f"request_timeout_ms={scaled_ms(30_000)}"]
 
         def peers():
-            assert main(["gossip", "peers", "--wait", "0.5", *connect]) == 0
-            return [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+            result = tenure_command("gossip", "peers", "--wait", "0.5", *connect)
+            assert result.returncode == 0, result.stderr
+            return values(result.stdout)
 
         rows = wait_until(peers, "the member is listed")
         assert [(row["node"], row["state"]) for row in rows] == [("n0", "alive")]
-        assert main(["gossip", "rotate-key", *connect]) == 0
-        assert json.loads(capsys.readouterr().out) == {"key": 2}
+        rotated = tenure_command("gossip", "rotate-key", *connect)
+        assert (rotated.returncode, values(rotated.stdout)) == (0, [{"key": 2}])
         wait_until(
             lambda: cluster[0].status()["gossip"]["keys"] == [1, 2], "the member has the new key"
         )
-        assert main(["gossip", "remove-key", "9", *connect]) == 64
+        assert tenure_command("gossip", "remove-key", "9", *connect).returncode == 64

@@ -56,7 +56,7 @@ def test_recovery_from_quorum_loss_keeps_tokens_increasing(tmp_path):
             (tmp_path / "kept").mkdir()
             shutil.move(cluster.root / "n2", tmp_path / "kept")
 
-            inspected = tenure_command("recover", "--data-dir", survivor, "--inspect", "--json")
+            inspected = tenure_command("recover", "--inspect", "--json", TENURE_DATA_DIR=survivor)
             before = values(inspected.stdout)[0]
             assert (before["node"], sorted(before["members"])) == ("n0", ["n0", "n1", "n2"])
             recovered = tenure_command("recover", "--data-dir", survivor)

@@ -90,9 +90,9 @@ def test_cli_lists_non_utf8_and_non_ascii_keys(service):
         grant = client.acquire(NAME)
         (row,) = values(command("locks", "list", "--json", *options, NAME).stdout.decode())
         assert row["key"] == "old\\xff"
-        shown = command("locks", "list", *options, PYTHONIOENCODING="ascii")
+        shown = command("locks", "list", *options, LC_ALL="C")
         assert (shown.returncode, shown.stderr) == (0, b"")
-        assert b"\nsch\\u2603n " in shown.stdout
+        assert "\nsch\N{SNOWMAN}n ".encode() in shown.stdout
         assert b"force-released" in command("locks", "release", *options, NAME).stdout
         assert grant.lost.wait(LIMIT)
 

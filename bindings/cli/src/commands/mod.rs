@@ -1,10 +1,20 @@
 //! The commands. The comment on each variant of [`Command`] is its help text.
 
+mod acl;
+mod cert;
+mod events;
+mod gate;
+mod gossip;
 mod group;
+mod locks;
+mod member;
+mod recover;
 mod schedule;
 mod server;
 mod shard;
 mod snapshot;
+mod status;
+mod top;
 mod version;
 
 use crate::context::Context;
@@ -15,8 +25,53 @@ pub enum Command {
     // Running members and programs.
 
     // Monitoring.
+    /// Show the leader, members, gates and alerts
+    ///
+    /// Exit status 0: healthy; 1: a member is unreachable or lagging, or another critical alert is
+    /// active; 69: the cluster has no quorum or is unreachable.
+    Status(status::Args),
+    /// Show a live view of the cluster
+    ///
+    /// The keys g, r, l, s and m show gates, replicas, locks, schedules and members. / filters the
+    /// rows, Enter shows the wait queue of the selected lock, and q quits. NO_COLOR turns colours
+    /// off.
+    Top(top::Args),
+    /// Show recent cluster events
+    ///
+    /// Shows failovers and how much each may have lost, lost locks and why they were lost, failed
+    /// runs, leader and membership changes, and gate events. Exit status 69: the cluster has no
+    /// quorum, so only the events kept in memory by the members are shown.
+    Events(events::Args),
 
     // Cluster administration.
+    /// List, add and remove members, and transfer leadership
+    #[command(subcommand)]
+    Member(member::Action),
+    /// List and force-release locks
+    #[command(subcommand)]
+    Locks(locks::Action),
+    /// List gate leases, and hand one over to another node
+    #[command(subcommand)]
+    Gate(gate::Action),
+    /// Show and change the ACL (client permissions and quotas)
+    #[command(subcommand)]
+    Acl(acl::Action),
+    /// Create TLS certificates, and show when they expire
+    ///
+    /// Anyone who has the CA key, ca.key, can gain access to the cluster: do not store it on the
+    /// servers.
+    #[command(subcommand)]
+    Cert(cert::Action),
+    /// Show the gossip peers, and manage the gossip encryption keys
+    #[command(subcommand)]
+    Gossip(gossip::Action),
+    /// Recover from permanent quorum loss, using one surviving member
+    ///
+    /// Use this only if a majority of the data directories is permanently lost. The other members
+    /// can never rejoin with their existing directories, and are shut down if they are running.
+    /// Stop the member first, and follow docs/recover.md. Exit status 1: the recovery failed and
+    /// the directory is unchanged.
+    Recover(recover::Args),
 
     // Backup.
     /// Back up a cluster, or restore it from a backup
@@ -48,8 +103,18 @@ impl Command {
             // Running members and programs.
 
             // Monitoring.
+            Command::Status(args) => status::run(&args, context),
+            Command::Top(args) => top::run(&args, context),
+            Command::Events(args) => events::run(&args, context),
 
             // Cluster administration.
+            Command::Member(action) => member::run(action, context),
+            Command::Locks(action) => locks::run(action, context),
+            Command::Gate(action) => gate::run(action, context),
+            Command::Acl(action) => acl::run(action, context),
+            Command::Cert(action) => cert::run(action, context),
+            Command::Gossip(action) => gossip::run(action, context),
+            Command::Recover(args) => recover::run(&args, context),
 
             // Backup.
             Command::Snapshot(action) => snapshot::run(action, context),

@@ -1,0 +1,66 @@
+//! `tenure acl`: shows and changes the permissions and quotas of clients.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+use crate::context::{Context, read_text};
+use crate::error::{Error, Exit, Result};
+use crate::output::notice;
+
+const NO_ACL: &str = "no ACL is set: every client has all permissions, unless the member that it \
+                      connects to has an `acl_file`";
+
+#[derive(clap::Subcommand)]
+pub enum Action {
+    /// Print the ACL
+    Show,
+    /// Replace the ACL
+    ///
+    /// Each line is `CLIENT PREFIX PERMISSION...` or `CLIENT quota PERCENT%`.
+    Set {
+        /// The new ACL, or - for standard input
+        file: PathBuf,
+    },
+    /// Remove the ACL, including all quotas
+    Remove,
+}
+
+pub fn run(action: Action, context: &Context) -> Result<Exit> {
+    match action {
+        Action::Show => show(context)?,
+        Action::Set { file } => set(&file, context)?,
+        Action::Remove => {
+            context.connect()?.set_acl("")?;
+            context.out.value(&Value::Null, NO_ACL)?;
+        }
+    }
+    Ok(Exit::SUCCESS)
+}
+
+fn show(context: &Context) -> Result<()> {
+    let (acl, out) = (context.connect()?.acl()?, &context.out);
+    if out.is_json() {
+        out.value(&(!acl.is_empty()).then_some(acl), "")
+    } else if acl.is_empty() {
+        notice(NO_ACL);
+        Ok(())
+    } else {
+        // The text is not escaped, so that `acl set` accepts it unchanged.
+        out.raw(format!("{}\n", acl.trim_end_matches('\n')))
+    }
+}
+
+fn set(file: &Path, context: &Context) -> Result<()> {
+    let acl = read_text(file)?;
+    // An empty ACL permits everything, and an empty file is more likely a failed pipeline.
+    if acl.trim().is_empty() {
+        return Err(Error::usage(format!(
+            "cannot replace the ACL: {} is empty; run `tenure acl remove` to give every client \
+             all permissions",
+            file.display()
+        )));
+    }
+    context.connect()?.set_acl(&acl)?;
+    context.out.value(&acl, "ACL replaced")
+}

@@ -1,0 +1,80 @@
+//! `tenure events`: lists recent cluster events, one per line.
+
+use std::time::Duration;
+
+use tenure::base::escape::escape;
+use tenure::ledger::HISTORY_WATCH_KEY;
+use tenure::ops::events::{ClusterEvent, MemberEvent, SeenEvents, events};
+
+use crate::context::Context;
+use crate::error::{Exit, Result};
+use crate::signals;
+use crate::time::{self, local_time};
+
+/// Maximum interval between polls. The ledger announces its new events, but members do not.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Keep running and print new events
+    #[arg(short, long)]
+    follow: bool,
+    /// Show the last N events
+    #[arg(long, value_name = "N", default_value_t = 50)]
+    limit: usize,
+    /// Timeout for each member's response
+    #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = time::duration)]
+    timeout: Duration,
+}
+
+pub fn run(args: &Args, context: &Context) -> Result<Exit> {
+    let (client, out) = (context.connect()?, &context.out);
+    // Open the watch before the first poll, so that no notification is missed.
+    let watch = args.follow.then(|| client.watch(HISTORY_WATCH_KEY)).transpose()?;
+    let mut seen = SeenEvents::default();
+    let (mut after, mut limit, mut last_error) = (0, args.limit, None);
+    loop {
+        let mut page = events(&client, after, args.timeout);
+        signals::check()?;
+        page.events.retain(|event| match event {
+            ClusterEvent::Ledger { .. } => true,
+            ClusterEvent::Member(event) => seen.insert(event),
+        });
+        let skipped = page.events.len().saturating_sub(limit);
+        for event in page.events.drain(skipped..).map(escape_names) {
+            out.value(&event, line(&event))?;
+        }
+        if let Some(error) = page.error.as_ref().filter(|_| page.error != last_error) {
+            out.error("UNAVAILABLE", format_args!("cannot read lock and run events: {error}"));
+        }
+        let Some(watch) = &watch else {
+            return Ok(if page.error.is_some() { Exit::UNAVAILABLE } else { Exit::SUCCESS });
+        };
+        (after, limit, last_error) = (page.last, usize::MAX, page.error);
+        watch.next(Some(POLL_INTERVAL))?;
+    }
+}
+
+/// Escapes the node IDs in an event. Its text and its lock key are already escaped.
+fn escape_names(mut event: ClusterEvent) -> ClusterEvent {
+    let names = match &mut event {
+        ClusterEvent::Ledger { event, .. } => vec![&mut event.holder, &mut event.successor],
+        ClusterEvent::Member(event) => event.member.iter_mut().collect(),
+    };
+    for name in names {
+        *name = escape(name.as_bytes());
+    }
+    event
+}
+
+fn line(event: &ClusterEvent) -> String {
+    let time = local_time(event.at_ms());
+    match event {
+        ClusterEvent::Member(MemberEvent { member: Some(member), text, .. }) => {
+            format!("{time}  {member}: {text}")
+        }
+        ClusterEvent::Member(MemberEvent { text, .. }) | ClusterEvent::Ledger { text, .. } => {
+            format!("{time}  {text}")
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! `tenure member`: lists and changes the members of the cluster.
+
+use std::fmt::Display;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use serde_json::json;
+use tenure::base::interrupt::receive_within;
+use tenure::base::{Status, process};
+use tenure::node::Node;
+use tenure::ops::alerts::voter_counts;
+use tenure::ops::view::{MemberRow, StatusView};
+
+use super::status::Query;
+use crate::context::Context;
+use crate::error::{Exit, Result};
+use crate::name::Name;
+use crate::output::Output;
+use crate::time;
+
+const COLUMNS: [&str; 5] = ["name", "address", "role", "state", "behind"];
+
+#[derive(clap::Subcommand)]
+pub enum Action {
+    /// List the members
+    ///
+    /// Exit status 0: all members are healthy; 1: a member is unreachable or lagging; 69: the
+    /// cluster has no quorum or is unreachable.
+    List(Query),
+    /// Remove a member permanently
+    ///
+    /// Only a node with an empty data directory can reuse the member's name. The removal is
+    /// rejected unless a quorum of the remaining members is healthy.
+    Remove {
+        /// The member's node ID
+        name: Name,
+    },
+    /// Print a single-use token that allows a new node to join
+    JoinToken {
+        /// The new member's node ID
+        name: Name,
+        /// Lifetime of the token
+        #[arg(long, value_name = "SECONDS", default_value = "3600", value_parser = time::duration)]
+        ttl: Duration,
+    },
+    /// Transfer Raft leadership to another member
+    TransferLeadership {
+        /// The new leader
+        name: Name,
+    },
+}
+
+pub fn run(action: Action, context: &Context) -> Result<Exit> {
+    let (client, out) = (context.connect()?, &context.out);
+    match action {
+        Action::List(query) => {
+            let view = query.execute(&client);
+            print_table(&view, out)?;
+            return Ok(report_problems(&view, out));
+        }
+        Action::Remove { name } => {
+            let id = name.to_str()?.to_owned();
+            let remove = move |node: &Node| node.remove_member(&id);
+            with_progress(&client, out, format_args!("removing {name}"), remove)?;
+            out.value(&json!({ "removed": name }), format_args!("removed member {name}"))?;
+        }
+        Action::JoinToken { name, ttl } => {
+            let token = client.join_token_create(name.to_str()?, ttl)?;
+            out.value(&json!({ "node": name, "token": token, "ttl": ttl.as_secs_f64() }), &token)?;
+        }
+        Action::TransferLeadership { name } => {
+            let id = name.to_str()?.to_owned();
+            let activity = format!("transferring leadership to {name}");
+            with_progress(&client, out, activity, move |node| node.transfer_leader(Some(&id)))?;
+            out.value(&json!({ "leader": name }), format_args!("{name} is the leader"))?;
+        }
+    }
+    Ok(Exit::SUCCESS)
+}
+
+/// Runs `request` on another thread, and shows the elapsed time every second until it returns.
+fn with_progress(
+    node: &Node,
+    out: &Output,
+    activity: impl Display,
+    request: impl FnOnce(&Node) -> tenure::base::Result<()> + Send + 'static,
+) -> Result<()> {
+    let (node, (sender, receiver)) = (node.clone(), mpsc::channel());
+    process::spawn("tenure-request", move || drop(sender.send(request(&node))))?;
+    let mut seconds = 0_u64;
+    loop {
+        match receive_within(&receiver, Duration::from_secs(1)) {
+            Err(error) if error.status() == Status::Timeout => seconds += 1,
+            received => return Ok(received??),
+        }
+        out.progress(format_args!("tenure: {activity}: {seconds} s"));
+    }
+}
+
+pub fn print_table(view: &StatusView, out: &Output) -> Result<()> {
+    out.table(&view.members, &COLUMNS, "no members")
+}
+
+/// Counts the healthy members, or the reachable ones if their health is unknown. Only the leader
+/// knows it, and reports it only to clients that may read all keys.
+pub fn summary(view: &StatusView) -> String {
+    let (members, total) = (view.members.iter(), view.members.len());
+    if view.leader.is_some() && view.members.iter().all(|member| member.state != "unknown") {
+        format!("{} of {total} members healthy", members.filter(|m| m.is_healthy()).count())
+    } else {
+        format!("{} of {total} members reachable", members.filter(|m| !m.is_unreachable()).count())
+    }
+}
+
+/// Prints the problems of the members on standard error, and returns the exit status.
+pub fn report_problems(view: &StatusView, out: &Output) -> Exit {
+    // In JSON, the errors are already in the members' rows.
+    if !out.is_json() {
+        for MemberRow { name, error, .. } in view.members.iter().filter(|m| m.is_unreachable()) {
+            let cause = error.as_deref().unwrap_or("no response");
+            out.error("unreachable", format_args!("{name} is unreachable: {cause}"));
+        }
+    }
+    if view.leader.is_none() {
+        let (problem, remedy) = diagnose(view);
+        out.error("UNAVAILABLE", format_args!("{problem}: {}; {remedy}", summary(view)));
+        return Exit::UNAVAILABLE;
+    }
+    Exit::success_if(!view.members.iter().any(|m| m.is_unreachable() || m.state == "lagging"))
+}
+
+/// Returns the problem of a cluster without a known leader, and its remedy.
+fn diagnose(view: &StatusView) -> (&'static str, &'static str) {
+    let voters = voter_counts(view);
+    let is_stopped =
+        |m: &MemberRow| m.error.as_ref().is_some_and(|error| error.contains("Connection refused"));
+    if voters.responding >= voters.quorum {
+        ("no leader", "an election takes a second or two, and longer if disks are slow")
+    } else if view.members.iter().all(is_stopped) {
+        ("no quorum", "start the members, or correct the addresses")
+    } else if view.members.iter().all(MemberRow::is_unreachable) {
+        ("no quorum", "if the members are running, check the TLS settings (--config)")
+    } else {
+        ("no quorum", "start the unreachable members with their existing data directories")
+    }
+}

@@ -1,0 +1,173 @@
+//! `tenure status`.
+//!
+//! Health, alerts and gates come from the function that also serves `/status` and `/metrics`, so
+//! that all views agree. It queries each member directly, and therefore works without a quorum.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Serialize;
+use serde_json::{Value, json};
+use tenure::base::escape::escape;
+use tenure::node::Node;
+use tenure::ops::alerts::AlertLevel;
+use tenure::ops::status::view_with_timeout;
+use tenure::ops::view::{GateRow, StatusView};
+
+use super::{group, member};
+use crate::context::Context;
+use crate::error::{Exit, Result};
+use crate::name::Name;
+use crate::output::Output;
+use crate::time;
+
+const GATE_COLUMNS: [&str; 6] = ["gate", "node", "state", "lease", "epoch", "reason"];
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    query: Query,
+    /// Also show session and lock counts per client, including the members themselves
+    #[arg(long)]
+    clients: bool,
+}
+
+#[derive(clap::Args)]
+pub struct Query {
+    /// Report a member as unreachable after this time
+    #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = time::duration)]
+    timeout: Duration,
+}
+
+impl Query {
+    /// Returns the status of the cluster. See [`escape_names`].
+    pub fn execute(&self, node: &Node) -> StatusView {
+        escape_names(view_with_timeout(node, self.timeout))
+    }
+}
+
+/// Escapes the names of nodes, gates and schedules, so that they can be pasted into a command. Lock
+/// keys are already escaped. Groups are left to the functions of [`group`], which escape them.
+pub fn escape_names(view: Arc<StatusView>) -> StatusView {
+    let mut view = Arc::unwrap_or_clone(view);
+    let mut names: Vec<&mut String> = view.leader.iter_mut().collect();
+    names.extend(view.members.iter_mut().map(|member| &mut member.name));
+    for gate in &mut view.gates {
+        names.extend([&mut gate.name, &mut gate.node].into_iter().chain(&mut gate.candidates));
+    }
+    for lock in &mut view.locks {
+        names.push(&mut lock.holder);
+        names.extend(lock.waiters.iter_mut().map(|(waiter, ..)| waiter));
+    }
+    for schedule in &mut view.schedules {
+        names.push(&mut schedule.id);
+        names.extend(schedule.run.as_mut().map(|run| &mut run.node));
+    }
+    for name in names {
+        *name = escape(name.as_bytes());
+    }
+    view
+}
+
+/// The document that `/status` serves, with a few fields added for scripts.
+#[derive(Serialize)]
+struct Report<'a> {
+    #[serde(flatten)]
+    view: &'a StatusView,
+    quorum: bool,
+    /// The version of each member that responded.
+    releases: BTreeMap<&'a str, &'a str>,
+    /// The unsafe options of this command's connection. Those of the members are alerts.
+    unsafe_options: Vec<String>,
+    /// Omitted without `--clients`, and null without a quorum.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    clients: Option<Option<Vec<Value>>>,
+}
+
+pub fn run(args: &Args, context: &Context) -> Result<Exit> {
+    let client = context.connect()?;
+    let view = args.query.execute(&client);
+    let quorum = view.leader.is_some();
+    let releases = view.members.iter().filter_map(|m| Some((&*m.name, m.version.as_deref()?)));
+    let clients = args.clients.then(|| quorum.then(|| client_rows(&client)).transpose());
+    let report = Report {
+        view: &view,
+        quorum,
+        releases: releases.collect(),
+        unsafe_options: client.status().unsafe_options,
+        clients: clients.transpose()?,
+    };
+    let out = &context.out;
+    if out.is_json() {
+        out.value(&report, "")?;
+    } else {
+        print_tables(&report, out)?;
+        print_health(&report, out)?;
+    }
+    let is_critical = view.alerts.iter().any(|alert| alert.level == AlertLevel::Critical);
+    Ok(match member::report_problems(&view, out) {
+        Exit::SUCCESS if is_critical => Exit::FAILURE,
+        exit => exit,
+    })
+}
+
+fn client_rows(node: &Node) -> Result<Vec<Value>> {
+    let rows = node.client_usage()?.into_iter().map(|usage| {
+        json!({ "client": Name::new(usage.name), "sessions": usage.sessions, "locks": usage.locks })
+    });
+    Ok(rows.collect())
+}
+
+fn gate_row(gate: &GateRow) -> Value {
+    json!({
+        "gate": gate.name,
+        "node": (!gate.node.is_empty()).then_some(&gate.node),
+        "state": gate.phase,
+        "lease": gate.lease,
+        "epoch": gate.epoch,
+        "reason": gate.reason,
+    })
+}
+
+fn print_tables(report: &Report<'_>, out: &Output) -> Result<()> {
+    let view = report.view;
+    let leader = view.leader.as_deref().unwrap_or("unknown");
+    let term = view.term.map_or_else(|| "unknown".to_owned(), |term| term.to_string());
+    out.text(format_args!("leader {leader}, term {term}, {}", member::summary(view)))?;
+    member::print_table(view, out)?;
+    if let Some(Some(clients)) = &report.clients {
+        out.text("")?;
+        out.table(clients, &["client", "sessions", "locks"], "no clients")?;
+    }
+    if !view.gates.is_empty() {
+        let gates: Vec<Value> = view.gates.iter().map(gate_row).collect();
+        out.text("")?;
+        out.table(&gates, &GATE_COLUMNS, "no gates")?;
+    }
+    Ok(())
+}
+
+fn print_health(report: &Report<'_>, out: &Output) -> Result<()> {
+    let view = report.view;
+    out.text("")?;
+    out.text(format_args!("{} {}", view.health.headline, view.health.text))?;
+    for status in view.known_groups() {
+        out.text(group::status::summary(status))?;
+    }
+    if let Some(oldest) = &view.oldest_release
+        && report.releases.values().any(|release| release != oldest)
+    {
+        out.text(format_args!("the members can be rolled back to release {oldest}"))?;
+    }
+    for option in &report.unsafe_options {
+        out.text(format_args!("unsafe option: {option}"))?;
+    }
+    for alert in &view.alerts {
+        out.text(format_args!("{}: {}. {}", alert.level.as_str(), alert.title, alert.text))?;
+        if !alert.fix.is_empty() {
+            out.text(format_args!("  {}", alert.fix))?;
+        }
+    }
+    Ok(())
+}

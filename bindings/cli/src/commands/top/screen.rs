@@ -1,0 +1,214 @@
+//! The layout of a frame, and the state that keys change.
+
+use std::env;
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use ratatui::Frame;
+use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
+use ratatui::layout::{Constraint, Layout, Rect};
+use ratatui::style::Style;
+use ratatui::text::{Line, Span, Text};
+use ratatui::widgets::{List, ListState};
+use tenure::base::escape::printable;
+use tenure::ops::alerts::AlertLevel;
+use tenure::ops::format_duration;
+use tenure::ops::view::{LockRow, StatusView};
+use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
+
+use super::tables::{Table, View, shape};
+use crate::output::align;
+
+const KEY_HELP: &str =
+    "[g]ates [r]eplicas [l]ocks [s]chedules [m]embers  / find  ↑↓ ⏎ queue  q quit";
+
+/// A status that is older than this is marked as stale.
+const STALE_MS: u64 = 3_000;
+
+const STYLES: [(AlertLevel, Style); 4] = [
+    (AlertLevel::Ok, Style::new().green()),
+    (AlertLevel::Info, Style::new().dim()),
+    (AlertLevel::Warning, Style::new().yellow()),
+    (AlertLevel::Critical, Style::new().red()),
+];
+
+/// Returns a whole frame, without clipping and without the parts that need a keyboard.
+pub fn plain_frame(status: &StatusView, view: View) -> Vec<String> {
+    let table = Table::new(view, status, 0);
+    let mut lines = banner(status, 0);
+    lines.push(String::new());
+    lines.extend(table_lines(&table));
+    lines.extend(note(&table));
+    lines
+}
+
+pub struct Screen {
+    view: View,
+    filter: String,
+    is_typing: bool,
+    selection: ListState,
+    /// Whether to show the wait queue of the selected lock.
+    shows_queue: bool,
+    has_colour: bool,
+}
+
+impl Screen {
+    pub fn new(view: View) -> Screen {
+        let no_colour = env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+        Screen {
+            view,
+            filter: String::new(),
+            is_typing: false,
+            selection: ListState::default(),
+            shows_queue: false,
+            has_colour: !no_colour && env::var_os("TERM").is_none_or(|term| term != "dumb"),
+        }
+    }
+
+    /// Handles a key press. Breaks if the user quits.
+    pub fn press(&mut self, key: KeyEvent) -> ControlFlow<()> {
+        let is_control = key.modifiers.contains(KeyModifiers::CONTROL);
+        match key.code {
+            // In raw mode, the terminal does not turn Ctrl-C into SIGINT.
+            KeyCode::Char('c') if is_control => return ControlFlow::Break(()),
+            _ if is_control => {}
+            KeyCode::Enter | KeyCode::Esc if self.is_typing => self.is_typing = false,
+            KeyCode::Backspace if self.is_typing => _ = self.filter.pop(),
+            KeyCode::Char(c) if self.is_typing => self.filter.push(c),
+            KeyCode::Char('q') => return ControlFlow::Break(()),
+            KeyCode::Char('g') => self.show(View::Gates),
+            KeyCode::Char('r') => self.show(View::Replicas),
+            KeyCode::Char('l') => self.show(View::Locks),
+            KeyCode::Char('s') => self.show(View::Schedules),
+            KeyCode::Char('m') => self.show(View::Members),
+            KeyCode::Char('/') => (self.is_typing, self.filter) = (true, String::new()),
+            KeyCode::Up => self.selection.select_previous(),
+            KeyCode::Down => self.selection.select_next(),
+            KeyCode::Enter => self.shows_queue = !self.shows_queue,
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn show(&mut self, view: View) {
+        (self.view, self.selection, self.shows_queue) = (view, ListState::default(), false);
+    }
+
+    /// Draws a status that was received `age` ago.
+    pub fn draw(&mut self, frame: &mut Frame<'_>, status: &StatusView, age: Duration) {
+        let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        let table = self.filtered(Table::new(self.view, status, age_ms));
+        let selected = self.selection.selected().unwrap_or(0);
+        self.selection.select(table.rows.len().checked_sub(1).map(|last| selected.min(last)));
+
+        // The alerts and the queue each get at most a third of the screen.
+        let third = usize::from(frame.area().height / 3).max(1);
+        let (mut above, mut rows) = (banner(status, age_ms), table_lines(&table));
+        above.truncate(third);
+        above.extend([String::new(), rows.remove(0)]);
+        let mut below = Vec::from_iter(note(&table));
+        below.extend(self.expanded_lock(status, &table).into_iter().flat_map(queue).take(third));
+
+        let height = |lines: &[String]| u16::try_from(lines.len()).unwrap_or(u16::MAX);
+        let [body, footer] =
+            Layout::vertical([Constraint::Fill(1), Constraint::Length(1)]).areas(frame.area());
+        let [top, middle, bottom] = Layout::vertical([
+            Constraint::Length(height(&above)),
+            Constraint::Length(
+                height(&rows).min(body.height.saturating_sub(height(&above) + height(&below))),
+            ),
+            Constraint::Fill(1),
+        ])
+        .areas(body);
+        let list = List::new(self.styled(&rows, middle)).highlight_style(Style::new().reversed());
+        frame.render_stateful_widget(list, middle, &mut self.selection);
+        for (lines, area) in [(above, top), (below, bottom), (vec![self.footer()], footer)] {
+            frame.render_widget(Text::from(self.styled(&lines, area)), area);
+        }
+    }
+
+    fn filtered(&self, mut table: Table) -> Table {
+        let filter = self.filter.to_lowercase();
+        table.rows.retain(|row| row.join(" ").to_lowercase().contains(&filter));
+        table
+    }
+
+    /// Returns the lock whose wait queue is shown.
+    fn expanded_lock<'a>(&self, status: &'a StatusView, table: &Table) -> Option<&'a LockRow> {
+        let is_shown = self.view == View::Locks && self.shows_queue;
+        let key = table.rows.get(self.selection.selected().filter(|_| is_shown)?)?.first()?;
+        status.locks.iter().find(|lock| lock.key == *key)
+    }
+
+    fn footer(&self) -> String {
+        if self.is_typing || !self.filter.is_empty() {
+            format!("/{}", self.filter)
+        } else {
+            KEY_HELP.to_owned()
+        }
+    }
+
+    /// Clips each line to `area`, and colours the symbols of levels.
+    fn styled(&self, lines: &[String], area: Rect) -> Vec<Line<'static>> {
+        let span = |c: char| {
+            let style = STYLES.iter().find(|(level, _)| self.has_colour && shape(*level) == c);
+            Span::styled(c.to_string(), style.map_or(Style::new(), |(_, style)| *style))
+        };
+        let clip = |line: &String| clipped(printable(line), area.width.into());
+        lines.iter().map(|line| clip(line).chars().map(span).collect()).collect()
+    }
+}
+
+/// Returns the health summary and one line for each alert.
+fn banner(status: &StatusView, age_ms: u64) -> Vec<String> {
+    let health = &status.health;
+    let mut headline =
+        format!("{}  {} {}", status.cluster_id, shape(health.level), health.headline);
+    if age_ms > STALE_MS {
+        headline += &format!("  (no response for {})", format_duration(age_ms));
+    }
+    let alerts = status.alerts.iter();
+    let alerts = alerts.map(|a| format!("  {} {}: {}", shape(a.level), a.title, a.fix));
+    [headline].into_iter().chain(alerts).collect()
+}
+
+/// Returns the heading, followed by the rows.
+fn table_lines(table: &Table) -> Vec<String> {
+    let heading = table.columns.iter().map(|column| (*column).to_owned()).collect();
+    let rows = table.rows.iter().map(|row| row.iter().map(|cell| printable(cell)).collect());
+    align(&[heading].into_iter().chain(rows).collect::<Vec<_>>())
+}
+
+/// Explains an empty or incomplete table.
+fn note(table: &Table) -> Option<String> {
+    match (table.is_complete, table.rows.is_empty()) {
+        (false, true) => Some(format!("unknown: the {} cannot be read", table.subject)),
+        (false, false) => Some(format!("unknown: other {} cannot be read", table.subject)),
+        (true, true) => Some(format!("no {}", table.subject)),
+        (true, false) => None,
+    }
+}
+
+fn queue(lock: &LockRow) -> Vec<String> {
+    let mut lines = vec![String::new(), format!("waiters for {}:", lock.key)];
+    for ((waiter, _, waited_ms), number) in lock.waiters.iter().zip(1..) {
+        lines.push(format!("  {number}. {waiter}  {}", format_duration(*waited_ms)));
+    }
+    if lock.waiters.is_empty() {
+        lines.push("  none".to_owned());
+    }
+    lines
+}
+
+/// Shortens a line to `width` columns. An ellipsis shows that a name or a command is incomplete.
+fn clipped(line: String, width: usize) -> String {
+    if line.width() <= width {
+        return line;
+    }
+    let mut used = 0;
+    let fits = |c: &char| {
+        used += c.width().unwrap_or(0);
+        used < width
+    };
+    line.chars().take_while(fits).chain(['…']).collect()
+}

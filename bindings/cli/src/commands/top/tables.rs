@@ -1,0 +1,182 @@
+//! The table that each view shows.
+
+use std::fmt::Display;
+
+use tenure::node::shards::{GroupStatus, ReplicaStatus};
+use tenure::ops::alerts::AlertLevel;
+use tenure::ops::format_duration;
+use tenure::ops::view::{GateRow, LockRow, MemberRow, ScheduleRow, StatusView};
+
+use crate::commands::group::status::{lag, position};
+use crate::name::Name;
+
+/// Width of the bar that shows a lease's remaining time, in characters.
+const BAR_WIDTH: usize = 8;
+
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum View {
+    Gates,
+    Replicas,
+    Locks,
+    Schedules,
+    Members,
+}
+
+pub struct Table {
+    /// What the rows are, such as `locks`.
+    pub subject: &'static str,
+    pub columns: &'static [&'static str],
+    pub rows: Vec<Vec<String>>,
+    /// False if rows may be missing because the ledger cannot be read.
+    pub is_complete: bool,
+}
+
+impl Table {
+    /// Builds the table of `view` from a status that is `age_ms` old.
+    pub fn new(view: View, status: &StatusView, age_ms: u64) -> Table {
+        match view {
+            View::Gates => Table {
+                subject: "gates",
+                columns: &[
+                    "GATE",
+                    "NODE",
+                    "STATE",
+                    "LEASE",
+                    "REMAINING",
+                    "IN-FLIGHT",
+                    "REJECTED/H",
+                    "REASON",
+                ],
+                rows: status.gates.iter().map(|gate| gate_row(gate, age_ms)).collect(),
+                is_complete: status.ledger_known,
+            },
+            View::Replicas => Table {
+                subject: "replicas",
+                columns: &["GROUP", "MODE", "REPLICA", "STATE", "POSITION", "LAG", ""],
+                rows: status.known_groups().flat_map(replica_rows).collect(),
+                is_complete: status.groups.is_some(),
+            },
+            View::Locks => Table {
+                subject: "locks",
+                columns: &["LOCK", "HOLDER", "HELD", "TOKEN", "WAITERS", "METADATA"],
+                rows: status.locks.iter().map(|lock| lock_row(lock, age_ms)).collect(),
+                is_complete: status.ledger_known,
+            },
+            View::Schedules => Table {
+                subject: "schedules",
+                columns: &["SCHEDULE", "FIRES", "STATE", "LAST", ""],
+                rows: status.schedules.iter().map(schedule_row).collect(),
+                is_complete: status.ledger_known,
+            },
+            View::Members => Table {
+                subject: "members",
+                columns: &["MEMBER", "ADDRESS", "ROLE", "STATE", "BEHIND", "VERSION"],
+                rows: status.members.iter().map(member_row).collect(),
+                is_complete: true,
+            },
+        }
+    }
+}
+
+/// Returns the symbol of a level. Each has its own shape, so that colour is not needed.
+pub fn shape(level: AlertLevel) -> char {
+    match level {
+        AlertLevel::Ok => '●',
+        AlertLevel::Info => '○',
+        AlertLevel::Warning => '▲',
+        AlertLevel::Critical => '■',
+    }
+}
+
+fn gate_row(gate: &GateRow, age_ms: u64) -> Vec<String> {
+    let remaining_ms = gate.remaining_ms.saturating_sub(age_ms);
+    vec![
+        gate.name.clone(),
+        or_dash(non_empty(&gate.node)),
+        format!("{} {}", shape(gate.level), gate.phase),
+        gate.lease.clone(),
+        format!("{}{}", bar(remaining_ms, gate.ttl_ms), format_duration(remaining_ms)),
+        or_dash(gate.in_flight),
+        or_dash(gate.rejected_1h),
+        gate.reason.clone().unwrap_or_default(),
+    ]
+}
+
+/// Draws the remaining share of a TTL, or nothing if the TTL is unknown (zero).
+fn bar(remaining_ms: u64, ttl_ms: u64) -> String {
+    if ttl_ms == 0 {
+        return String::new();
+    }
+    let share = (remaining_ms as f64 / ttl_ms as f64).min(1.0);
+    let filled = (share * BAR_WIDTH as f64).round() as usize;
+    format!("{}{} ", "█".repeat(filled), "░".repeat(BAR_WIDTH - filled))
+}
+
+fn replica_rows(status: &GroupStatus) -> impl Iterator<Item = Vec<String>> {
+    status.replicas.iter().map(|replica| replica_row(status, replica))
+}
+
+fn replica_row(status: &GroupStatus, replica: &ReplicaStatus) -> Vec<String> {
+    let level = match replica.state {
+        "primary" | "in sync" => AlertLevel::Ok,
+        "down" => AlertLevel::Critical,
+        _ => AlertLevel::Warning,
+    };
+    let failing = replica.errors.iter().filter(|error| error.is_failing);
+    let errors: Vec<String> = failing.map(|e| format!("{}: {}", e.callback, e.message)).collect();
+    vec![
+        Name::new(&status.name).to_string(),
+        status.mode.as_str().to_owned(),
+        Name::new(&replica.node).to_string(),
+        format!("{} {}", shape(level), replica.state),
+        position(replica),
+        or_dash(lag(replica)),
+        errors.join("; "),
+    ]
+}
+
+fn lock_row(lock: &LockRow, age_ms: u64) -> Vec<String> {
+    let holder = non_empty(&lock.holder);
+    vec![
+        lock.key.clone(),
+        or_dash(holder),
+        or_dash(holder.map(|_| format_duration(lock.held_ms + age_ms))),
+        or_dash(holder.map(|_| lock.token)),
+        lock.waiters.len().to_string(),
+        lock.metadata.clone(),
+    ]
+}
+
+fn schedule_row(schedule: &ScheduleRow) -> Vec<String> {
+    let state = match &schedule.run {
+        Some(run) => format!("running on {}", run.node),
+        None => or_dash(non_empty(&schedule.last_state)),
+    };
+    let note = schedule.paused.as_ref().or(schedule.error.as_ref());
+    let note = note.unwrap_or(&schedule.blocked_reason).clone();
+    vec![schedule.id.clone(), schedule.fires.clone(), state, schedule.last.clone(), note]
+}
+
+fn member_row(member: &MemberRow) -> Vec<String> {
+    let level = match member.state.as_str() {
+        "healthy" => AlertLevel::Ok,
+        "unknown" => AlertLevel::Info,
+        _ => AlertLevel::Critical,
+    };
+    vec![
+        member.name.clone(),
+        member.address.clone(),
+        member.role.clone(),
+        format!("{} {}", shape(level), member.state),
+        or_dash(member.behind),
+        or_dash(member.version.as_ref()),
+    ]
+}
+
+fn non_empty(text: &str) -> Option<&str> {
+    (!text.is_empty()).then_some(text)
+}
+
+fn or_dash(value: Option<impl Display>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
