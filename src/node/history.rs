@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use serde::Serialize;
 
 use super::event::{Event, LossReason};
+use crate::base::escape::escape;
 use crate::base::sync::lock;
 use crate::gate::{DenialReason, GateEvent};
 
@@ -123,36 +124,37 @@ fn describe(event: &Event) -> Option<(&'static str, String)> {
             let by = if by.is_empty() { "An operator" } else { by };
             ("busy", format!("{by} requested the release of lock {key}."))
         }
-        Event::Gate { name, event, .. } => match event {
-            GateEvent::Granted { epoch, .. } => {
-                ("ok", format!("Gate {name} opened, epoch {epoch}."))
-            }
-            GateEvent::AtRisk { epoch, .. } => {
-                ("warning", format!("Lease renewal for gate {name} is late, epoch {epoch}."))
-            }
-            GateEvent::Lost { epoch, reason } => {
-                let expected = matches!(reason, DenialReason::Closed | DenialReason::NeverGranted);
-                let level = if expected { "info" } else { "critical" };
-                (level, format!("Gate {name} closed: {reason}, epoch {epoch}."))
-            }
-            GateEvent::Overrun { epoch, in_flight } => {
-                let text =
-                    format!("{in_flight} writes outlived the lease of {name}, epoch {epoch}.");
-                ("critical", text)
-            }
-            GateEvent::SteppingDown { epoch } => {
-                ("busy", format!("Gate {name} is stepping down from epoch {epoch}."))
-            }
-            GateEvent::Drained { .. } | GateEvent::ClockFallback | GateEvent::Rejected(_) => {
-                return None;
-            }
-        },
+        Event::Gate { name, event, .. } => describe_gate(&escape(name.as_bytes()), event)?,
         Event::ShardMigration { id, event, note } => {
             let level = if *event == "aborted" { "warning" } else { "busy" };
             let event = event.replace('_', " ");
             (level, format!("Migration {id}: {event}. {note}").trim_end().to_owned())
         }
         Event::Poisoned { message } => ("critical", format!("The node is poisoned: {message}.")),
+    })
+}
+
+fn describe_gate(name: &str, event: &GateEvent) -> Option<(&'static str, String)> {
+    Some(match event {
+        GateEvent::Granted { epoch, .. } => ("ok", format!("Gate {name} opened, epoch {epoch}.")),
+        GateEvent::AtRisk { epoch, .. } => {
+            ("warning", format!("Lease renewal for gate {name} is late, epoch {epoch}."))
+        }
+        GateEvent::Lost { epoch, reason } => {
+            let expected = matches!(reason, DenialReason::Closed | DenialReason::NeverGranted);
+            let level = if expected { "info" } else { "critical" };
+            (level, format!("Gate {name} closed: {reason}, epoch {epoch}."))
+        }
+        GateEvent::Overrun { epoch, in_flight } => {
+            let text = format!("{in_flight} writes outlived the lease of {name}, epoch {epoch}.");
+            ("critical", text)
+        }
+        GateEvent::SteppingDown { epoch } => {
+            ("busy", format!("Gate {name} is stepping down from epoch {epoch}."))
+        }
+        GateEvent::Drained { .. } | GateEvent::ClockFallback | GateEvent::Rejected(_) => {
+            return None;
+        }
     })
 }
 

@@ -5,6 +5,7 @@ use serde::Serialize;
 use super::Node;
 use super::event::LossReason;
 use crate::base::clock::NS_PER_MS;
+use crate::base::escape::escape;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
 use crate::engine::LedgerReader;
@@ -29,7 +30,7 @@ pub struct LedgerEvent {
     /// `lock_lost`, `run_failed`, `switchover_requested`, `handed_over`, `switchover_failed` or
     /// `failover`.
     pub kind: &'static str,
-    /// Name of the lock or of the schedule.
+    /// Name of the lock or of the schedule, in the text form of [`escape`].
     pub name: String,
     /// Name of the session that held the lock or executed the run.
     pub holder: String,
@@ -140,7 +141,7 @@ fn convert_entry(entry: HistoryEntry, offset_ms: u64) -> LedgerEvent {
         number: entry.seq,
         at_ms: entry.clock_ms + offset_ms,
         kind,
-        name: String::from_utf8_lossy(entry.event.name.as_bytes()).into_owned(),
+        name: escape(entry.event.name.as_bytes()),
         holder: entry.event.holder,
         token: entry.event.token.0,
         reason,

@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use super::format::{count, format_duration};
 use super::reported::ReportedNode;
+use crate::base::escape::escape;
 use crate::node::{LedgerEvent, Node};
 
 /// Identical cluster-wide events within this many milliseconds are treated as duplicates.
@@ -141,7 +142,8 @@ fn describe_loss(max_loss_ms: Option<u64>) -> (&'static str, String) {
 
 /// Formats a ledger event for the status.
 pub(crate) fn line(event: &LedgerEvent) -> EventLine {
-    let LedgerEvent { name, holder, token, reason, successor, .. } = event;
+    let LedgerEvent { name, token, reason, .. } = event;
+    let [holder, successor] = [&event.holder, &event.successor].map(|id| escape(id.as_bytes()));
     let subject = event.group().map_or_else(|| name.clone(), |group| format!("group {group}"));
     let (level, text) = match event.kind {
         "failover" => {
@@ -159,7 +161,7 @@ pub(crate) fn line(event: &LedgerEvent) -> EventLine {
             ("warning", format!("A run of schedule {name} failed on {holder}: {reason}"))
         }
         "switchover_requested" => {
-            let to = if successor.is_empty() { "the next candidate" } else { successor };
+            let to = if successor.is_empty() { "the next candidate" } else { &successor };
             let by = if reason.is_empty() { "An operator" } else { reason };
             ("busy", format!("{by} requested a switchover of {subject} from {holder} to {to}."))
         }
