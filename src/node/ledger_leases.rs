@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::context::NodeContext;
 use super::switchover::read_gate_leases;
 use crate::base::Result;
+use crate::base::escape::escape;
 use crate::engine::{ClusterEngine, LedgerReader, LocalLedger};
 
 /// Maximum number of leases in a report.
@@ -24,7 +25,7 @@ pub struct LedgerLease {
     /// Name of the gate. For a lease issued by a granter, the ledger knows only the lease key,
     /// which is used instead.
     pub gate: String,
-    /// The lease key, in printable form.
+    /// The lease key, in the text form of [`escape`].
     pub lease_key: String,
     /// Name of the holder, if any.
     pub holder: Option<String>,
@@ -64,7 +65,7 @@ pub(super) fn read(context: &NodeContext) -> Option<Vec<LedgerLease>> {
 fn read_all(ledger: &LocalLedger<'_>) -> Result<Vec<LedgerLease>> {
     let campaigned = read_gate_leases(ledger)?.into_iter().map(|lease| LedgerLease {
         gate: lease.gate,
-        lease_key: lease.key.to_string(),
+        lease_key: escape(lease.key.as_bytes()),
         holder: lease.holder,
         epoch: lease.epoch,
         remaining_ms: lease.remaining_ms,
@@ -73,8 +74,8 @@ fn read_all(ledger: &LocalLedger<'_>) -> Result<Vec<LedgerLease>> {
     // A granter's record outlives the use of its lease, so an expired one is not an outage.
     let issued = ledger.issued_leases(b"", LEASES_MAX)?.into_iter();
     let issued = issued.filter(|lease| lease.remaining_ms != 0).map(|lease| LedgerLease {
-        gate: lease.lease_key.to_string(),
-        lease_key: lease.lease_key.to_string(),
+        gate: String::from_utf8_lossy(lease.lease_key.as_bytes()).into_owned(),
+        lease_key: escape(lease.lease_key.as_bytes()),
         holder: Some(lease.holder),
         epoch: lease.epoch,
         remaining_ms: lease.remaining_ms,

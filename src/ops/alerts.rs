@@ -142,17 +142,22 @@ pub fn active_alerts(status: &StatusView) -> Vec<Alert> {
 }
 
 /// Numbers of voters.
-pub(super) struct VoterCounts {
+#[derive(Clone, Copy, Debug)]
+pub struct VoterCounts {
+    /// All voters.
     pub total: usize,
+    /// The size of a quorum.
     pub quorum: usize,
     /// Voters that responded to the status query.
     pub responding: usize,
+    /// Voters that are replicating.
     pub healthy: usize,
     /// Voters whose health is not known.
     pub unknown: usize,
 }
 
-pub(super) fn voter_counts(status: &StatusView) -> VoterCounts {
+/// Counts the voters of a status.
+pub fn voter_counts(status: &StatusView) -> VoterCounts {
     let voters = status.members.iter().filter(|member| member.role != "learner");
     let count = |filter: fn(&MemberRow) -> bool| voters.clone().filter(|m| filter(m)).count();
     let total = voters.clone().count();

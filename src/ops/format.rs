@@ -8,7 +8,7 @@ const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
 
 /// Formats a duration, such as `0.4 s`, `41 s`, `6 min`, `3 h` or `61 days`.
-pub(super) fn format_duration(ms: u64) -> String {
+pub fn format_duration(ms: u64) -> String {
     let rounded = |unit: u64| (ms + unit / 2) / unit;
     match ms {
         0..SECOND if !ms.is_multiple_of(100) => format!("{ms} ms"),

@@ -31,6 +31,7 @@ pub mod status;
 mod summary;
 pub mod view;
 
+pub use self::format::format_duration;
 pub use self::listener::open;
 
 use std::borrow::Cow;

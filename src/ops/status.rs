@@ -17,6 +17,7 @@ use super::view::{
 use super::{alerts, gates, summary};
 use crate::base::Config;
 use crate::base::clock::NS_PER_MS;
+use crate::base::escape::escape;
 use crate::base::sync::lock;
 use crate::node::orchestrator::{RunScope, RunState};
 use crate::node::{
@@ -389,7 +390,7 @@ fn lock_row(busy: &BusyLock) -> LockRow {
     let holders = &busy.contenders.holders;
     let waiters = busy.contenders.waiters.iter().take(WAITERS_SHOWN);
     let row = LockRow {
-        key: text(busy.key.as_bytes()),
+        key: escape(busy.key.as_bytes()),
         waiters: waiters.map(|w| (w.node.clone(), text(&w.metadata), ms(w.waited))).collect(),
         ..LockRow::default()
     };

@@ -247,7 +247,7 @@ impl GateRow {
 /// A lock and its wait queue.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct LockRow {
-    /// Name of the lock.
+    /// Name of the lock, in the text form of [`crate::base::escape::escape`].
     pub key: String,
     /// The first holder, or empty if the lock is not held.
     pub holder: String,
