@@ -5,7 +5,8 @@ use std::time::Duration;
 use super::rows::Row;
 use super::statement::{AdminStatement, NamedLock};
 use super::table::{MIGRATION_COMMAND, SqlValue};
-use crate::base::suggestions::did_you_mean;
+use crate::base::escape::escape;
+use crate::base::suggestions::did_you_mean_name;
 use crate::base::{Error, Result, Status};
 use crate::ledger::routes::RouteCommand;
 use crate::node::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
@@ -185,15 +186,14 @@ fn check_held(node: &Node, lock: &NamedLock, had_holders: bool) -> Result<()> {
     if had_holders || lock.if_exists {
         return Ok(());
     }
-    let name = String::from_utf8_lossy(&lock.key);
+    let name = escape(&lock.key);
     // Most typos are near the end of a name. Each scan is limited, so also scan the locks that
     // share the first half of the name.
     let scan = |prefix| node.locks(prefix, SUGGESTION_SCAN_LIMIT).unwrap_or_default();
     let held = [scan(&lock.key[..lock.key.len() / 2]), scan(b"")].concat();
     let held = held.iter().filter(|entry| !entry.holders.is_empty());
-    let held: Vec<_> = held.map(|entry| String::from_utf8_lossy(entry.key.as_bytes())).collect();
-    let hint = did_you_mean(&name, held.iter().map(|name| &**name));
-    Err(Error::new(Status::NotFound, format!("lock {name:?} is not held{hint}")))
+    let hint = did_you_mean_name(&lock.key, held.map(|entry| entry.key.as_bytes()));
+    Err(Error::new(Status::NotFound, format!("lock \"{name}\" is not held{hint}")))
 }
 
 /// Temporary session for one orchestrator command. A session can have only one orchestrator, and

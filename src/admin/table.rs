@@ -51,7 +51,18 @@ pub enum SqlValue {
     Timestamp(i64),
 }
 
+/// Returns whether `text` must be hex-encoded. PostgreSQL text cannot contain NUL, and text that
+/// looks like the hex format would be confused with the bytes that it spells.
+fn needs_hex(text: &str) -> bool {
+    text.contains('\0') || text.starts_with("\\x")
+}
+
 impl SqlValue {
+    /// Returns the bytes that a [`SqlValue::Text`] stands for, decoding the hex format.
+    pub fn decode_text(text: &str) -> Vec<u8> {
+        text.strip_prefix("\\x").and_then(super::lexer::hex).unwrap_or_else(|| text.into())
+    }
+
     /// Converts to `bigint`, saturating at `i64::MAX`.
     pub(super) fn integer(number: impl TryInto<i64>) -> SqlValue {
         SqlValue::Integer(number.try_into().unwrap_or(i64::MAX))
@@ -66,22 +77,21 @@ impl SqlValue {
         SqlValue::integer(time.as_millis())
     }
 
-    /// Converts to `text`, mapping an empty string to `NULL`. PostgreSQL text cannot contain NUL,
-    /// so such strings fall back to [`SqlValue::bytes`].
+    /// Converts to `text`, mapping an empty string to `NULL`. See also [`SqlValue::bytes`].
     pub(super) fn text(text: impl Into<String>) -> SqlValue {
         let text: String = text.into();
         match text.as_str() {
             "" => SqlValue::Null,
-            with_zero if with_zero.contains('\0') => SqlValue::bytes(text.as_bytes()),
+            text if needs_hex(text) => SqlValue::bytes(text.as_bytes()),
             _ => SqlValue::Text(text),
         }
     }
 
-    /// Converts user-supplied bytes to `text`. Invalid UTF-8 and data that contains NUL use
-    /// PostgreSQL's `bytea` hex format: `\x00ff`.
+    /// Converts user-supplied bytes to `text`. Bytes that are not plain text use PostgreSQL's
+    /// `bytea` hex format: `\x00ff`.
     pub(super) fn bytes(bytes: &[u8]) -> SqlValue {
         match std::str::from_utf8(bytes) {
-            Ok(text) if !bytes.contains(&0) => SqlValue::text(text),
+            Ok(text) if !needs_hex(text) => SqlValue::text(text),
             _ => SqlValue::Text(bytes.iter().fold("\\x".to_owned(), |mut text, byte| {
                 let _ = write!(text, "{byte:02x}");
                 text

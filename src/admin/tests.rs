@@ -261,6 +261,7 @@ fn binary_values_are_hex_encoded() {
     for (bytes, text) in [(&b"a b"[..], "a b"), (b"\x01\0", "\\x0100"), (b"\xff", "\\xff")] {
         assert_eq!(SqlValue::bytes(bytes), SqlValue::Text(text.into()));
     }
+    assert_eq!(SqlValue::bytes(br"\xff"), SqlValue::Text("\\x5c786666".into()));
     assert_eq!(SqlValue::text("a\0"), SqlValue::Text("\\x6100".into()));
 }
 

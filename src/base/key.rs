@@ -79,8 +79,7 @@ impl Key {
     /// Returns the error for a host's attempt to acquire a reserved lock.
     #[cold]
     pub fn reserved(name: &[u8]) -> Error {
-        let name =
-            String::from_utf8_lossy(name.get(..64).unwrap_or(name)).escape_debug().to_string();
+        let name = super::escape::escape(name.get(..64).unwrap_or(name));
         Error::invalid("key", format_args!("{name} starts with the reserved prefix tenure/"))
     }
 

@@ -1,5 +1,7 @@
 //! Suggestions for misspelt words in error messages.
 
+use super::escape::escape;
+
 /// Maximum word length to compare, in bytes. Bounds the quadratic distance computation.
 const WORD_MAX: usize = 256;
 
@@ -23,9 +25,19 @@ pub fn did_you_mean<'a>(input: &str, words: impl IntoIterator<Item = &'a str>) -
     nearest(input, words).map_or_else(String::new, |word| format!("; did you mean {word:?}?"))
 }
 
+/// Like [`did_you_mean`], for names that are arbitrary bytes. The suggestion is escaped.
+pub fn did_you_mean_name(
+    input: &[u8],
+    names: impl IntoIterator<Item = impl AsRef<[u8]>>,
+) -> String {
+    let names: Vec<String> = names.into_iter().map(|name| escape(name.as_ref())).collect();
+    nearest(&escape(input), names.iter().map(String::as_str))
+        .map_or_else(String::new, |name| format!("; did you mean \"{name}\"?"))
+}
+
 /// Returns the word that is most similar to `input`, if any is similar. A one-letter word matches
 /// only if it differs in case alone.
-pub fn nearest<'a>(input: &str, words: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+fn nearest<'a>(input: &str, words: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let near = |word: &'a str| {
         let (short, long) = (word.len().min(input.len()), word.len().max(input.len()));
         let max_distance = (1 + short / 4).min(short.saturating_sub(1));

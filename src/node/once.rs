@@ -122,7 +122,7 @@ impl Node {
             ClaimOutcome::Taken { tick_ms: last_ms, token } => {
                 if last_ms > latest_ms {
                     tracing::warn!(
-                        job = %String::from_utf8_lossy(job.as_bytes()),
+                        %job,
                         last_ms,
                         "the last claimed tick is more than a day ahead because a clock was \
                          wrong; the job cannot run until then unless it is renamed"

@@ -22,7 +22,8 @@ use super::delivery::check_may_block;
 use super::gate::{commands, execute_gate_op};
 use super::granter::serialize_key;
 use super::wake::Deadline;
-use crate::base::suggestions::did_you_mean;
+use crate::base::escape::escape;
+use crate::base::suggestions::did_you_mean_name;
 use crate::base::{Error, Key, NodeId, Result, Status, Token, interrupt};
 use crate::engine::LedgerReader;
 use crate::ledger::routes::{GROUP_LOCK_PREFIX, group_of};
@@ -245,11 +246,9 @@ impl Node {
     }
 
     fn unknown_gate_error(&self, name: &[u8]) -> Error {
-        let name = String::from_utf8_lossy(name).escape_debug().to_string();
         let entries = find_leases(&self.0.context.engine, b"").unwrap_or_default();
-        let names = entries.into_iter().flat_map(|(lease_key, gate)| [gate, lease_key.to_string()]);
-        let names: Vec<String> = names.collect();
-        let hint = did_you_mean(&name, names.iter().map(String::as_str));
+        let names = entries.iter().flat_map(|(key, gate)| [gate.as_bytes(), key.as_bytes()]);
+        let (name, hint) = (escape(name), did_you_mean_name(name, names));
         Error::invalid("gate", format_args!("no gate or lease is named {name}{hint}"))
     }
 }
