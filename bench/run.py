@@ -32,7 +32,7 @@ CARGO_ARTIFACTS = {
     "libtenure_bench": ("--package=tenure-bench", "--lib"),
     "libtenure": ("--package=tenure", "--lib", "--features=tenure/capi"),
     "extension": ("--package=tenure-python", "--lib"),
-    "tenure-sql": ("--package=tenure-sql", "--bin=tenure-sql"),
+    "command": ("--package=tenure-cli", "--bin=tenure"),
 }
 # The library that each C++ program links, and its sources.
 CPP_PROGRAMS = {
@@ -125,7 +125,8 @@ SUITES = {
         mode: Benchmark("catalog", (mode, rounds(301), DATA_DIR))
         for mode in ("leases", "commits", "objects")
     },
-    "sql": {"all": Benchmark("sql/queries.py", needs=("tenure-sql", "extension"))},
+    "sql": {"all": Benchmark("sql/queries.py", needs=("command", "extension"))},
+    "command": {"all": Benchmark("command/cost.py", needs=("command",), servers=("etcd",))},
 }
 
 
@@ -193,7 +194,7 @@ class Build:
             "kvgate": self.build_kvgate,
             "redis-module": self.build_redis_module,
             "extension": self.assemble_package,
-            "tenure-sql": self.strip_sql,
+            "command": self.strip_command,
             "own_disk": self.build_own_disk,
             "unit-tests": self.build_unit_tests,
         }
@@ -242,11 +243,11 @@ class Build:
         shutil.copytree(ROOT / "python/tenure", package, ignore=ignore)
         (package / "_core.abi3.so").symlink_to(self.cargo_dir / "lib_core.so")
 
-    def strip_sql(self) -> None:
-        """Strips a copy of tenure-sql, whose size is one of the results."""
-        program = self.out / "tenure-sql"
-        execute("strip", "-o", program, self.cargo_dir / "tenure-sql")
-        self.env["TENURE_BENCH_SQL"] = str(program)
+    def strip_command(self) -> None:
+        """Strips a copy of the `tenure` command, as `make install` does."""
+        program = self.out / "tenure"
+        execute("strip", "-o", program, self.cargo_dir / "tenure")
+        self.env["TENURE_BENCH_COMMAND"] = str(program)
 
     def build_own_disk(self) -> None:
         library = self.out / "own_disk.so"
