@@ -217,13 +217,13 @@ screenshots: python ## regenerate the status page screenshots in docs/
 ##@ Installation (PROFILE=dist builds slowly, with link-time optimization)
 
 .PHONY: install install-minimal wheel
-install: ## install the library, headers, CMake and pkg-config files and commands; PREFIX, LIBDIR
+install: ## install the library, headers, CMake and pkg-config files and command; PREFIX, LIBDIR
 ifeq ($(PROFILE),dist)
-	@$(CARGO) build --profile dist -p tenure-python -p tenure-sql
+	@$(CARGO) build --profile dist -p tenure-cli
 	@scripts/dist-library.sh
 	@LIBDIR=$(LIBDIR) bindings/cpp/install.sh $(PREFIX) $(CARGO_TARGET_DIR)/dist
 else
-	@$(CARGO) build --release --features capi
+	@$(CARGO) build --release -p tenure -p tenure-cli --features tenure/capi
 	@LIBDIR=$(LIBDIR) bindings/cpp/install.sh $(PREFIX) $(CARGO_TARGET_DIR)/release
 endif
 

@@ -1,6 +1,6 @@
 #!/bin/bash
-# Builds the C library, the Python extension and tenure-sql in the development profile, and makes
-# the package and the `tenure` command available in VENV.
+# Builds the C library, the Python extension and the `tenure` command in the development profile,
+# and makes the package and the command available in VENV.
 # Usage: build.sh VENV
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -13,10 +13,7 @@ scripts/progress.sh cargo build --lib --bins --examples
 
 site=$("$venv/bin/python" -c 'import sysconfig; print(sysconfig.get_path("purelib"))')
 echo "$PWD/python" >"$site/tenure-dev.pth"
-# Not `python -m tenure`, which would put the current directory on the module path.
-printf '#!%s/bin/python\nfrom tenure.cli import main\nraise SystemExit(main())\n' "$venv" \
-  >"$venv/bin/tenure"
-chmod 755 "$venv/bin/tenure"
+ln -sfn "$(realpath "$target")/debug/tenure" "$venv/bin/tenure"
 
 extension=python/tenure/_core.abi3.so
 if ! cmp -s "$target/debug/lib_core.so" "$extension"; then

@@ -47,7 +47,7 @@ case $1 in
   postgresql)
     # `make test` runs the same test against recorded results.
     [ -e /usr/lib/postgresql/15/bin/initdb ] ||
-      skip "the comparison of tenure-sql with a live server: PostgreSQL 15 is not installed"
+      skip "the comparison of the SQL server with a live one: PostgreSQL 15 is not installed"
     filters=(engine::tests::postgresql)
     ;;
   promtool)

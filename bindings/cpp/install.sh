@@ -1,16 +1,16 @@
 #!/bin/sh
-# Installs the library, and the `tenure` and `tenure-sql` commands if they were built.
+# Installs the library, and the `tenure` command with its man pages and shell completions.
 #
 # Usage: install.sh PREFIX [ARTIFACTS]
 #
 # ARTIFACTS is the output directory of `cargo build --release --features capi`, which contains
-# libtenure.so, libtenure.a, lib_core.so and tenure-sql. The default is target/release.
+# libtenure.so, libtenure.a and tenure. The default is target/release.
 # The installation is relocatable, except that tenure.pc contains PREFIX.
 #
 # Environment:
 #   LIBDIR   library directory inside PREFIX, such as lib/x86_64-linux-gnu (default: lib)
 #   STRIP    program that removes debug information (default: strip); if empty, nothing is stripped
-#   COMMAND  if set and empty, the commands are not installed
+#   COMMAND  if set and empty, the command is not installed
 #   DESTDIR  staging directory for packagers, prepended to every installed path
 set -eu
 
@@ -57,30 +57,30 @@ expand_template() {
   sed -e "s|@PREFIX@|$prefix|g" -e "s|@LIBDIR@|$libdir|g" -e "s|@UP@|$up|g" \
     -e "s|@VERSION@|$version|g" -e "s|@SONAME@|$soname|g" \
     "$root/bindings/cpp/$1" >"$2"
-  chmod "${3:-644}" "$2"
+  chmod 644 "$2"
 }
 expand_template tenure.pc.in "$lib/pkgconfig/tenure.pc"
 expand_template tenureConfig.cmake.in "$lib/cmake/tenure/tenureConfig.cmake"
 expand_template tenureConfigVersion.cmake.in "$lib/cmake/tenure/tenureConfigVersion.cmake"
 
+# Usage: install_completions SHELL FILE
+install_completions() {
+  install -d "$(dirname "$2")"
+  "$to/bin/tenure" completions "$1" >"$2"
+  chmod 644 "$2"
+}
 if [ -z "${COMMAND-yes}" ]; then
   :
-elif [ -e "$artifacts/lib_core.so" ]; then
-  package=$lib/tenure/tenure
-  install -d "$to/bin" "$package/cli" "$package/contrib"
-  install -m 644 "$root"/python/tenure/*.py "$package"
-  install -m 644 "$root"/python/tenure/cli/*.py "$package/cli"
-  install -m 644 "$root"/python/tenure/contrib/*.py "$package/contrib"
-  install_binary 755 "$artifacts/lib_core.so" "$package/_core.abi3.so" --strip-unneeded
-  expand_template tenure.in "$to/bin/tenure" 755
+elif [ -e "$artifacts/tenure" ]; then
+  install -d "$to/bin" "$to/share/man/man1"
+  install_binary 755 "$artifacts/tenure" "$to/bin/tenure" --strip-all
+  "$to/bin/tenure" man "$to/share/man/man1"
+  chmod 644 "$to"/share/man/man1/tenure*.1
+  install_completions bash "$to/share/bash-completion/completions/tenure"
+  install_completions zsh "$to/share/zsh/site-functions/_tenure"
+  install_completions fish "$to/share/fish/vendor_completions.d/tenure.fish"
 else
-  echo "install.sh: skipping the tenure command: $artifacts/lib_core.so is not built"
-fi
-
-sql=$artifacts/tenure-sql
-if [ -n "${COMMAND-yes}" ] && [ -e "$sql" ]; then
-  install -d "$to/bin"
-  install_binary 755 "$sql" "$to/bin/tenure-sql" --strip-all
+  echo "install.sh: skipping the tenure command: $artifacts/tenure is not built"
 fi
 
 [ -z "${DESTDIR:-}" ] || exit 0

@@ -78,7 +78,7 @@ def run_queries(addresses: list[str]) -> subprocess.CompletedProcess[str]:
     words: list[str] = []
     for question, query in [*QUERIES, ("Force-release the lock.", ACTION)]:
         words += ["-c", f"\\echo {question.replace(chr(39), '')}", "-c", query]
-    command = [sys.executable, "-m", "tenure", "sql", "--connect", ",".join(addresses), *words]
+    command = [sys.executable, "-m", "tenure.sql", "--connect", ",".join(addresses), *words]
     return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False)
 
 

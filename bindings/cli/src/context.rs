@@ -67,7 +67,7 @@ impl Client {
                 "no cluster address; pass --connect HOST:PORT,... or set TENURE_CONNECT",
             ));
         }
-        Ok(Client(Node::open(&settings.to_config()?)?))
+        Ok(Client(open_node(settings)?))
     }
 }
 
@@ -86,6 +86,12 @@ impl Drop for Client {
             tracing::debug!(%error, "cannot close the client");
         }
     }
+}
+
+/// Opens a node, and its HTTP endpoint if `ops_listen` is set.
+pub(crate) fn open_node(settings: &Settings) -> Result<Node> {
+    let config = settings.to_config()?;
+    Ok(tenure::ops::open(&config, || Node::open(&config))?)
 }
 
 /// Reads a UTF-8 file that is named on the command line. `-` is standard input.

@@ -7,6 +7,7 @@
 mod commands;
 pub mod context;
 pub mod error;
+mod job;
 mod logging;
 pub mod name;
 mod os;
@@ -33,8 +34,15 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> u8 {
         Ok(invocation) => invocation,
         Err(error) => return parser::report(&error).0,
     };
-    let json = invocation.options.json;
-    let result = execute(invocation);
+    let (json, is_server) = (invocation.options.json, invocation.command.is_server());
+    let result = execute(invocation).or_else(|error| {
+        // A log collector reads a server's standard error, and expects a log record on every line.
+        if is_server && !json && logging::is_installed() {
+            tracing::error!(target: "tenure", "{error}");
+            return Ok(error.exit());
+        }
+        Err(error)
+    });
     logging::flush();
     // An interrupted call into the library returns an ordinary error, which is not worth printing.
     if let Some(signal) = signals::received() {
@@ -54,7 +62,7 @@ fn execute(Invocation { options, command }: Invocation) -> Result<Exit> {
 
 fn report(error: &Error, out: &Output) -> Exit {
     if !matches!(error, Error::BrokenPipe) {
-        out.error(error.code(), &error.to_string());
+        out.error(error.code(), error);
     }
     error.exit()
 }

@@ -74,7 +74,7 @@ pub fn install(options: &LogOptions, is_server: bool) -> Result<()> {
         Level::Debug => LevelFilter::DEBUG,
         Level::Trace => LevelFilter::TRACE,
     };
-    let layer = tracing_subscriber::fmt::layer();
+    let layer = tracing_subscriber::fmt::layer().with_ansi(false);
     let layer = match flag_or_variable(options.log_format, "TENURE_LOG_FORMAT")? {
         None | Some(Format::Text) => layer.with_writer(|| QueueWriter(Format::Text)).boxed(),
         Some(Format::Json) => {
@@ -88,6 +88,11 @@ pub fn install(options: &LogOptions, is_server: bool) -> Result<()> {
     .map_err(|error| Error::failed("log", format!("cannot set up the log: {error}")))?;
     std::panic::set_hook(Box::new(|panic| tracing::error!("{panic}")));
     Ok(())
+}
+
+/// Returns whether [`install`] has succeeded.
+pub fn is_installed() -> bool {
+    LevelFilter::current() != LevelFilter::OFF
 }
 
 /// Waits briefly for the queued records to be written.

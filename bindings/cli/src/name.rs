@@ -60,9 +60,7 @@ impl Name {
 
     /// Returns `; did you mean "NAME"?` if one of `names` is similar, or else an empty string.
     pub fn did_you_mean(&self, names: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
-        let names: Vec<String> = names.into_iter().map(|name| escape(name.as_ref())).collect();
-        suggestions::nearest(&self.to_string(), names.iter().map(String::as_str))
-            .map_or_else(String::new, |name| format!("; did you mean \"{name}\"?"))
+        suggestions::did_you_mean_name(&self.0, names)
     }
 }
 

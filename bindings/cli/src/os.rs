@@ -1,13 +1,15 @@
-//! POSIX calls that have no safe wrapper.
+//! POSIX calls that the standard library lacks.
 #![expect(unsafe_code, reason = "neither std nor rustix wraps these calls safely")]
 
-use std::{mem, ptr};
+use std::{io, mem, ptr};
+
+use rustix::process::Pid;
 
 use crate::error::Exit;
 
 /// Returns whether this process ignores `signal`.
 pub fn is_ignored(signal: i32) -> bool {
-    // SAFETY: all zeroes is a valid `sigaction`, and a null new action only queries the current one.
+    // SAFETY: all zeroes is a valid `sigaction`, and a null new action changes nothing.
     unsafe {
         let mut action: libc::sigaction = mem::zeroed();
         libc::sigaction(signal, ptr::null(), &mut action) == 0
@@ -24,4 +26,18 @@ pub fn die_by(signal: i32) -> ! {
         // Signals have no default action in PID 1.
         libc::_exit(Exit::killed_by(signal).0.into())
     }
+}
+
+/// Forks this process, which must have no other threads. Returns the child's ID in the parent.
+pub fn fork() -> io::Result<Option<Pid>> {
+    // SAFETY: with a single thread, no lock is held by a thread that the child lacks.
+    match unsafe { libc::fork() } {
+        -1 => Err(io::Error::last_os_error()),
+        pid => Ok(Pid::from_raw(pid)),
+    }
+}
+
+/// Returns the name of this machine.
+pub fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
 }

@@ -107,12 +107,12 @@ impl Output {
     /// Prints an error or a warning on standard error. `code` identifies it in JSON output.
     pub fn error(&self, code: &str, message: impl Display) {
         self.progress_done();
-        let message = message.to_string();
-        write_stderr(&if self.json {
-            format!("{}\n", json!({ "error": code, "message": message }))
+        if self.json {
+            let error = json!({ "error": code, "message": message.to_string() });
+            write_stderr(&format!("{error}\n"));
         } else {
-            format!("tenure: {}\n", printable(&message))
-        });
+            notice(message);
+        }
     }
 }
 
@@ -120,6 +120,11 @@ impl Drop for Output {
     fn drop(&mut self) {
         self.progress_done();
     }
+}
+
+/// Prints a remark for a human reader on standard error.
+pub fn notice(text: impl Display) {
+    write_stderr(&format!("tenure: {}\n", printable(&text.to_string())));
 }
 
 fn write_stderr(text: &str) {

@@ -4,6 +4,7 @@
 //! session and restores the terminal, and the process terminates with that signal.
 
 use std::sync::OnceLock;
+use std::sync::mpsc::{self, Receiver};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -25,12 +26,9 @@ pub(crate) fn termination_signals() -> impl Iterator<Item = i32> {
     [SIGINT, SIGTERM, SIGHUP].into_iter().filter(|&signal| !os::is_ignored(signal))
 }
 
-/// Calls `handler` on a new thread for each of `signals` that arrives.
-pub(crate) fn handle(
-    signals: impl Iterator<Item = i32>,
-    handler: impl FnMut(i32) + Send + 'static,
-) -> Result<()> {
-    Signals::new(signals)
+/// Calls `handler` on a new thread for each termination signal.
+fn handle(handler: impl FnMut(i32) + Send + 'static) -> Result<()> {
+    Signals::new(termination_signals())
         .and_then(|mut signals| {
             let thread = thread::Builder::new().name("tenure-signals".to_owned());
             thread.spawn(move || signals.forever().for_each(handler))
@@ -42,12 +40,25 @@ pub(crate) fn handle(
 /// Makes termination signals interrupt the calling thread.
 pub(crate) fn watch() -> Result<()> {
     let command = thread::current();
-    handle(termination_signals(), move |signal| {
-        RECEIVED.get_or_init(|| signal);
+    handle(move |signal| {
+        interrupt(signal);
         command.unpark();
         thread::sleep(UNWIND_TIMEOUT);
         os::die_by(signal);
     })
+}
+
+/// Returns a channel that receives a message for each termination signal. For a server, these
+/// signals are not interruptions but the normal way to stop.
+pub(crate) fn shutdown_requests() -> Result<Receiver<()>> {
+    let (sender, requests) = mpsc::channel();
+    handle(move |_| _ = sender.send(()))?;
+    Ok(requests)
+}
+
+/// Interrupts the command, which then terminates with `signal`.
+pub(crate) fn interrupt(signal: i32) {
+    RECEIVED.get_or_init(|| signal);
 }
 
 /// Returns the signal that interrupted the command, if any.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
+use jiff::tz::{Offset, TimeZone};
 
 /// Units of a duration, in seconds. `ms` precedes `s`, which is its suffix.
 const UNITS: [(&str, f64); 6] =
@@ -32,6 +32,13 @@ pub fn local_time(unix_ms: impl TryInto<i64>) -> String {
     let time = unix_ms.try_into().ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     let local = time.unwrap_or(Timestamp::MAX).to_zoned(TimeZone::system());
     local.strftime("%Y-%m-%dT%H:%M:%S%:z").to_string()
+}
+
+/// Formats Unix time in milliseconds as RFC 3339 time in UTC, with a fraction unless it is zero.
+pub fn utc_time(unix_ms: i64) -> String {
+    let time = Timestamp::from_millisecond(unix_ms).unwrap_or(Timestamp::MAX);
+    let digits = if unix_ms % 1000 == 0 { 0 } else { 3 };
+    format!("{:.digits$}", time.display_with_offset(Offset::UTC))
 }
 
 #[cfg(test)]

@@ -28,6 +28,7 @@ mod shards;
 mod statements;
 mod watch;
 
+use std::ffi::OsString;
 use std::time::Duration;
 
 use pyo3::prelude::*;
@@ -78,8 +79,8 @@ mod _core {
     use super::watch::{PeerWatch, Watch};
     #[pymodule_export]
     use super::{
-        inbox_close, inbox_mark, inbox_reset, inbox_take, log_push, log_take, set_log_level,
-        settings, version,
+        inbox_close, inbox_mark, inbox_reset, inbox_take, log_push, log_take, run_command,
+        set_log_level, settings, version,
     };
 
     use super::*;
@@ -88,7 +89,7 @@ mod _core {
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
         inbox::claim(module.py())?;
         process::watch_forks();
-        log::install();
+        log::capture_panics();
         Ok(())
     }
 }
@@ -97,6 +98,12 @@ mod _core {
 #[pyfunction]
 fn version() -> &'static str {
     env!("CARGO_PKG_VERSION")
+}
+
+/// Runs the `tenure` command and returns its exit status. The process must exit afterwards.
+#[pyfunction]
+fn run_command(arguments: Vec<OsString>) -> u8 {
+    tenure_cli::run(arguments)
 }
 
 /// Returns the name, default and description of every setting.

@@ -10,17 +10,19 @@ use crate::inbox::{self, LogRecord};
 /// The minimum `logging` level of forwarded records.
 static LEVEL: AtomicU32 = AtomicU32::new(30);
 
-/// Sets the minimum `logging` level of the records that are forwarded to Python.
+/// Forwards the records of `level` and above to Python.
+///
+/// The subscriber is not installed on import, because the `tenure` command installs its own. No
+/// other code uses the copy of `tracing` in this extension.
 pub fn set_level(level: u32) {
     LEVEL.store(level, Relaxed);
+    // Fails only when the subscriber is installed already.
+    let _ = tracing::subscriber::set_global_default(PythonLogSubscriber);
     tracing::callsite::rebuild_interest_cache();
 }
 
-/// Installs the subscriber for the core's log. No other code uses the copy of `tracing` in this
-/// extension.
-pub fn install() {
-    // Fails only when the subscriber is installed already.
-    let _ = tracing::subscriber::set_global_default(PythonLogSubscriber);
+/// Sends panic messages to the log instead of standard error.
+pub fn capture_panics() {
     std::panic::set_hook(Box::new(|panic| {
         tracing::error!(target: "tenure", "{panic}");
     }));

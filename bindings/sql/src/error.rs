@@ -23,9 +23,9 @@ impl SqlError {
 
     pub fn hint(&self) -> Option<&'static str> {
         (self.code == UNSUPPORTED).then_some(
-            "tenure-sql supports statements such as SHOW LOCKS LIKE 'orders/%', and SELECT from \
+            "This server supports statements such as SHOW LOCKS LIKE 'orders/%', and SELECT from \
              one table with WHERE, ORDER BY, LIMIT and count(*). For all of SQL, use the views \
-             in a PostgreSQL server: run `tenure sql` (docs/sql.md).",
+             in a PostgreSQL server: run `python -m tenure.sql` (docs/sql.md).",
         )
     }
 }

@@ -1,4 +1,4 @@
-//! The server behind `tenure-sql`, which serves a cluster over the PostgreSQL wire protocol.
+//! The server behind `tenure sql serve`, which exposes a cluster over the PostgreSQL wire protocol.
 //!
 //! It is a stateless client of the cluster. `docs/sql.md` is the user guide.
 //!
@@ -14,12 +14,4 @@ mod error;
 pub mod fuzz;
 mod wire;
 
-use std::fmt;
-use std::io::{self, Write};
-
 pub use wire::{Listener, ServerOptions, Verifier};
-
-/// Logs a line to standard error, ignoring write errors.
-pub fn log(text: fmt::Arguments<'_>) {
-    let _ = writeln!(io::stderr(), "tenure-sql: {text}");
-}

@@ -210,6 +210,8 @@ fn settings_reference_is_current() {
          C++, Rust (`Config::set`) and configuration files. A file has one `name = value` per\n\
          line, and `#` starts a comment line. A malformed or out-of-range value is rejected\n\
          with an error that names the setting, and the previous value is kept.\n\n\
+         The `tenure` command also reads each setting from a variable: `gate.mode` is\n\
+         `TENURE_GATE_MODE` ([details](command.md#settings)).\n\n\
          In Python, settings are keyword arguments, with `_` in place of `.`: `gate.mode`\n\
          becomes `gate_mode`. A setting that ends in `_ms` can also be passed without the\n\
          suffix, as seconds or a `timedelta`: `session_ttl=2.5` equals `session_ttl_ms=2500`.\n\n\

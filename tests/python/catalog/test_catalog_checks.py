@@ -13,8 +13,7 @@ import pytest
 import tenure
 from cluster import TIMING, free_address
 from programs import Program, python
-from shell import LONG_TIMEOUTS
-from tenure.cli import main
+from shell import LONG_TIMEOUTS, tenure_command
 from waiting import LIMIT, scaled, wait_until
 
 pytestmark = pytest.mark.suite("integration")
@@ -98,7 +97,7 @@ def members(tmp_path):
         yield open_members
 
 
-def test_host_can_reject_changes_from_clients_and_statements(members, capsys):
+def test_host_can_reject_changes_from_clients_and_statements(members):
     seen = []
 
     def check(steps):
@@ -122,8 +121,9 @@ def test_host_can_reject_changes_from_clients_and_statements(members, capsys):
             with pytest.raises(tenure.errors.ConflictError, match="der Name ist vergeben, 名前"):
                 process.admin.execute("CREATE COLLECTION taken AS 'a'")
         command = ["exec", "--connect", address, *LONG_TIMEOUTS]
-        assert main([*command, "CREATE COLLECTION x AS 'bad'"]) == 64
-        assert "there is no type 'bad'" in capsys.readouterr().err
+        rejected = tenure_command(*command, "CREATE COLLECTION x AS 'bad'")
+        assert rejected.returncode == 64
+        assert "there is no type 'bad'" in rejected.stderr
         change = catalog.change(wait=LIMIT)
         change.create("collection", "taken")
         with pytest.raises(tenure.errors.ConflictError):

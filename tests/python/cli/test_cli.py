@@ -15,7 +15,6 @@ from cluster import Cluster, free_address
 from shell import (
     LONG_TIMEOUTS,
     STATUS_TIMEOUT,
-    run_in_process,
     run_until,
     start,
     tenure_command,
@@ -41,20 +40,25 @@ def at(cluster):
 @pytest.mark.parametrize(
     ("arguments", "status", "message"),
     [
-        ([], 64, "usage: tenure"),
-        (["nonsense"], 64, "invalid choice: 'nonsense'"),
-        (["stauts"], 64, "did you mean 'status'?"),
+        ([], 64, "Usage: tenure"),
+        (["nonsense"], 64, "unrecognized subcommand 'nonsense'"),
+        (["member"], 64, "transfer-leadership"),
+        (["stauts"], 64, "'status'"),
         (["--connect", "127.0.0.1:1", "--set", "no.such=1", "locks", "list"], 64, "no.such"),
         (["locks", "list"], 64, "--connect"),
         (
             ["locks", "list", "--connect", "127.0.0.1:1", "--set", "nonsense"],
             64,
-            "expected KEY=VALUE",
+            "--set: expected key = value",
         ),
         (["locks", "list", "--connect", "127.0.0.1:1", "--set", "no.such=1"], 64, "no.such"),
         (["locks", "list", "--connect", "127.0.0.1:1", "--set", "heartbeat=1"], 64, "heartbeat_ms"),
-        (["lock", "--connect", "127.0.0.1:1", "k"], 64, "no command"),
-        (["lock", "--connect", "127.0.0.1:1", "-n", "-w", "1", "k", "true"], 64, "not allowed"),
+        (["lock", "--connect", "127.0.0.1:1", "k"], 64, "<COMMAND>"),
+        (
+            ["lock", "--connect", "127.0.0.1:1", "-n", "-w", "1", "k", "true"],
+            64,
+            "cannot be used with",
+        ),
         (["node", "--node-id", "a"], 64, "--data-dir"),
         (
             [
@@ -75,7 +79,7 @@ def test_errors_name_their_cause(arguments, status, message):
     result = tenure_command(*arguments, TENURE_CONNECT="")
     assert (result.returncode, result.stdout) == (status, "")
     assert message in result.stderr
-    assert "Traceback" not in result.stderr
+    assert "panicked" not in result.stderr
 
 
 def test_status_suggests_starting_stopped_members():
@@ -315,42 +319,42 @@ def test_schedules_command_inspects_and_controls_schedules(member):
         orch.schedule(
             "nightly", "compaction", cron="0 3 * * *", zone="Europe/Berlin", scope="singleton"
         )
-        (row,) = values(run_in_process("schedule", "--json", *at, "list").stdout)
+        (row,) = values(tenure_command("schedule", "--json", *at, "list").stdout)
         assert (row["id"], row["fires"], row["tasks"], row["paused"]) == (
             "nightly",
             "0 3 * * *",
             "compaction",
             False,
         )
-        fires = run_in_process("schedule", *at, "next", "nightly", "-n", "3").stdout.split()
+        fires = tenure_command("schedule", *at, "next", "nightly", "-n", "3").stdout.split()
         assert fires == sorted(fires)
         assert len(fires) == 3
         assert fires[0] == orch.next_fires("nightly", 1)[0].isoformat()
-        assert "cron: 0 3 * * *" in run_in_process("schedule", *at, "show", "nightly").stdout
-        done = run_in_process("schedule", *at, "run", "nightly", "--wait")
+        assert "cron: 0 3 * * *" in tenure_command("schedule", *at, "show", "nightly").stdout
+        done = tenure_command("schedule", *at, "run", "nightly", "--wait")
         assert (done.returncode, done.stdout.splitlines()[-1].split(": ")[1]) == (
             0,
             "succeeded",
         ), done.stderr
         fail.set()
-        failed = run_in_process("schedule", *at, "run", "nightly", "--wait")
+        failed = tenure_command("schedule", *at, "run", "nightly", "--wait")
         assert failed.returncode == 1
         assert "disk full" in failed.stdout
         states = [
             row["state"]
             for row in values(
-                run_in_process("schedule", "--json", *at, "history", "nightly").stdout
+                tenure_command("schedule", "--json", *at, "history", "nightly").stdout
             )
         ]
         assert states == ["succeeded", "failed"]
         assert (
-            run_in_process("schedule", *at, "pause", "nightly", "--note", "repair").returncode == 0
+            tenure_command("schedule", *at, "pause", "nightly", "--note", "repair").returncode == 0
         )
         assert orch.get("nightly")["paused"]["note"] == "repair"
-        assert "repair" in run_in_process("schedule", *at, "show", "nightly").stdout
-        assert run_in_process("schedule", *at, "resume", "nightly").returncode == 0
+        assert "repair" in tenure_command("schedule", *at, "show", "nightly").stdout
+        assert tenure_command("schedule", *at, "resume", "nightly").returncode == 0
         assert orch.get("nightly")["paused"] is None
-        unknown = run_in_process("schedule", *at, "show", "nothing")
+        unknown = tenure_command("schedule", *at, "show", "nothing")
         assert unknown.returncode == 64
         assert "unknown schedule nothing" in unknown.stderr
     with (

@@ -21,7 +21,6 @@ from shell import (
     COMMAND,
     LONG_TIMEOUTS,
     STATUS_TIMEOUT,
-    run_in_process,
     run_until,
     start,
     tenure_command,
@@ -73,8 +72,9 @@ def test_signal_cancels_the_lock_wait(cluster, at, number):
 DISPOSITIONS = ["grep", "-E", "^Sig(Blk|Ign|Cgt)", "/proc/self/status"]
 
 
+@pytest.mark.parametrize("command", [COMMAND, [sys.executable, "-m", "tenure"]], ids=["bin", "py"])
 @pytest.mark.parametrize("ignored", ["", "HUP", "INT HUP TERM"])
-def test_program_inherits_signal_dispositions(at, ignored):
+def test_program_inherits_signal_dispositions(at, ignored, command):
     """nohup(1) ignores SIGHUP, and a script's background jobs ignore SIGINT."""
     trap = f"trap '' {ignored}; " if ignored else ""
     shell = ["sh", "-c", trap + 'exec "$@"', "sh"]
@@ -82,7 +82,7 @@ def test_program_inherits_signal_dispositions(at, ignored):
         [*shell, *DISPOSITIONS], capture_output=True, text=True, check=True, timeout=LIMIT
     ).stdout
     locked = subprocess.run(
-        [*shell, *COMMAND, "lock", *at, "k", *DISPOSITIONS],
+        [*shell, *command, "lock", *at, "k", *DISPOSITIONS],
         capture_output=True,
         text=True,
         check=True,
@@ -204,12 +204,12 @@ def test_killed_and_stopped_members_are_reported_unreachable(tmp_path):
 
 def test_options_are_accepted_before_and_after_the_subcommand(at):
     for line in (["status", "--json"], ["--json", "status"]):
-        assert json.loads(run_in_process(*line, *STATUS_TIMEOUT, *at).stdout)["leader"] == "n0"
-    assert run_in_process("--json", "schedule", "list", *at).returncode == 0
-    assert run_in_process("schedule", *at, "list", "--json").returncode == 0
-    both = run_in_process("schedule", *at, "--set", "no.such=1", "list", "--set", "node_id=a")
+        assert json.loads(tenure_command(*line, *STATUS_TIMEOUT, *at).stdout)["leader"] == "n0"
+    assert tenure_command("--json", "schedule", "list", *at).returncode == 0
+    assert tenure_command("schedule", *at, "list", "--json").returncode == 0
+    both = tenure_command("schedule", *at, "--set", "no.such=1", "list", "--set", "node_id=a")
     assert (both.returncode, "no.such" in both.stderr) == (64, True)
-    assert run_in_process("--version").stdout == run_in_process("version").stdout != ""
+    assert tenure_command("--version").stdout == tenure_command("version").stdout != ""
 
 
 def test_dev_node_starts_and_cleans_up(tmp_path):
@@ -217,8 +217,7 @@ def test_dev_node_starts_and_cleans_up(tmp_path):
     dev = ["node", "--dev", "--listen", address, "--set", f"ops_listen={ops}", *LONG_TIMEOUTS]
     server = start(*dev, env={**os.environ, "TMPDIR": str(tmp_path)})
     try:
-        output = [server.stdout.readline() for _ in range(2)]
-        assert output[1].endswith(f"export TENURE_CONNECT={address}\n"), output
+        assert server.stdout.readline().endswith(f"export TENURE_CONNECT={address}\n")
         locked = tenure_command(
             "lock", *LONG_TIMEOUTS, "k", "echo", "hello", TENURE_CONNECT=address
         )
@@ -229,7 +228,8 @@ def test_dev_node_starts_and_cleans_up(tmp_path):
     finally:
         server.send_signal(signal.SIGHUP)
         _, err = server.communicate(timeout=LIMIT)
-    assert (server.returncode, err) == (0, "")
+    assert server.returncode == 0
+    assert {line.split()[1] for line in err.splitlines()} == {"INFO"}, err
     assert not list(tmp_path.iterdir()), "the temporary directory is removed"
     assert "--peers" in tenure_command("node", "--dev", "--peers", f"a={address}").stderr
 

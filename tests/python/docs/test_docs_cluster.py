@@ -14,7 +14,7 @@ import pytest
 
 import tenure
 from cluster import TIMING, free_address
-from paths import ROOT
+from paths import DEV_BUILD, ROOT
 from waiting import LIMIT, scaled, scaled_ms, wait_until
 
 pytestmark = pytest.mark.suite("integration")
@@ -41,11 +41,7 @@ def run(blocks: list[str], tmp_path: Path) -> str:
     )
     # A new member joins as a learner, so wait for its promotion.
     script = script.replace('grep -q "^d "', 'grep -Eq "^d .*(voter|leader)"')
-    command = tmp_path / "bin/tenure"
-    command.parent.mkdir()
-    command.write_text(f'#!/bin/sh\nexec {sys.executable} -m tenure "$@"\n')
-    command.chmod(0o755)
-    env = {**os.environ, "PATH": f"{command.parent}:{os.environ['PATH']}"}
+    env = {**os.environ, "PATH": f"{DEV_BUILD}:{os.environ['PATH']}"}
     shell = subprocess.Popen(
         ["bash", "-c", script],
         cwd=tmp_path,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from pathlib import Path
 
 import pytest
@@ -19,11 +18,10 @@ LIBDIR = "lib/x86_64-linux-gnu"
 
 @pytest.fixture(scope="module")
 def artifacts(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Build artifacts: the library, and the extension that the command needs."""
+    """Build artifacts: the library and the command."""
     directory = tmp_path_factory.mktemp("artifacts")
-    for name in ("libtenure.so", "libtenure.a"):
+    for name in ("libtenure.so", "libtenure.a", "tenure"):
         (directory / name).symlink_to(DEV_BUILD / name)
-    (directory / "lib_core.so").symlink_to(tenure._core.__file__)
     return directory
 
 
@@ -51,12 +49,31 @@ def installed(artifacts: Path, loader: Path, tmp_path_factory: pytest.TempPathFa
     return prefix
 
 
-def test_command_is_installed(installed: Path) -> None:
-    """The installed command works without other packages."""
-    # With -S Python finds no other installed packages.
-    command = [sys.executable, "-S", installed / "bin/tenure"]
-    assert run([*command, "--version"]).stdout.startswith(f"tenure {tenure.__version__} ")
-    assert "FAILED" not in run([*command, "doctor"], cwd="/").stdout
+def test_installed_command_needs_no_python(installed: Path) -> None:
+    command, bare = installed / "bin/tenure", {"PATH": "/nonexistent"}
+    assert run([command, "--version"], env=bare).stdout.startswith(f"tenure {tenure.__version__} ")
+    assert "FAILED" not in run([command, "doctor"], cwd="/", env=bare).stdout
+    assert "python" not in run(["readelf", "-d", command]).stdout
+    assert not list(installed.rglob("*.py"))
+
+
+def test_man_pages_are_installed(installed: Path) -> None:
+    pages = installed / "share/man/man1"
+    assert "transfer" in (pages / "tenure-member.1").read_text()
+    assert "TENURE_LOCK_TOKEN" in (pages / "tenure-lock.1").read_text()
+    assert (pages / "tenure.1").exists()
+    assert (pages / "tenure-sql-serve.1").exists()
+
+
+def test_completions_are_installed(installed: Path) -> None:
+    complete = (
+        'source "$0"; COMP_WORDS=(tenure sql a); COMP_CWORD=2; _tenure tenure a sql; '
+        'echo "${COMPREPLY[@]}"'
+    )
+    script = installed / "share/bash-completion/completions/tenure"
+    assert run(["bash", "-c", complete, script]).stdout == "add-user\n"
+    for path in ("zsh/site-functions/_tenure", "fish/vendor_completions.d/tenure.fish"):
+        assert "add-user" in (installed / "share" / path).read_text()
 
 
 def test_installer_runs_ldconfig(installed: Path, loader: Path) -> None:

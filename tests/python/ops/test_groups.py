@@ -9,7 +9,7 @@ import pytest
 
 import tenure
 from cluster import Cluster
-from shell import LONG_TIMEOUTS, run_in_process, tenure_command, values
+from shell import LONG_TIMEOUTS, tenure_command, values
 from tenure.replica import EMPTY, Position
 from waiting import LIMIT, scaled, wait_until
 
@@ -83,7 +83,7 @@ class Group:
         return server.end
 
     def run(self, *arguments):
-        return run_in_process("--connect", self.address, *LONG_TIMEOUTS, *arguments)
+        return tenure_command("--connect", self.address, *LONG_TIMEOUTS, *arguments)
 
     def ok(self, *arguments):
         result = self.run(*arguments)

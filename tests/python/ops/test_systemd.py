@@ -8,13 +8,13 @@ import shutil
 import signal
 import socket
 import subprocess
-import sys
 from collections import Counter
 
 import pytest
 
 from cluster import free_address
 from paths import ROOT
+from shell import COMMAND
 from waiting import LIMIT
 
 UNIT = ROOT / "deploy/tenure@.service"
@@ -45,18 +45,18 @@ def test_member_notifies_systemd_of_readiness_liveness_and_shutdown(tmp_path):
         manager.bind(str(tmp_path / "notify"))
         manager.settimeout(LIMIT)
         environment = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "1000000"}
-        node = [sys.executable, "-m", "tenure", "node", "--dev", "--listen", free_address()]
+        node = [*COMMAND, "node", "--dev", "--listen", free_address()]
         with subprocess.Popen(node, env={**os.environ, **environment}) as process:
             try:
                 notifications: Counter[bytes] = Counter()
-                while not notifications[b"READY=1"] or notifications[b"WATCHDOG=1"] < 3:
+                while not notifications[b"READY=1\n"] or notifications[b"WATCHDOG=1\n"] < 3:
                     notifications[manager.recv(100)] += 1
-                assert notifications.keys() == {b"READY=1", b"WATCHDOG=1"}
-                assert notifications[b"READY=1"] == 1
+                assert notifications.keys() == {b"READY=1\n", b"WATCHDOG=1\n"}
+                assert notifications[b"READY=1\n"] == 1
                 process.send_signal(signal.SIGTERM)
-                while (last := manager.recv(100)) == b"WATCHDOG=1":
+                while (last := manager.recv(100)) == b"WATCHDOG=1\n":
                     pass
-                assert last == b"STOPPING=1"
+                assert last == b"STOPPING=1\n"
                 assert process.wait(LIMIT) == 0
             finally:
                 process.kill()

@@ -13,7 +13,6 @@ import tenure
 import tenure.aio
 from cluster import Cluster
 from shell import tenure_command, values
-from tenure.cli import main
 from waiting import LIMIT, scaled, wait_until
 
 HOUR = 3600
@@ -108,24 +107,22 @@ def test_once_command_runs_a_program_on_one_host_per_tick(cluster):
     assert int(row["token"]) > int(token)
 
 
+@pytest.mark.suite("integration")
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
         (["job", "--", "true"], "--every"),
         (["job", "--every", "1h", "--cron", "* * * * *", "--", "true"], "--every"),
-        (["job", "--every", "1h"], "expected --"),
-        (["--every", "1h", "job"], "no command"),
+        (["job", "--every", "1h"], "<COMMAND>"),
+        (["--every", "1h", "job"], "<COMMAND>"),
         (["job", "--every", "1x", "--", "true"], "--every"),
         (["job", "--cron", "* *", "--", "true"], "cron"),
     ],
 )
-def test_invalid_command_line_is_rejected(arguments, message, capsys):
-    try:
-        status = main(["once", "--connect", "127.0.0.1:1", *arguments])
-    except SystemExit as exited:
-        status = exited.code
-    assert status == 64
-    assert message in capsys.readouterr().err
+def test_invalid_command_line_is_rejected(arguments, message):
+    result = tenure_command("once", "--connect", "127.0.0.1:1", *arguments)
+    assert result.returncode == 64
+    assert message in result.stderr
 
 
 # A call that fails may still have claimed the tick. The next call on that node resolves it.

@@ -5,12 +5,12 @@ from __future__ import annotations
 import re
 import signal
 import subprocess
-import sys
 
 import psycopg
 import pytest
 
 from pgservers import Workload, paused
+from shell import COMMAND
 from waiting import LIMIT, wait_until
 
 pytestmark = pytest.mark.suite("postgres")
@@ -147,7 +147,7 @@ def test_switchover_to_a_lagging_standby_is_rejected(start_pair):
 
 def test_tenure_switchover_is_rejected(start_pair, lease_service):
     old, new = start_pair()
-    command = [sys.executable, "-m", "tenure", "gate", "switchover", "postgres/primary"]
+    command = [*COMMAND, "gate", "switchover", "postgres/primary"]
     command += ["--connect", lease_service.address]
 
     def is_rejected():

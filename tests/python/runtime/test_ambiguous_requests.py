@@ -15,7 +15,7 @@ import pytest
 import tenure
 from native import built
 from paths import DEV_BUILD, ROOT
-from shell import run_in_process
+from shell import tenure_command
 
 pytestmark = pytest.mark.suite("integration")
 
@@ -121,7 +121,7 @@ def api(member: tuple[tenure.Node, str]) -> Iterator[SimpleNamespace]:
 
 
 def cli(api: SimpleNamespace, action: str, text: str) -> None:
-    result = run_in_process("shard", action, text, "--connect", api.address)
+    result = tenure_command("shard", action, text, "--connect", api.address)
     if result.returncode == EX_USAGE:
         raise tenure.InvalidArgumentError(result.stderr)
 

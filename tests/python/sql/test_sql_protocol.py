@@ -1,4 +1,4 @@
-"""``tenure-sql`` as PostgreSQL clients see it."""
+"""``tenure sql serve`` as PostgreSQL clients see it."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import pytest
 import tenure
 from certs import CertificateAuthority
 from cluster import Cluster
-from sqlserver import PASSWORD, PROGRAM, SqlServer, user
+from sqlserver import PASSWORD, SERVE, SqlServer, user
 from tenure import _core
 from waiting import LIMIT, scaled, wait_until
 
@@ -101,7 +101,7 @@ def test_show_is_equivalent_to_select(connection):
 def test_other_sql_points_to_the_views(connection, query):
     with pytest.raises(psycopg.errors.FeatureNotSupported) as raised:
         connection.execute(query)
-    assert "`tenure sql`" in raised.value.diag.message_hint
+    assert "`python -m tenure.sql`" in raised.value.diag.message_hint
 
 
 def test_describe_equals_execute_in_binary(connection):
@@ -380,7 +380,7 @@ def test_ed25519_certificate_works_without_channel_binding(cluster, tmp_path):
 
 
 def test_non_loopback_listener_requires_passwords_and_warns_of_plaintext(cluster, tmp_path):
-    arguments = [str(PROGRAM), f"--connect={cluster.addresses[0]}", "--listen=0.0.0.0:0"]
+    arguments = [*SERVE, f"--connect={cluster.addresses[0]}", "--listen=0.0.0.0:0"]
     rejected = subprocess.run(arguments, capture_output=True, text=True, timeout=LIMIT, check=False)
     assert "requires authentication" in rejected.stderr
     users = tmp_path / "users"

@@ -7,6 +7,7 @@ import os
 import re
 import signal
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -14,7 +15,7 @@ import pytest
 import tenure
 from certs import TlsCluster
 from paths import ROOT
-from shell import LONG_TIMEOUTS, start, tenure_command
+from shell import LONG_TIMEOUTS
 from tenure import sql
 from waiting import LIMIT, wait_until
 
@@ -27,6 +28,22 @@ needs_postgresql = pytest.mark.skipif(
 GUIDE = ROOT / "docs/sql.md"
 NOWHERE = "127.0.0.1:1"
 """Address at which no cluster listens."""
+
+
+def start_psql(*arguments: object) -> subprocess.Popen[str]:
+    return subprocess.Popen(
+        [sys.executable, "-m", "tenure.sql", *map(str, arguments)],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+        start_new_session=True,
+    )
+
+
+def run_psql(*arguments: object) -> subprocess.CompletedProcess[str]:
+    with start_psql(*arguments) as process:
+        stdout, stderr = process.communicate(timeout=4 * LIMIT)
+    return subprocess.CompletedProcess(process.args, process.returncode, stdout, stderr)
 
 
 @pytest.fixture
@@ -83,8 +100,8 @@ def test_tenure_sql_in_postgresql(cluster):
         ]
         arguments = [word for query in queries + roles for word in ("-c", query)]
         at = ("--connect", ",".join(cluster.addresses), "--config", config, *LONG_TIMEOUTS)
-        result = tenure_command(
-            "sql", *at, "-c", r"\pset format unaligned", "-c", r"\pset tuples_only", *arguments
+        result = run_psql(
+            *at, "-c", r"\pset format unaligned", "-c", r"\pset tuples_only", *arguments
         )
         assert result.returncode == 0, result.stderr
         rows = [json.loads(line) for line in result.stdout.splitlines() if line[:1] in "[{"]
@@ -94,11 +111,11 @@ def test_tenure_sql_in_postgresql(cluster):
         assert rows[len(queries + views) :] == [[0]]
     show = "SELECT execute('SHOW tenure.read_consistency')"
     queries = ["SET tenure.read_consistency = 'eventual'", show, "RESET ALL", show, r"\d"]
-    result = tenure_command("sql", *at, *(word for query in queries for word in ("-c", query)))
+    result = run_psql(*at, *(word for query in queries for word in ("-c", query)))
     levels = [json.loads(line) for line in result.stdout.splitlines() if line[:2] == " {"]
     assert [list(level.values()) for level in levels] == [["eventual"], ["strong"]], result.stderr
     assert "tenure | locks " in result.stdout, "psql lists the tables"
-    failed = tenure_command("sql", *at, "-c", "SELECT tenure.execute('DRIAN NODE a')")
+    failed = run_psql(*at, "-c", "SELECT tenure.execute('DRIAN NODE a')")
     assert failed.returncode != 0
     assert failed.stderr.startswith("ERROR:  plpy.Error: unknown statement"), failed.stderr
     assert "Traceback" not in failed.stderr
@@ -110,8 +127,8 @@ def test_missing_plpython_error_names_the_package(tmp_path, monkeypatch):
     (tmp_path / "psql").write_text(f"#!/bin/sh\necho '{error}' >&2\nexit 3\n")
     (tmp_path / "psql").chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    failed = tenure_command("sql", "--connect", NOWHERE)
-    assert failed.returncode == 64
+    failed = run_psql("--connect", NOWHERE)
+    assert failed.returncode == 1
     assert "Debian: postgresql-plpython3" in failed.stderr
 
 
@@ -138,7 +155,7 @@ def test_rerunning_the_script_keeps_grants_and_views(tmp_path):
         "SELECT 'columns', count(key) FROM tenure.locks WHERE false",
     ]
     arguments = [word for query in queries for word in ("-c", query)]
-    result = tenure_command("sql", "--connect", NOWHERE, *arguments)
+    result = run_psql("--connect", NOWHERE, *arguments)
     assert (result.returncode, result.stderr) == (0, "")
     assert result.stdout.splitlines()[-3:] == ["kept|mine|t|t", "new|new:1", "columns|0"]
 
@@ -152,7 +169,7 @@ SLEEPS = (
 
 @needs_postgresql
 def test_killed_command_leaves_no_server_or_directory():
-    command = start("sql", "--connect", NOWHERE, *SLEEPS)
+    command = start_psql("--connect", NOWHERE, *SLEEPS)
     directory = Path(command.stdout.readline().strip())
     server = (directory / "data/postmaster.pid").read_text().split()[0]
     assert _is_running(server)
@@ -172,19 +189,24 @@ def _is_running(pid: str) -> bool:
 
 @needs_postgresql
 def test_interrupt_cancels_the_query():
-    """SIGINT is forwarded to psql, which determines the exit status."""
-    command = start("sql", "--connect", NOWHERE, *SLEEPS)
+    """SIGINT reaches psql, which determines the exit status."""
+    command = start_psql("--connect", NOWHERE, *SLEEPS)
     directory = Path(command.stdout.readline().strip())
     running = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
     psql = ["psql", "-X", "-h", directory, "-U", "postgres", "-At", "-c", running]
     wait_until(lambda: subprocess.check_output(psql, timeout=LIMIT) == b"1\n", "the query runs")
     command.send_signal(signal.SIGINT)
     assert "canceling statement due to user request" in command.communicate(timeout=LIMIT)[1]
-    assert (command.returncode, directory.exists()) == (1, False)
+    assert command.returncode == 1
+    wait_until(lambda: not directory.exists(), "the directory is removed")
 
 
 @pytest.mark.suite("integration")
-def test_json_option_is_rejected():
-    """psql has no JSON output format."""
-    result = tenure_command("sql", "--json", "--connect", NOWHERE, "-c", "SELECT 1")
-    assert (result.returncode, "row_to_json" in json.loads(result.stderr)["message"]) == (64, True)
+def test_printed_script_takes_settings_from_every_source(tmp_path, monkeypatch):
+    config = tmp_path / "client.conf"
+    config.write_text("connect = file:1\ncluster_id = file\nnode_id = file\n")
+    monkeypatch.setenv("TENURE_CLUSTER_ID", "variable")
+    monkeypatch.setenv("TENURE_NODE_ID", "variable")
+    script = run_psql("--print", "--config", config, "--set", "node_id=flag").stdout
+    for row in ("'connect', 'file:1'", "'cluster_id', 'variable'", "'node_id', 'flag'"):
+        assert row in script

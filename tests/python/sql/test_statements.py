@@ -2,88 +2,90 @@
 
 from __future__ import annotations
 
-import io
+import signal
+import subprocess
 import threading
-from concurrent import futures
 
 import pytest
 
 import tenure
-from shell import LONG_TIMEOUTS
+from shell import LONG_TIMEOUTS, start, tenure_command
 from tenure import _core
-from tenure.cli import main
 from waiting import LIMIT, wait_until
 
 pytestmark = pytest.mark.suite("integration")
 
 
 def run_exec(address, *statements):
-    """Runs ``tenure exec`` in this process and returns its exit status."""
-    return main(["exec", "--connect", address, *LONG_TIMEOUTS, *statements])
+    return tenure_command("exec", "--connect", address, *LONG_TIMEOUTS, *statements)
 
 
-def test_transaction_block_is_scoped_to_one_command(member, capsys):
+def start_exec(address, *statements):
+    return start("exec", "--connect", address, *LONG_TIMEOUTS, *statements, stdin=subprocess.PIPE)
+
+
+def test_transaction_block_is_scoped_to_one_command(member):
     node, address = member
     create = "CREATE COLLECTION orders AS 'a'"
-    assert run_exec(address, "BEGIN", create) == 1
-    assert "COMMIT is missing" in capsys.readouterr().err
+    unfinished = run_exec(address, "BEGIN", create)
+    assert unfinished.returncode == 1
+    assert "COMMIT is missing" in unfinished.stderr
     assert node.admin.execute("SHOW OBJECTS").rows == ()
-    assert run_exec(address, "BEGIN", create, "COMMIT") == 0
-    error = capsys.readouterr().err
-    assert "no host is running to validate this object kind" in error
+    committed = run_exec(address, "BEGIN", create, "COMMIT")
+    assert committed.returncode == 0
+    assert "no host is running to validate this object kind" in committed.stderr
     assert [row["name"] for row in node.admin.execute("SHOW OBJECTS").dicts()] == ["orders"]
     with pytest.raises(tenure.MisuseError, match=r"node.admin.statements\(\)"):
         node.admin.execute("BEGIN")
 
 
-def test_statement_needs_no_shell_quotes(member, capsys):
+def test_statement_needs_no_shell_quotes(member):
     _, address = member
 
     def show_members():
-        assert run_exec(address, "SHOW", "MEMBERS", "LIMIT", "1") == 0
-        return capsys.readouterr().out
+        shown = run_exec(address, "SHOW", "MEMBERS", "LIMIT", "1")
+        assert shown.returncode == 0
+        return shown.stdout
 
     # A member that responds late is listed as unreachable.
     wait_until(lambda: "healthy" in show_members())
 
 
-def test_stdin_lines_are_executed_in_order(member, capsys, monkeypatch):
+def test_stdin_lines_are_executed_in_order(member):
     node, address = member
     create = "-- of the shop\n\nCREATE COLLECTION orders AS 'a;b';\n  -- indexes\n"
-    monkeypatch.setattr(
-        "sys.stdin", io.StringIO(create + "DORP COLLECTION orders;\nSHOW MEMBERS\n")
-    )
-    assert run_exec(address) == 64
-    output = capsys.readouterr()
-    assert output.out == "CREATE\n"
-    assert "stopped at this statement: DORP COLLECTION orders;" in output.err
+    command = start_exec(address)
+    out, err = command.communicate(create + "DORP COLLECTION orders;\nSHOW MEMBERS\n", LIMIT)
+    assert (command.returncode, out) == (64, "CREATE\n")
+    assert "stopped at this statement: DORP COLLECTION orders;" in err
     assert [row["payload"] for row in node.admin.execute("SHOW OBJECTS").dicts()] == ["a;b"]
 
 
-def test_long_ddl_wait_names_the_lagging_hosts(member, monkeypatch):
+def test_signal_interrupts_the_wait_for_input(member):
+    with start_exec(member[1]) as command:
+        print("BEGIN", file=command.stdin, flush=True)
+        assert command.stdout.readline() == "BEGIN\n"
+        command.terminate()
+        assert command.wait(LIMIT) == -signal.SIGTERM
+
+
+def test_long_ddl_wait_names_the_lagging_hosts(member):
     node, address = member
-    monkeypatch.setattr("tenure.cli.statements.LAG_POLL_INTERVAL", 0.05)
-    # Polling capsys would lose output that another thread writes at the same time.
-    stderr = io.StringIO()
-    monkeypatch.setattr("sys.stderr", stderr)
     blocked = threading.Event()
 
     def apply(batch):
         if batch.effects:
             blocked.wait(LIMIT)
 
-    def create():
+    with node.catalog(kinds=["collection"], apply=apply):
         wait = f"SET tenure.ddl_wait = {LIMIT:.0f}"
-        return run_exec(address, wait, "CREATE COLLECTION orders AS 'a'")
-
-    with node.catalog(kinds=["collection"], apply=apply), futures.ThreadPoolExecutor(1) as pool:
-        created = pool.submit(create)
-        try:
-            message = wait_until(stderr.getvalue, "the lagging host is named")
-        finally:
-            blocked.set()
-        assert message.startswith("tenure: waiting for a to apply a catalog change")
-        assert created.result(LIMIT) == 0
+        with start_exec(address, wait, "CREATE COLLECTION orders AS 'a'") as command:
+            try:
+                message = command.stderr.readline()
+            finally:
+                blocked.set()
+            assert message.startswith("tenure: waiting for a to apply a catalog change")
+            assert command.wait(LIMIT) == 0
 
 
 def test_every_table_is_shown(member):
@@ -144,7 +146,7 @@ def test_host_that_cannot_apply_a_change_is_named_with_its_error(member):
         ("ABORT MIGRATION 7", "migration does not exist"),
     ],
 )
-def test_unknown_name_is_an_error(member, capsys, statement, message):
+def test_unknown_name_is_an_error(member, statement, message):
     node, address = member
     run = '{"tasks": [{"kind": "t"}], "every_ms": 60000, "scope": "singleton"}'
     node.admin.execute("CREATE COLLECTION bills AS 'a'")
@@ -152,16 +154,17 @@ def test_unknown_name_is_an_error(member, capsys, statement, message):
     with node.shards() as shards:
         shards.define(4)
     with node.lock("orders/master"):
-        assert run_exec(address, statement) in (1, 64)
-        assert message in capsys.readouterr().err
+        result = run_exec(address, statement)
+        assert result.returncode in (1, 64)
+        assert message in result.stderr
         assert node.holder("orders/master") is not None
 
 
-def test_if_exists_ignores_missing_objects(member, capsys):
+def test_if_exists_ignores_missing_objects(member):
     node, address = member
     for verb in ("RELEASE", "REVOKE"):
-        assert run_exec(address, f"{verb} LOCK IF EXISTS gone") == 0
-        assert "no rows" in capsys.readouterr().out
+        result = run_exec(address, f"{verb} LOCK IF EXISTS gone")
+        assert (result.returncode, result.stdout) == (0, "no rows\n")
     node.admin.execute("CREATE COLLECTION bills AS 'a'")
     for _ in range(2):
-        assert run_exec(address, "DROP COLLECTION IF EXISTS bills") == 0
+        assert run_exec(address, "DROP COLLECTION IF EXISTS bills").returncode == 0

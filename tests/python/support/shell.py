@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import io
 import json
 import os
 import subprocess
@@ -11,10 +9,10 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from tenure.cli import main
+from paths import DEV_BUILD
 from waiting import LIMIT, wait_until
 
-COMMAND = [sys.executable, "-m", "tenure"]
+COMMAND = [str(DEV_BUILD / "tenure")]
 STATUS_TIMEOUT = ["--timeout", LIMIT / 2]
 """Long timeout for ``status`` and ``members``, so that slow members are not shown unreachable."""
 LONG_TIMEOUTS = [
@@ -45,14 +43,6 @@ def tenure_command(*arguments: object, **environment: str) -> subprocess.Complet
         env={**os.environ, **environment},
         check=False,
     )
-
-
-def run_in_process(*arguments: object) -> subprocess.CompletedProcess[str]:
-    """Like ``tenure_command``, but saves the cost of starting an interpreter."""
-    argv, stdout, stderr = list(map(str, arguments)), io.StringIO(), io.StringIO()
-    with contextlib.redirect_stdout(stdout), contextlib.redirect_stderr(stderr):
-        status = main(argv)
-    return subprocess.CompletedProcess(argv, status, stdout.getvalue(), stderr.getvalue())
 
 
 def run_until(

@@ -1,4 +1,4 @@
-"""Runs ``tenure-sql`` over a cluster, and connects to it."""
+"""Runs ``tenure sql serve`` over a cluster, and connects to it."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from typing import Any
 import psycopg
 
 from cluster import Cluster, host
-from paths import TARGET
 from programs import ExitResult, Program
+from shell import COMMAND
 from waiting import LIMIT
 
-PROGRAM = TARGET / "debug" / "tenure-sql"
+SERVE = [*COMMAND, "sql", "serve"]
 PASSWORD = "it's a secret"
 
 
 def user(name: str, class_: str) -> str:
     """Returns the users file entry for a user with the password ``PASSWORD``."""
-    command = [str(PROGRAM), "--add-user", f"{name}:{class_}"]
+    command = [*COMMAND, "sql", "add-user", name, class_]
     result = subprocess.run(
         command, input=PASSWORD, text=True, capture_output=True, check=True, timeout=LIMIT
     )
@@ -28,16 +28,17 @@ def user(name: str, class_: str) -> str:
 
 
 class SqlServer:
-    """A running ``tenure-sql``. It is killed at the end of the block."""
+    """A running ``tenure sql serve``. It is killed at the end of the block."""
 
     def __init__(self, cluster: Cluster, *arguments: object, timeout: float = LIMIT) -> None:
         command = [
-            str(PROGRAM),
+            *SERVE,
             f"--connect={','.join(cluster.addresses)}",
             f"--set=request_timeout_ms={timeout * 1000:.0f}",
-            f"--listen={host()}:0",
             *map(str, arguments),
         ]
+        if not any(word.startswith("--listen") for word in command):
+            command.append(f"--listen={host()}:0")
         self.program = Program(command)
         try:
             line = self.program.line()

@@ -2,20 +2,29 @@
 
 mod acl;
 mod cert;
+mod doctor;
 mod events;
+mod exec;
 mod gate;
 mod gossip;
 mod group;
+mod lock;
 mod locks;
+mod manual;
 mod member;
+mod node;
+mod once;
 mod recover;
 mod schedule;
 mod server;
 mod shard;
 mod snapshot;
+mod sql;
 mod status;
 mod top;
 mod version;
+
+use std::path::PathBuf;
 
 use crate::context::Context;
 use crate::error::{Exit, Result};
@@ -23,6 +32,12 @@ use crate::error::{Exit, Result};
 #[derive(clap::Subcommand)]
 pub enum Command {
     // Running members and programs.
+    /// Run a cluster member until SIGTERM, SIGINT or SIGHUP
+    Node(node::Args),
+    /// Run a program while holding a lock
+    Lock(lock::Args),
+    /// Run a program on one host per tick
+    Once(once::Args),
 
     // Monitoring.
     /// Show the leader, members, gates and alerts
@@ -93,14 +108,35 @@ pub enum Command {
     Schedule(schedule::Action),
 
     // Tools.
+    /// Execute statements such as SHOW LOCKS
+    Exec(exec::Args),
+    /// Serve the cluster's tables over the PostgreSQL wire protocol
+    #[command(subcommand)]
+    Sql(sql::Action),
+    /// Check that Tenure works on this machine
+    Doctor(doctor::Args),
     /// Print version information
     Version,
+    /// Print a shell completion script
+    Completions {
+        /// The shell to complete for
+        shell: clap_complete::Shell,
+    },
+    /// Write the man pages to a directory
+    Man {
+        /// The destination, such as /usr/local/share/man/man1
+        #[arg(value_name = "DIR")]
+        directory: PathBuf,
+    },
 }
 
 impl Command {
     pub fn run(self, context: &Context) -> Result<Exit> {
         match self {
             // Running members and programs.
+            Command::Node(args) => node::run(&args, context),
+            Command::Lock(args) => lock::run(&args, context),
+            Command::Once(args) => once::run(&args, context),
 
             // Monitoring.
             Command::Status(args) => status::run(&args, context),
@@ -126,17 +162,22 @@ impl Command {
             Command::Schedule(action) => schedule::run(action, context),
 
             // Tools.
+            Command::Exec(args) => exec::run(args, context),
+            Command::Sql(action) => sql::run(action, context),
+            Command::Doctor(args) => doctor::run(args, context),
             Command::Version => version::run(context),
+            Command::Completions { shell } => manual::completions(shell, context),
+            Command::Man { directory } => manual::man(&directory),
         }
     }
 
     /// Returns whether the command runs until it is stopped, and logs what it does.
     pub fn is_server(&self) -> bool {
-        false
+        matches!(self, Command::Node(_) | Command::Sql(sql::Action::Serve(_)))
     }
 
     /// Returns whether the command installs its own signal handlers.
     pub fn handles_signals(&self) -> bool {
-        false
+        self.is_server() || matches!(self, Command::Lock(_) | Command::Once(_))
     }
 }

@@ -8,6 +8,11 @@ use crate::error::{Exit, Result};
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 pub fn run(context: &Context) -> Result<Exit> {
-    context.out.value(&json!({ "version": VERSION }), format_args!("tenure {VERSION}"))?;
+    let uname = rustix::system::uname();
+    let (system, kernel) = (uname.sysname().to_string_lossy(), uname.release().to_string_lossy());
+    context.out.value(
+        &json!({ "tenure": VERSION, "system": system, "kernel": kernel }),
+        format_args!("tenure {VERSION} ({system} {kernel})"),
+    )?;
     Ok(Exit::SUCCESS)
 }

@@ -14,7 +14,6 @@ use super::startup;
 use super::tls::CertificateFiles;
 use super::users::Users;
 use crate::engine::syntax::STACK_SIZE;
-use crate::log;
 
 /// Delay after a failed accept, for example when file descriptors are exhausted.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -63,7 +62,7 @@ impl Listener {
             ));
         }
         if certificate.is_none() && !address.ip().is_loopback() {
-            log(format_args!("remote connections are unencrypted; pass --tls-cert and --tls-key"));
+            tracing::warn!("remote connections are unencrypted; pass --tls-cert and --tls-key");
         }
         let clients = Arc::default();
         let server = Arc::new(Server { node, clients, users, certificate });
@@ -96,7 +95,7 @@ fn accept(listener: &TcpListener, server: &Arc<Server>) {
             thread.stack_size(STACK_SIZE).spawn(serve).map(drop)
         });
         if let Err(error) = accepted {
-            log(format_args!("cannot accept a connection: {error}"));
+            tracing::warn!("cannot accept a connection: {error}");
             std::thread::sleep(ACCEPT_BACKOFF);
         }
     }
@@ -109,7 +108,7 @@ fn serve(server: &Server, entry: &ClientEntry, socket: TcpStream, peer: SocketAd
         Ok(None) => {}
         // Only protocol violations are logged; other errors mean that the client disconnected.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            log(format_args!("{peer}: {error}"));
+            tracing::warn!("{peer}: {error}");
         }
         Err(_) => {}
     }

@@ -23,7 +23,6 @@ use super::clients::{ClientEntry, MAX_CONNECTIONS};
 use super::server::Server;
 use super::users::{Users, Verifier};
 use crate::error::{Result, SqlError, unsupported};
-use crate::log;
 
 /// Time limit from connecting to being authenticated.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -122,13 +121,13 @@ fn log_in(
         return Ok(Login { user, class: UserClass::Viewer, database, parameters });
     };
     let (class, verifier) = users.find(&user).map_err(|error| {
-        log(format_args!("invalid user file: {error}"));
+        tracing::warn!("invalid user file: {error}");
         SqlError::new("28000", "cannot log in: the user file is unreadable; see the server log")
     })?;
     // The exchange also runs for an unknown user, so that it does not reveal who exists.
     let (true, Some(class)) = (verify_password(verifier), class) else {
         let message = format!("password authentication failed for user {user:?}");
-        log(format_args!("{message}"));
+        tracing::warn!("{message}");
         return Err(SqlError::new("28P01", message));
     };
     Ok(Login { user, class, database, parameters })

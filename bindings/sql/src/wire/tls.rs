@@ -12,8 +12,6 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tenure::base::permissions::{self, Protection};
 use tenure::base::sync::lock;
 
-use crate::log;
-
 /// ALPN protocol name.
 const ALPN_PROTOCOL: &[u8] = b"postgresql";
 /// DER encoding of the Ed25519 algorithm identifier, and of the header of its 64-byte signature.
@@ -52,7 +50,7 @@ impl CertificateFiles {
             current.0 = modified_times;
             match read(&self.certificate, &self.key) {
                 Ok(certificate) => current.1 = certificate,
-                Err(error) => log(format_args!("{error}; keeping the previous certificate")),
+                Err(error) => tracing::warn!("{error}; keeping the previous certificate"),
             }
         }
         current.1.clone()

@@ -13,6 +13,7 @@ use tenure::ledger::schedules::{OrchQuery, OrchQueryResult, RunState, ScheduleIn
 use tenure::node::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
 
 use self::format::{Precision, ScheduleRow, definition_lines, report, timestamp};
+use super::once;
 use crate::context::Context;
 use crate::error::{Error, Exit, Result};
 use crate::name::Name;
@@ -30,6 +31,8 @@ const RUN_COLUMNS: &[&str] =
 pub enum Action {
     #[command(flatten)]
     Schedule(ScheduleAction),
+    /// Show when and where `tenure once` last started each job
+    Jobs(once::JobsArgs),
 }
 
 #[derive(clap::Subcommand)]
@@ -112,6 +115,7 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
             let options = OrchestratorOptions { drive: false, ..OrchestratorOptions::default() };
             execute(&action, &client.orchestrator(options)?, &context.out)
         }
+        Action::Jobs(args) => once::jobs(args, context),
     }
 }
 

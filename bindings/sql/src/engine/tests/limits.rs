@@ -114,7 +114,7 @@ fn other_sql_is_rejected_with_a_hint() {
         "SELECT * FROM information_schema.tables",
     ] {
         let error = plan(query).unwrap_err();
-        assert!(error.hint().is_some_and(|hint| hint.contains("tenure sql")), "{query}: {error:?}");
+        assert!(error.hint().is_some_and(|hint| hint.contains("tenure.sql")), "{query}: {error:?}");
     }
 }
 

@@ -1,0 +1,200 @@
+//! `tenure once` runs a program on one machine per tick, and `tenure schedule jobs` lists the runs.
+//!
+//! A *tick* is one scheduled time of a job. Every machine runs the same command and tries to
+//! *claim* the tick in the cluster. Only the machine whose claim succeeds runs the program.
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{env, io};
+
+use jiff::Timestamp;
+use rustix::fs::{Access, access};
+use serde_json::json;
+use tenure::base::ids::NODE_ID_MAX;
+use tenure::base::{NodeId, Status, Token};
+use tenure::ledger::schedules::Schedule;
+use tenure::ledger::schedules::calendar::Calendar;
+use tenure::node::JobTick;
+
+use crate::context::{Client, Context};
+use crate::error::{Error, Exit, Result};
+use crate::job::{self, OnLoss, StopPolicy};
+use crate::name::Name;
+use crate::{os, output, settings, time};
+
+const DETAILS: &str = "\
+COMMAND receives the job name in TENURE_JOB, the tick in TENURE_TICK and the fencing token in \
+TENURE_TOKEN. It should pass the token to every resource that it writes to.
+
+Exit status: that of COMMAND (128 + N if signal N killed it); 0, or the value of -E, if another \
+host claimed the tick; 69 if the cluster has no quorum, in which case COMMAND does not run; 126 or \
+127 if COMMAND cannot be started.";
+
+/// The search path of execvp(3) if `PATH` is not set.
+const DEFAULT_PATH: &str = "/bin:/usr/bin";
+
+#[derive(clap::Args)]
+#[command(after_help = DETAILS)]
+pub struct Args {
+    #[command(flatten)]
+    ticks: Ticks,
+    /// Time zone for --cron, such as Europe/Berlin [default: the host's]
+    #[arg(long)]
+    zone: Option<String>,
+    /// How long to wait for a quorum
+    #[arg(short = 'w', long, value_name = "SECONDS", default_value = "30")]
+    #[arg(value_parser = time::duration)]
+    timeout: Duration,
+    /// Exit status if another host claimed the tick
+    #[arg(short = 'E', long, value_name = "N", default_value_t = 0)]
+    conflict_exit_code: u8,
+    /// Time between SIGTERM and SIGKILL when the descendants of COMMAND are stopped
+    #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = time::duration)]
+    grace: Duration,
+    /// Report whether this host claimed the tick
+    #[arg(short, long)]
+    verbose: bool,
+    /// Job name, the same on all hosts
+    job: Name,
+    /// The program and its arguments
+    #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true)]
+    program: Vec<OsString>,
+}
+
+#[derive(clap::Args)]
+#[group(required = true, multiple = false)]
+struct Ticks {
+    /// Tick interval, such as 30s, 15m, 1h or 1d, aligned to the Unix epoch
+    #[arg(long, value_name = "PERIOD", value_parser = period_ms)]
+    every: Option<u64>,
+    /// Cron expression that defines the ticks, such as '0 3 * * *'
+    #[arg(long, value_name = "EXPRESSION")]
+    cron: Option<String>,
+    /// An explicit tick, such as 2026-03-01T03:00+00:00
+    #[arg(long, value_name = "TIME")]
+    tick: Option<Timestamp>,
+}
+
+#[derive(clap::Args)]
+pub struct JobsArgs {
+    /// List only jobs with this name prefix
+    prefix: Option<Name>,
+}
+
+pub fn run(args: &Args, context: &Context) -> Result<Exit> {
+    // After a slow connection attempt, the following tick might already be due.
+    let tick_ms = due_tick(&args.ticks, args.zone.as_deref())?;
+    let mut program = job::command(&args.program)?;
+    // A host that lacks the program must leave the tick to the others.
+    let name = program.get_program();
+    check_executable(name).map_err(|error| job::start_error(name, &error))?;
+    job::supervise(StopPolicy { on_loss: OnLoss::Term, grace: args.grace }, |supervisor| {
+        let claimed = claim(args, tick_ms, context)?;
+        let tick = time::utc_time(tick_ms);
+        if args.verbose {
+            let host = claimed.map_or("another host".to_owned(), |Token(token)| {
+                format!("this host, token {token}")
+            });
+            output::notice(format_args!("{}, {tick}: claimed by {host}", args.job));
+        }
+        let Some(Token(token)) = claimed else { return Ok(Exit(args.conflict_exit_code)) };
+        program.env("TENURE_JOB", args.job.to_string());
+        program.env("TENURE_TICK", tick).env("TENURE_TOKEN", token.to_string());
+        supervisor.run(program, || Duration::MAX)
+    })
+}
+
+pub fn jobs(args: JobsArgs, context: &Context) -> Result<Exit> {
+    let prefix = args.prefix.unwrap_or_default();
+    let row = |tick: JobTick| {
+        json!({
+            "job": Name::new(tick.job.as_bytes()),
+            "tick": time::utc_time(tick.tick_ms),
+            "node": tick.node,
+            "token": tick.token,
+            "age": Duration::from_millis(tick.age_ms).as_secs_f64(),
+        })
+    };
+    let ticks = context.connect()?.job_ticks(prefix.as_bytes(), usize::MAX)?;
+    context.out.table(
+        &ticks.into_iter().map(row).collect::<Vec<_>>(),
+        &["job", "tick", "node", "token", "age"],
+        "no jobs have been started by `tenure once` or node.once()",
+    )?;
+    Ok(Exit::SUCCESS)
+}
+
+fn period_ms(text: &str) -> Result<u64, &'static str> {
+    let ms = u64::try_from(time::duration(text)?.as_millis());
+    ms.ok().filter(|&ms| ms > 0).ok_or("expected at least a millisecond")
+}
+
+/// Returns the current tick, in Unix milliseconds.
+fn due_tick(ticks: &Ticks, zone: Option<&str>) -> Result<i64> {
+    if let Some(tick) = ticks.tick {
+        return Ok(tick.as_millisecond());
+    }
+    let zone = match (&ticks.cron, zone) {
+        (Some(_), Some(zone)) => zone.to_owned(),
+        (Some(_), None) => host_zone()?,
+        (None, _) => "UTC".to_owned(),
+    };
+    let (cron, every_ms) = (ticks.cron.clone().unwrap_or_default(), ticks.every.unwrap_or(0));
+    Calendar::new_strict(&Schedule { cron, zone, every_ms, ..Schedule::default() })?
+        .due(Timestamp::now().as_millisecond())
+        .ok_or_else(|| Error::usage("cannot determine the tick: the schedule has not fired yet"))
+}
+
+/// Returns the name of the host's time zone, which cron uses.
+fn host_zone() -> Result<String> {
+    let variable = settings::variable("TZ")?;
+    let zone = variable.as_deref().map_or("/etc/localtime", |zone| zone.trim_start_matches(':'));
+    if !zone.starts_with('/') {
+        return Ok(zone.to_owned());
+    }
+    let Ok(file) = Path::new(zone).canonicalize() else { return Ok("UTC".to_owned()) };
+    // Do not guess: hosts that use different zones would run the job twice.
+    let name = file.to_str().and_then(|file| file.split_once("/zoneinfo/"));
+    name.map(|(_, name)| name.to_owned()).ok_or_else(|| {
+        Error::usage(format!("cannot determine the time zone name from {zone}; pass --zone"))
+    })
+}
+
+/// Checks that execvp(3) would find `program`.
+fn check_executable(program: &OsStr) -> io::Result<()> {
+    let candidates: Vec<PathBuf> = if program.as_bytes().contains(&b'/') {
+        vec![program.into()]
+    } else {
+        let path = env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
+        env::split_paths(&path).map(|directory| directory.join(program)).collect()
+    };
+    if candidates.iter().any(|file| file.is_file() && access(file, Access::EXEC_OK).is_ok()) {
+        Ok(())
+    } else if candidates.iter().any(|file| file.exists()) {
+        Err(io::ErrorKind::PermissionDenied.into())
+    } else {
+        Err(io::ErrorKind::NotFound.into())
+    }
+}
+
+/// Returns the fencing token, or `None` if another host has claimed the tick.
+fn claim(args: &Args, tick_ms: i64, context: &Context) -> Result<Option<Token>> {
+    let mut settings = context.client_settings()?;
+    settings.set_default("request_timeout_ms", &args.timeout.as_millis().to_string())?;
+    let host: String = os::host_name().chars().take(NODE_ID_MAX).collect();
+    // With TLS, the node ID must match the certificate.
+    if settings.get("tls_cert").is_none() && NodeId::new(&host).is_ok() {
+        settings.set_default("node_id", &host)?;
+    }
+    match Client::open(&settings)?.once(args.job.as_bytes(), tick_ms) {
+        Ok(token) => Ok(Some(token)),
+        Err(error) if error.status() == Status::Busy => Ok(None),
+        Err(error) => {
+            let (job, tick, cause) = (&args.job, time::utc_time(tick_ms), error.message());
+            let message = format!("cannot start {job} for tick {tick}: {cause}");
+            Err(tenure::base::Error::new(error.status(), message).into())
+        }
+    }
+}

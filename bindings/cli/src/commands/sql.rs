@@ -1,0 +1,101 @@
+//! `tenure sql`: serves the cluster's tables over the PostgreSQL wire protocol.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde_json::json;
+use tenure::admin::UserClass;
+use tenure::base::{Rng, SystemRng};
+use tenure::node::Node;
+use tenure_sql::{Listener, ServerOptions, Verifier};
+
+use crate::context::Context;
+use crate::error::{Error, Exit, Result};
+use crate::signals;
+
+/// How long a shutdown waits for the connections to close.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(clap::Subcommand)]
+pub enum Action {
+    /// Serve the cluster's tables to psql, PostgreSQL drivers and Grafana
+    Serve(ServeArgs),
+    /// Read a password from standard input, and print an entry for the user file
+    AddUser {
+        /// The user's name
+        #[arg(value_parser = user_name)]
+        name: String,
+        /// The user's privileges: viewer, operator or owner
+        #[arg(value_parser = user_class)]
+        class: UserClass,
+    },
+}
+
+#[derive(clap::Args)]
+pub struct ServeArgs {
+    /// Listen address
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:5433")]
+    listen: String,
+    /// User file; without it, any local client has read-only access
+    #[arg(long, value_name = "FILE")]
+    users: Option<PathBuf>,
+    /// Server certificate (PEM); requires TLS on all connections
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    tls_cert: Option<PathBuf>,
+    /// Private key of the certificate (PEM)
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
+}
+
+pub fn run(action: Action, context: &Context) -> Result<Exit> {
+    match action {
+        Action::Serve(args) => serve(args, context)?,
+        Action::AddUser { name, class } => add_user(&name, class, context)?,
+    }
+    Ok(Exit::SUCCESS)
+}
+
+fn serve(args: ServeArgs, context: &Context) -> Result<()> {
+    let shutdown = signals::shutdown_requests()?;
+    let client = context.connect()?;
+    let options = ServerOptions { users: args.users, certificate: args.tls_cert.zip(args.tls_key) };
+    let listener = Listener::open(Node::clone(&client), &args.listen, options)
+        .map_err(|message| Error::failed("sql", message))?;
+    let address = listener.address();
+    context.out.value(
+        &json!({ "event": "started", "listen": address }),
+        format_args!("listening on {address}: psql -h {} -p {}", address.ip(), address.port()),
+    )?;
+    let _ = shutdown.recv();
+    listener.stop(CLOSE_TIMEOUT);
+    Ok(())
+}
+
+fn add_user(name: &str, class: UserClass, context: &Context) -> Result<()> {
+    let mut line = String::new();
+    io::stdin().read_line(&mut line).map_err(|error| Error::io("read the password", &error))?;
+    let password = line.trim_end_matches(['\r', '\n']);
+    if password.is_empty() || !password.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
+        let message =
+            format!("cannot add user {name}: the password must be non-empty printable ASCII");
+        return Err(Error::failed("password", message));
+    }
+    let verifier = Verifier::new(password, &SystemRng::new()?.next_u128().to_be_bytes());
+    let entry = format!("{name}:{}:{verifier}", class.as_str());
+    context.out.value(&json!({ "entry": entry }), &entry)
+}
+
+/// Accepts the names that a line of the user file can hold.
+fn user_name(text: &str) -> Result<String, &'static str> {
+    let is_separator = |c: char| c == ':' || c.is_control();
+    if text.is_empty() || text.starts_with('#') || text.contains(is_separator) {
+        return Err("expected a name without colons or control characters, not starting with #");
+    }
+    Ok(text.to_owned())
+}
+
+fn user_class(text: &str) -> Result<UserClass, &'static str> {
+    let class = UserClass::ALL.iter().find(|class| class.as_str() == text);
+    class.copied().ok_or("expected viewer, operator or owner")
+}

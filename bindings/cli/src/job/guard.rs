@@ -1,0 +1,53 @@
+//! The guard: the process that the user started.
+
+use std::io::{self, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::ExitStatusExt;
+use std::thread;
+
+use rustix::process::Pid;
+
+use super::processes::{Children, Stop};
+use super::{Event, GUARD_READY, JOB_STARTING, POLL_INTERVAL, StopPolicy, linux};
+use crate::error::Exit;
+use crate::os;
+
+/// Relays signals until the supervisor exits, and then exits in the same way.
+pub fn run(supervisor: Pid, mut socket: UnixStream, policy: StopPolicy) -> io::Result<Exit> {
+    linux::adopt_orphans()?;
+    let mut events = Event::from_signals()?;
+    let mut children = Children::new(supervisor);
+    let mut message = Some(GUARD_READY);
+    let status = loop {
+        if let Some(byte) = message {
+            // This fails only if the supervisor has exited, which SIGCHLD reports.
+            let _ = socket.write_all(&[byte]);
+        }
+        children.reap();
+        if let Some(status) = children.status() {
+            break status;
+        }
+        message = events.next().and_then(Event::encode);
+    };
+    if job_was_running(socket) {
+        stop_job(children, policy);
+    }
+    status.signal().map_or(Ok(Exit::from(status)), |signal| os::die_by(signal))
+}
+
+/// Returns whether the supervisor left a job behind. Having children does not prove that: PID 1
+/// adopts unrelated orphans, and a shell may have started some before it executed this command.
+fn job_was_running(mut socket: UnixStream) -> bool {
+    let mut reports = Vec::new();
+    // The read ends with an error if the supervisor left a relayed signal unread.
+    let _ = socket.read_to_end(&mut reports);
+    reports.last() == Some(&JOB_STARTING)
+}
+
+fn stop_job(mut children: Children, policy: StopPolicy) {
+    let Some(mut stop) = Stop::after_loss(policy) else { return };
+    while children.reap() {
+        stop.signal(&children);
+        thread::sleep(POLL_INTERVAL);
+    }
+}

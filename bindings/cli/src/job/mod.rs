@@ -1,0 +1,161 @@
+//! Supervision of a *job*: a program and all of its descendants.
+//!
+//! A lock protects a job only if no process of the job runs without it. Signalling a process group
+//! is not enough, because a daemon leaves its group. Nor is one supervising process, because it may
+//! be killed. The command therefore forks:
+//!
+//! ```text
+//! guard            the process that the user started; relays signals and the exit status
+//! └─ supervisor    holds the lock, and starts, signals and reaps the job
+//!    └─ program
+//! ```
+//!
+//! Both are child subreapers: an orphaned descendant becomes their child instead of init's. The job
+//! has therefore finished exactly when `wait` reports that there are no children.
+//!
+//! | event | consequence |
+//! |---|---|
+//! | the lock is lost | the supervisor stops the job |
+//! | the guard is killed | the supervisor reads end-of-file, stops the job and releases the lock |
+//! | the supervisor is killed | the guard adopts the job and stops it; the lock expires |
+//! | both are killed | the kernel signals the program, but not its descendants |
+//!
+//! The program stays in the guard's process group, so it can use the terminal and receives Ctrl-C.
+//! The supervisor moves to a session of its own, so a signal to that group cannot kill both.
+//!
+//! No signal can be lost or kill a process by accident: the supervisor does nothing until the
+//! guard's handlers are installed, and a mutex assigns each signal either to the time before the
+//! program starts, which it interrupts, or to the program.
+
+mod guard;
+mod linux;
+mod processes;
+mod supervisor;
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::net::UnixStream;
+use std::process::Command;
+use std::time::Duration;
+use std::{io, iter};
+
+use rustix::process::Signal;
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithRawSiginfo;
+
+pub use self::supervisor::Supervisor;
+use crate::error::{Error, Exit, Result};
+use crate::{os, signals};
+
+/// Maximum interval between checks of the lock, and of a job that is being stopped.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What to do with a job that has lost its lock or one of its supervising processes.
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum OnLoss {
+    /// Send SIGTERM, and SIGKILL after the grace period
+    Term,
+    /// Send SIGKILL
+    Kill,
+    /// Let it run
+    Continue,
+}
+
+/// How a job is stopped.
+#[derive(Clone, Copy)]
+pub struct StopPolicy {
+    pub on_loss: OnLoss,
+    /// Time between SIGTERM and SIGKILL.
+    pub grace: Duration,
+}
+
+impl StopPolicy {
+    fn loss_signal(self) -> Option<Signal> {
+        match self.on_loss {
+            OnLoss::Term => Some(Signal::TERM),
+            OnLoss::Kill => Some(Signal::KILL),
+            OnLoss::Continue => None,
+        }
+    }
+}
+
+/// Forks, and calls `body` in the supervisor. The guard returns the supervisor's exit status.
+///
+/// The process must not have started any thread yet.
+pub fn supervise(
+    policy: StopPolicy,
+    body: impl FnOnce(Supervisor) -> Result<Exit>,
+) -> Result<Exit> {
+    let failed = |error: io::Error| Error::io("supervise the program", &error);
+    let (guard_end, supervisor_end) = UnixStream::pair().map_err(failed)?;
+    if let Some(supervisor) = os::fork().map_err(failed)? {
+        drop(supervisor_end);
+        guard::run(supervisor, guard_end, policy).map_err(failed)
+    } else {
+        drop(guard_end);
+        body(Supervisor::new(supervisor_end, policy).map_err(failed)?)
+    }
+}
+
+/// Returns the program that the first of `words` names, with the others as its arguments.
+pub fn command(words: &[OsString]) -> Result<Command> {
+    let (program, arguments) =
+        words.split_first().ok_or_else(|| Error::usage("no command to run"))?;
+    let mut command = Command::new(program);
+    command.args(arguments);
+    Ok(command)
+}
+
+/// Returns the error for a program that cannot be started, with the exit status of a shell.
+pub fn start_error(program: &OsStr, cause: &io::Error) -> Error {
+    let (exit, cause) = match cause.kind() {
+        io::ErrorKind::NotFound => (Exit(127), "not found".to_owned()),
+        io::ErrorKind::PermissionDenied => (Exit(126), "not executable".to_owned()),
+        _ => (Exit(126), cause.to_string()),
+    };
+    let message = format!("cannot run {}: {cause}", program.display());
+    Error::Failed { code: "program", message, exit }
+}
+
+/// Something that the guard or the supervisor must react to.
+#[derive(Clone, Copy)]
+enum Event {
+    /// A termination signal was sent to this process.
+    Signal(i32),
+    /// The terminal sent SIGINT to the whole process group, including the program.
+    CtrlC,
+    ChildExited,
+    GuardDied,
+}
+
+impl Event {
+    /// Installs the signal handlers, and returns an endless, blocking iterator over the signals.
+    fn from_signals() -> io::Result<impl Iterator<Item = Event> + Send> {
+        let handled = signals::termination_signals().chain([libc::SIGCHLD]);
+        let mut signals = SignalsInfo::<WithRawSiginfo>::new(handled)?;
+        let classify = |info: libc::siginfo_t| match info.si_signo {
+            libc::SIGCHLD => Event::ChildExited,
+            libc::SIGINT if linux::is_from_terminal(&info) => Event::CtrlC,
+            signal => Event::Signal(signal),
+        };
+        Ok(iter::repeat_with(move || signals.wait().map(classify).collect::<Vec<_>>()).flatten())
+    }
+
+    /// Returns the byte by which the guard relays this event, if it does.
+    fn encode(self) -> Option<u8> {
+        match self {
+            Event::Signal(signal) => u8::try_from(signal).ok(),
+            Event::CtrlC => Some(0),
+            Event::ChildExited | Event::GuardDied => None,
+        }
+    }
+
+    fn decode(byte: u8) -> Event {
+        if byte == 0 { Event::CtrlC } else { Event::Signal(byte.into()) }
+    }
+}
+
+/// The first byte from the guard: its signal handlers are installed.
+const GUARD_READY: u8 = b'r';
+/// The bytes from the supervisor. If it dies between them, the guard must stop the job.
+const JOB_STARTING: u8 = b's';
+const JOB_FINISHED: u8 = b'f';
