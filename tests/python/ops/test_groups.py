@@ -257,7 +257,8 @@ def test_group_is_administered_from_the_command_line(group):
         lambda: [a["fix"] for a in group.status()["alerts"] if "unclean_election" in a["text"]],
         "the unsafe option raises an alert",
     )
-    group.ok(*fix.split()[1:])
+    fixed = tenure_command(*LONG_TIMEOUTS, *fix.split()[1:])
+    assert fixed.returncode == 0, fixed
     assert group.rows("GROUPS")[0]["unsafe_options"] is None
 
     group.start("c")
