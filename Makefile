@@ -78,7 +78,7 @@ test-all: ## `test`, plus every part below; PARTS="test-etcd test-sql" selects s
 .PHONY: test-slow test-faults test-etcd test-sql test-browser test-valgrind test-asan test-tsan
 .PHONY: test-postgres test-redis test-dist test-upgrade test-sim test-mutants test-fuzz test-bench
 test-slow: server ## long simulations, and long-running variants of the real-process tests
-	@$(SETUP) clang celery promtool web
+	@$(SETUP) clang celery kubernetes promtool web
 	@scripts/rust-tests.sh slow
 	@scripts/rust-tests.sh promtool
 	@$(PYTEST) --suite slow

@@ -41,6 +41,7 @@ for group in "$@"; do
   case $group in
     native) ;;
     celery) pip_packages+=(celery==5.7.0) ;;
+    kubernetes) pip_packages+=(kubernetes-validate==1.37.0) ;;
     web) pip_packages+=(django==5.2.20 fastapi==0.168.5 uvicorn==0.58.0 uvicorn-worker==0.4.0) ;;
     clang) need_command clang clang ;;
     etcd)
@@ -50,6 +51,7 @@ for group in "$@"; do
     promtool) need_command promtool prometheus ;;
     valgrind) need_command valgrind valgrind ;;
     faults)
+      need_command curl curl
       need_command ip iproute2
       need_command nft nftables
       need_command strace strace

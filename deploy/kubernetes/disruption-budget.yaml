@@ -1,0 +1,12 @@
+# Evictions, for example by `kubectl drain`, stop one member at a time, so the quorum survives.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: tenure
+  labels:
+    app.kubernetes.io/name: tenure
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: tenure
