@@ -12,6 +12,11 @@
 #include "node.h"
 
 /**
+ * Flag of tenure_node_remove_member(): remove the member even if that endangers the quorum.
+ */
+#define TENURE_REMOVE_FORCE 1
+
+/**
  * State of a gossip peer.
  */
 enum tenure_peer_state
@@ -106,6 +111,7 @@ typedef struct tenure_member {
    * Whether the member is the Raft leader.
    */
   bool leader;
+  int32_t health;
 } tenure_member;
 
 /**
@@ -222,7 +228,7 @@ int32_t tenure_node_transfer_leader(tenure_node node, tenure_bytes to, tenure_er
  *   voter. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
-int32_t tenure_node_remove_member(tenure_node node, tenure_bytes name, tenure_error *err);
+int32_t tenure_node_remove_member(tenure_node node, tenure_bytes name, uint32_t flags, tenure_error *err);
 
 /**
  * Creates a single-use token for a new node's `join_token` setting. The cluster stores only its

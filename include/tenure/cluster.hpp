@@ -13,6 +13,7 @@ struct Member {
   std::string name, address;
   bool voter, leader;
   std::optional<uint64_t> log_end;
+  MemberHealth health;
 };
 
 /// See #tenure_peer.
@@ -54,7 +55,8 @@ class Admin {
 
   Result<std::vector<Member>> members() const {
     const auto convert = [](const tenure_member& m) {
-      Member member{detail::copy(m.name), detail::copy(m.address), m.voter, m.leader, {}};
+      const auto health = static_cast<MemberHealth>(m.health);
+      Member member{detail::copy(m.name), detail::copy(m.address), m.voter, m.leader, {}, health};
       if (m.log_end != UINT64_MAX) member.log_end = m.log_end;
       return member;
     };
@@ -65,9 +67,10 @@ class Admin {
   Result<void> transfer_leader(std::string_view to = {}) const {
     return detail::call(tenure_node_transfer_leader, node_, to);
   }
-  /// Removes a member permanently.
-  Result<void> remove_member(std::string_view name) const {
-    return detail::call(tenure_node_remove_member, node_, name);
+  /// Removes a member permanently. With `force`, it does so even if that endangers the quorum.
+  Result<void> remove_member(std::string_view name, bool force = false) const {
+    const uint32_t flags = force ? TENURE_REMOVE_FORCE : 0;
+    return detail::call(tenure_node_remove_member, node_, name, flags);
   }
   /// Creates a single-use token for a new node's `join_token` setting.
   Result<std::string> join_token_create(std::string_view node_id, milliseconds ttl) const {

@@ -165,6 +165,7 @@ enum class HeartbeatRejection : int32_t {
 };
 
 /// See #tenure_peer_state in tenure/cluster.h.
+enum class MemberHealth : int32_t { Unknown, Healthy, Lagging, Unreachable };
 enum class PeerState : int32_t {
   None = 0,
   Alive = 1,

@@ -32,6 +32,11 @@ class NodeOptions(TypedDict, total=False):
     """File that contains the kernel's boot ID. If the ID changes while the node is running, the
     process has been moved to another machine, and its gates close.
     """
+    bootstrap_expect: int | None
+    """Number of initial members to wait for before bootstrapping a cluster from `seeds`, which
+    may then be one DNS name for all nodes. Use the same value on all nodes. It has no effect on
+    a node that belongs to a cluster or finds one.
+    """
     breaker_cooldown: Duration | None
     """How long an open circuit breaker blocks requests to a member before it allows one trial
     request, with 25% jitter. Each failed trial doubles the cooldown, up to ten times this

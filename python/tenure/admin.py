@@ -78,13 +78,16 @@ class Admin(NonCopyable):
         key, holder, epoch, downtime = self._node._open.switchover(gate, to, timeout)
         return Switchover(key.decode(errors="replace"), holder, epoch, downtime)
 
-    def remove_member(self, name: str) -> None:
+    def remove_member(self, name: str, *, force: bool = False) -> None:
         """Removes a member from the cluster permanently. Its data directory can never rejoin.
 
         To replace a member, remove it and add a node with an empty data directory. Raises the same
         exceptions as :meth:`transfer_leader`.
+
+        Removing a healthy voter while another voter is unhealthy raises ``UnsafeError``. ``force``
+        skips that check. The cluster may then be unavailable until the other voter returns.
         """
-        self._node._open.remove_member(name)
+        self._node._open.remove_member(name, force)
 
     def join_token_create(self, node_id: str, *, ttl: Duration = 3600.0) -> str:
         """Creates a single-use token that lets the node ``node_id`` join within ``ttl``.

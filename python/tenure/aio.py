@@ -437,12 +437,12 @@ class Admin(NonCopyable):
         """
         return await to_thread(self._node._sync.admin.switchover, gate, to, timeout=timeout)
 
-    async def remove_member(self, name: str) -> None:
+    async def remove_member(self, name: str, *, force: bool = False) -> None:
         """Removes a member from the cluster permanently. Its data directory can never rejoin.
 
         See :meth:`tenure.admin.Admin.remove_member`.
         """
-        await self._node._run(self._node._sync.admin.remove_member, name)
+        await self._node._run(self._node._sync.admin.remove_member, name, force=force)
 
     async def join_token_create(self, node_id: str, *, ttl: Duration = 3600.0) -> str:
         """Creates a single-use token that lets the node ``node_id`` join within ``ttl``.

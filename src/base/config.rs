@@ -71,6 +71,14 @@ pub const SETTINGS: &[Setting] = &[
                       running, the process has been moved to another machine, and its gates close.",
     },
     Setting {
+        name: "bootstrap_expect",
+        value_type: SettingType::Number(0, 256),
+        default: "0",
+        description: "Number of initial members to wait for before bootstrapping a cluster from \
+                      `seeds`, which may then be one DNS name for all nodes. Use the same value on \
+                      all nodes. It has no effect on a node that belongs to a cluster or finds one.",
+    },
+    Setting {
         name: "breaker_cooldown_ms",
         value_type: SettingType::Number(10, 60_000),
         default: "1000",
@@ -470,8 +478,9 @@ pub const SETTINGS: &[Setting] = &[
         name: "seeds",
         value_type: SettingType::Text("host:port,..."),
         default: "",
-        description: "Addresses of members to join through. Nodes that start at the same time with \
-                      the same seeds, including their own addresses, form one cluster.",
+        description: "Addresses of members to join through. A DNS name stands for all its records. \
+                      Nodes with the same seeds bootstrap one cluster if the seeds include their \
+                      own addresses, or if `bootstrap_expect` is set.",
     },
     Setting {
         name: "service_poll_ms",

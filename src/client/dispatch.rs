@@ -28,6 +28,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -58,6 +59,8 @@ const SESSIONS_PER_ATTACH: usize = 16_384;
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Minimum delay before a request is hedged to another member.
 const HEDGE_DELAY_MIN: Duration = Duration::from_millis(200);
+/// Minimum interval between DNS lookups for further member addresses.
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Completion callback, which receives the operation as it was sent and its result. It runs at most
 /// once, on the link's thread or on the thread that submits the operation or closes the link. It
@@ -325,7 +328,7 @@ impl RequestDispatcher {
     }
 
     /// Refreshes the cached term and member list in the background.
-    fn refresh_members(self: &Arc<RequestDispatcher>, connection: Connection) {
+    pub fn refresh_members(self: &Arc<RequestDispatcher>, connection: Connection) {
         let dispatcher = self.clone();
         drop(tokio::spawn(async move {
             let response = dispatcher
@@ -344,6 +347,26 @@ impl RequestDispatcher {
                 *lock(&dispatcher.members) = (term, members);
             }
         }));
+    }
+
+    /// Makes each record of the configured DNS names a target. A connection to the name itself
+    /// reaches only one record, whose node may accept connections but be unable to serve them.
+    pub async fn resolve_targets(&self) {
+        let Some(net) = self.net.get() else { return };
+        let configured = self.targets().configured();
+        let resolved = join_all(configured.iter().map(|address| net.resolve(address))).await;
+        let records = resolved.into_iter().flatten().filter(|records| records.len() > 1);
+        self.targets().add_all(records.flatten());
+    }
+
+    /// Calls [`RequestDispatcher::resolve_targets`] whenever failover has tried the last target.
+    pub async fn resolve_on_failure(self: Arc<RequestDispatcher>) {
+        let exhausted = self.targets().exhausted();
+        loop {
+            exhausted.notified().await;
+            self.resolve_targets().await;
+            tokio::time::sleep(RESOLVE_INTERVAL).await;
+        }
     }
 
     /// Sends a request and returns the response. If a query's response exceeds the message size

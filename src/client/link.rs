@@ -16,7 +16,9 @@ use super::dispatch::{
 };
 use super::survey::MemberReport;
 use super::targets::MemberTargets;
-use super::wire::{self, ClientQuery, ClientQueryResult, ClientRequest, EVENTS, Member};
+use super::wire::{
+    self, ClientQuery, ClientQueryResult, ClientRequest, EVENTS, MEMBERS_CHANGED, Member,
+};
 use crate::base::interrupt::receive;
 use crate::base::sync::lock;
 use crate::base::timekeeping::TimingCriticalGuard;
@@ -82,12 +84,14 @@ impl ConnectionHandler for EventHandler {
 
     fn event(&self, from: &Connection, method: Method, body: Bytes) {
         let Some(dispatcher) = self.0.upgrade() else { return };
-        if method != EVENTS || from.id() != dispatcher.attached.load(SeqCst) {
-            return;
-        }
-        match wire::decode_events(&body) {
-            Ok(events) => dispatcher.listener.events(events),
-            Err(error) => from.close(error),
+        match method {
+            _ if from.id() != dispatcher.attached.load(SeqCst) => {}
+            EVENTS => match wire::decode_events(&body) {
+                Ok(events) => dispatcher.listener.events(events),
+                Err(error) => from.close(error),
+            },
+            MEMBERS_CHANGED => dispatcher.refresh_members(from.clone()),
+            _ => {}
         }
     }
 
@@ -213,6 +217,7 @@ impl ClusterLink {
                     Ok(net) => {
                         drop(thread_dispatcher.net.set(net.clone()));
                         drop(tokio::spawn(thread_dispatcher.clone().run()));
+                        drop(tokio::spawn(thread_dispatcher.clone().resolve_on_failure()));
                         drop(sender.send(Ok(Handle::current())));
                         let _timekeeping = TimingCriticalGuard::enter();
                         // Wait until `ClusterLink::close` is called or the sender is dropped.

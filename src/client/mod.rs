@@ -21,8 +21,8 @@ pub use survey::MemberReport;
 #[cfg(test)]
 pub(crate) use wire::round_trips;
 pub use wire::{
-    CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, EVENTS, Member,
-    OPERATIONS_MAX, SNAPSHOT_CHUNK_BYTES, SessionEvent, decode_request, encode_events,
+    CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, EVENTS, MEMBERS_CHANGED,
+    Member, OPERATIONS_MAX, SNAPSHOT_CHUNK_BYTES, SessionEvent, decode_request, encode_events,
     encode_long_response, encode_response, event_batches,
 };
 #[cfg(any(test, tenure_fuzz))]

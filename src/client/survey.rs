@@ -106,6 +106,7 @@ impl RequestDispatcher {
         let Some(net) = self.net.get() else { return Vec::new() };
         let (mut queried, mut in_flight, mut reports) =
             (HashSet::new(), JoinSet::new(), Vec::new());
+        let mut may_resolve = true;
         loop {
             let addresses = self.targets().addresses();
             for address in addresses {
@@ -116,10 +117,13 @@ impl RequestDispatcher {
                 }
             }
             match in_flight.join_next().await {
+                // No node has listed any members, but another DNS record may lead to one that does.
+                None if std::mem::take(&mut may_resolve) => self.resolve_targets().await,
                 None => return reports,
                 Some(Err(_)) => {}
                 Some(Ok((address, report))) => {
                     if let Ok(member_report) = &report {
+                        may_resolve &= member_report.members.is_empty();
                         self.targets()
                             .add_all(member_report.members.iter().map(|m| m.address.clone()));
                     }

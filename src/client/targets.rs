@@ -1,6 +1,10 @@
 //! [`MemberTargets`]: the known member addresses and round-robin failover between them. A *target*
 //! is one of these addresses. The client sends its requests to the *current* target.
 
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+
 use crate::base::Error;
 use crate::net::{Connection, ConnectionClass, LinkState, Net, Peer};
 
@@ -31,11 +35,13 @@ pub(super) struct MemberTargets {
     all: Vec<MemberTarget>,
     current: usize,
     last_id: u64,
+    exhausted: Arc<Notify>,
 }
 
 impl MemberTargets {
     pub fn new(addresses: Vec<String>) -> MemberTargets {
-        let mut targets = MemberTargets { all: Vec::new(), current: 0, last_id: 0 };
+        let mut targets =
+            MemberTargets { all: Vec::new(), current: 0, last_id: 0, exhausted: Arc::default() };
         targets.add_all(addresses.into_iter());
         targets.all.iter_mut().for_each(|target| target.is_configured = true);
         targets
@@ -71,7 +77,20 @@ impl MemberTargets {
     pub fn fail_over(&mut self, target: TargetId) {
         if self.current_id() == target {
             self.current = (self.current + 1) % self.all.len();
+            if self.current == 0 {
+                self.exhausted.notify_one();
+            }
         }
+    }
+
+    /// Returns a signal that is notified whenever failover wraps around to the first address.
+    pub fn exhausted(&self) -> Arc<Notify> {
+        self.exhausted.clone()
+    }
+
+    /// Returns the addresses in the `connect` setting.
+    pub fn configured(&self) -> Vec<String> {
+        self.all.iter().filter(|t| t.is_configured).map(|t| t.address.clone()).collect()
     }
 
     /// Fails over to the next address if `connection` belongs to the current target.

@@ -6,12 +6,14 @@ use crate::ledger::{
     Event, HolderChange, KeyPattern, LockView, OpResult, Query, QueryResult, Request,
     TerminationReason, WaitAbortReason,
 };
-use crate::net::{AdminCommand, Method};
+use crate::net::{AdminCommand, MemberHealth, Method};
 
 /// RPC method that takes a [`ClientRequest`] and returns a [`ClientResponse`].
 pub const CALL: Method = Method(16);
 /// Method for events that a member pushes to a client. The payload is a list of [`SessionEvent`]s.
 pub const EVENTS: Method = Method(17);
+/// Method for the event that the leader or the membership has changed. It has no payload.
+pub const MEMBERS_CHANGED: Method = Method(18);
 
 /// Maximum number of operations in a [`ClientRequest::Run`].
 pub const OPERATIONS_MAX: usize = 1024;
@@ -89,6 +91,9 @@ pub struct Member {
     pub leader: bool,
     /// One past the index of the member's last persisted log entry. Known only to the leader.
     pub log_end: Option<u64>,
+    /// Whether the member replicates the log. Known only to the leader. See
+    /// [`MemberHealth::observed`].
+    pub health: MemberHealth,
 }
 
 /// Result of a [`ClientQuery`].
@@ -379,7 +384,7 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
     let requests = [
         ClientRequest::Run { ops, timeout_ms: 500 },
         ClientRequest::Watch(KeyPattern::Prefix(b"p".to_vec())),
-        ClientRequest::Admin(AdminCommand::RemoveMember("n".into())),
+        ClientRequest::Admin(AdminCommand::RemoveMember { name: "n".into(), force: false }),
     ];
     let encoded = requests.iter().map(|request| encode_request(request).unwrap());
     encoded.chain([encode_response(&response).unwrap(), encode_events(&events).unwrap()]).collect()

@@ -6,8 +6,10 @@
 //! 1. The sender must pass the checks against the *roster*, the replicated record of each node's
 //!    data directory and latest start (its *instance*); see [`super::roster`]. These checks detect
 //!    removed, wiped, restored and cloned data directories.
-//! 2. Any node may send [`PeerRequest::Probe`] and [`PeerRequest::Join`]. All other requests
-//!    require membership. A member is identified by its name and data directory.
+//!    A member at a new address must also pass the check in [`super::addresses`].
+//! 2. Any node may send [`PeerRequest::Probe`], [`PeerRequest::Discover`] and
+//!    [`PeerRequest::Join`]. All other requests require membership. A member is identified by its
+//!    name and data directory.
 //! 3. A member that was offline may not know the current leader or a candidate, if that node joined
 //!    in the meantime. It rejects Raft messages from an unknown node until a known member *vouches*
 //!    for that node, that is, confirms its membership. As an exception, a node that has no
@@ -25,16 +27,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::Instant;
 
 use super::core::{MemberCore, RaftRole, VouchState};
 use super::encoding::StoredVote;
 use super::errors::unavailable;
 use super::options::ConsensusOptions;
-use super::relay;
 use super::roster::{NODES_MAX, NodeRejection, RosterChange};
 use super::runtime::{now, spawn};
 use super::types::MemberIdentity;
 use super::wire::{self, MessageLane, PeerRequest, PeerResponse, SenderIdentity, raft_id_of};
+use super::{addresses, health, relay, seeds};
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
@@ -85,7 +88,9 @@ impl MemberCore {
         self.check_running()?;
         let body = wire::encode_request(&self.me, request, records)?;
         let sent_at = now();
-        let bytes = relay::call(self, to, lane, body, timeout).await?;
+        let bytes = relay::call(self, to, lane, body, timeout)
+            .await
+            .inspect_err(|error| health::record_failure(self, to, sent_at, error))?;
         match request {
             _ if to.disk_id == 0 => {}
             PeerRequest::Append { .. } if lane == MessageLane::Bulk => {
@@ -112,9 +117,7 @@ impl MemberCore {
             self.stop(&error);
             return Err(error);
         }
-        if !self.is_recorded(&sender) {
-            self.admit_instance(&sender, true)?;
-        }
+        self.admit_responder(to, &sender, sent_at)?;
         check_response(self, &sender, &response)?;
         let PeerResponse::Failed(failure) = response else {
             self.rejections().remove(&sender.name);
@@ -125,6 +128,29 @@ impl MemberCore {
             self.record_rejection(&sender, &error);
         }
         Err(error)
+    }
+
+    /// Checks a responder against the roster. Its response counts toward the health of `to` only if
+    /// it really is that member, and not another node at the member's address.
+    fn admit_responder(
+        self: &Arc<MemberCore>,
+        to: &MemberIdentity,
+        sender: &SenderIdentity,
+        sent_at: Instant,
+    ) -> Result<()> {
+        let admitted = self.admit_with(sender, || true);
+        match &admitted {
+            Ok(()) if sender.instance.disk_id == to.disk_id => {
+                health::record_response(self, sender)
+            }
+            Ok(()) if to.disk_id == 0 => {}
+            Ok(()) => {
+                let error = NodeRejection::DiskMismatch.error(&sender.name);
+                health::record_failure(self, to, sent_at, &error);
+            }
+            Err(error) => health::record_failure(self, to, sent_at, error),
+        }
+        admitted
     }
 
     /// Records that a peer rejected this node. A single peer may have stale state, so this node
@@ -160,10 +186,20 @@ impl MemberCore {
     /// # Errors
     /// See [`NodeRejection::error`].
     pub fn admit(self: &Arc<MemberCore>, sender: &SenderIdentity) -> Result<()> {
-        if self.is_recorded(sender) {
-            return Ok(());
+        self.admit_with(sender, || self.is_member(&sender.name, sender.instance.disk_id))
+    }
+
+    /// See [`MemberCore::admit_instance`] for `remember`.
+    fn admit_with(
+        self: &Arc<MemberCore>,
+        sender: &SenderIdentity,
+        remember: impl FnOnce() -> bool,
+    ) -> Result<()> {
+        if !self.is_recorded(sender) {
+            return self.admit_instance(sender, remember());
         }
-        self.admit_instance(sender, self.is_member(&sender.name, sender.instance.disk_id))
+        addresses::adopt(self, sender);
+        Ok(())
     }
 
     /// Returns whether the roster already records this instance of the sender. This is the fast
@@ -216,6 +252,7 @@ impl MemberCore {
                 return Err(rejection.error(&sender.name));
             }
         }
+        addresses::check_move(self, sender)?;
         let should_record =
             term.is_some() && !recorded && self.is_member(&sender.name, sender.instance.disk_id);
         if should_record && full {
@@ -265,7 +302,8 @@ pub(super) fn check(
     sender: &SenderIdentity,
     request: &PeerRequest,
 ) -> Result<()> {
-    let is_public = matches!(request, PeerRequest::Probe | PeerRequest::Join { .. });
+    let is_public =
+        matches!(request, PeerRequest::Probe | PeerRequest::Discover | PeerRequest::Join { .. });
     if !is_public
         && !core.is_member(&sender.name, sender.instance.disk_id)
         && !mutant!("non-member-accepted")
@@ -380,31 +418,20 @@ fn is_vouched_for(core: &Arc<MemberCore>, sender: &SenderIdentity) -> bool {
 /// Queries the known members for a node's membership. If none responds, they may all have been
 /// replaced, so the query falls back to the configured initial members and seeds.
 async fn query_membership(core: &Arc<MemberCore>, (name, disk_id): &(String, u128)) -> bool {
-    let ConsensusOptions { initial_members, seeds, name: me, address, .. } = &core.options;
+    let ConsensusOptions { initial_members, address, .. } = &core.options;
     let initial_members =
         initial_members.iter().filter(|(initial_member, _)| initial_member != name).cloned();
-    let seeds =
-        seeds.iter().filter(|seed| *seed != address).map(|seed| (String::new(), seed.clone()));
-    let configured = initial_members
-        .chain(seeds)
-        .map(|(name, address)| MemberIdentity { name, address, disk_id: 0 })
-        .collect();
+    let initial_members = initial_members
+        .map(|(name, address)| MemberIdentity { name, ..MemberIdentity::at(address) });
     let request = PeerRequest::Vouch { name: name.clone(), disk_id: *disk_id };
-    for candidates in [core.members(), configured] {
-        let mut responded = false;
-        for member in candidates.into_iter().filter(|m| m.name != *me) {
-            match core
-                .send_request(&member, MessageLane::Control, &request, &[], VOUCH_TIMEOUT)
-                .await
-            {
-                Ok(PeerResponse::Vouched(true)) => return true,
-                Ok(_) => responded = true,
-                Err(_) => {}
-            }
-        }
-        if responded {
-            break;
-        }
+    let mut is_member = query_nodes(core, core.members(), &request).await;
+    if is_member.is_none() {
+        let seeds = seeds::resolve(core).await.into_iter().flatten().flatten();
+        let seeds = seeds.filter(|seed| seed != address).map(MemberIdentity::at);
+        is_member = query_nodes(core, initial_members.chain(seeds).collect(), &request).await;
+    }
+    if is_member == Some(true) {
+        return true;
     }
     tracing::warn!(
         node = name,
@@ -412,4 +439,22 @@ async fn query_membership(core: &Arc<MemberCore>, (name, disk_id): &(String, u12
          node's seeds"
     );
     false
+}
+
+/// Sends a [`PeerRequest::Vouch`] to each node in turn. Returns whether any of them vouches, or
+/// `None` if none responds.
+async fn query_nodes(
+    core: &Arc<MemberCore>,
+    nodes: Vec<MemberIdentity>,
+    request: &PeerRequest,
+) -> Option<bool> {
+    let mut vouched = None;
+    for node in nodes.iter().filter(|node| node.name != core.me.name) {
+        match core.send_request(node, MessageLane::Control, request, &[], VOUCH_TIMEOUT).await {
+            Ok(PeerResponse::Vouched(true)) => return Some(true),
+            Ok(_) => vouched = Some(false),
+            Err(_) => {}
+        }
+    }
+    vouched
 }

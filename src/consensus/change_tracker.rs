@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::encoding::RaftPosition;
-use super::types::StoredMembership;
+use super::types::{MemberIdentity, StoredMembership};
 
 /// The leader and membership that were last reported.
 #[derive(Default)]
@@ -14,6 +14,8 @@ pub(super) struct ClusterChangeTracker {
     membership_position: Option<RaftPosition>,
     /// Member names, each mapped to whether the member is a voter.
     members: BTreeMap<String, bool>,
+    /// The members with their addresses, by Raft ID.
+    addresses: BTreeMap<u64, MemberIdentity>,
 }
 
 impl ClusterChangeTracker {
@@ -29,13 +31,16 @@ impl ClusterChangeTracker {
         let membership_position = members.log_id().map(RaftPosition::from);
         if membership_position != self.membership_position {
             let voters: Vec<u64> = members.voter_ids().collect();
-            let row = |(raft_id, member): (&u64, &super::types::MemberIdentity)| {
+            let row = |(raft_id, member): (&u64, &MemberIdentity)| {
                 (member.name.clone(), voters.contains(raft_id))
             };
             let before = std::mem::replace(&mut self.members, members.nodes().map(row).collect());
             if !before.is_empty() {
                 changes.extend(differences(&before, &self.members));
             }
+            let addresses = members.nodes().map(|(id, member)| (*id, member.clone())).collect();
+            let before = std::mem::replace(&mut self.addresses, addresses);
+            changes.extend(moves(&before, &self.addresses));
             self.membership_position = membership_position;
         }
         if let Some(leader) = leader
@@ -58,6 +63,20 @@ fn differences(before: &BTreeMap<String, bool>, now: &BTreeMap<String, bool>) ->
     });
     let removed = before.keys().filter(|name| !now.contains_key(*name));
     changed.chain(removed.map(|name| format!("{name} was removed from the cluster."))).collect()
+}
+
+fn moves(
+    before: &BTreeMap<u64, MemberIdentity>,
+    now: &BTreeMap<u64, MemberIdentity>,
+) -> Vec<String> {
+    let moved = now.iter().filter(|(id, member)| before.get(id).is_some_and(|old| old != *member));
+    let describe = |MemberIdentity { name, address, client_address, .. }: &MemberIdentity| {
+        match client_address.as_str() {
+            "" => format!("{name} moved to {address}."),
+            _ => format!("{name} moved to {address}, and serves clients at {client_address}."),
+        }
+    };
+    moved.map(|(_, member)| describe(member)).collect()
 }
 
 #[cfg(test)]

@@ -10,23 +10,27 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use openraft::Instant as _;
-use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::ClientWriteResult;
-use tokio::sync::{Notify, watch};
+use openraft::{ChangeMembers, ServerState};
+use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use tokio::time::Instant;
 
+use super::addresses::AddressBook;
 use super::change::RaftProposal;
 use super::commit_demand::CommitDemand;
+use super::discovery::Candidates;
 use super::early_releases::{EarlyRelease, EarlyReleases};
 use super::election::ElectionState;
 use super::errors::{fatal, unavailable};
+use super::health::HealthTracker;
 use super::links::Links;
 use super::options::ConsensusOptions;
 use super::peer_transport::PeerTransport;
 use super::queue::{Forwarding, OutcomeCallback, ProposalQueue};
 use super::roster::{NodeInstance, RosterChange};
 use super::runtime::now;
+use super::seeds::WaitingReason;
 use super::snapshot::IncomingSnapshot;
 use super::stamper::Stamper;
 use super::state_machine::{Raft, StateMachineContext};
@@ -96,6 +100,12 @@ pub(super) struct MemberCore {
     pub raft: OnceLock<Raft>,
     pub election: Mutex<ElectionState>,
     pub links: Links,
+    pub addresses: AddressBook,
+    pub health: HealthTracker,
+    pub candidates: Candidates,
+    pub waiting: WaitingReason,
+    /// See [`MemberCore::lock_membership`].
+    membership_lock: Arc<tokio::sync::Mutex<()>>,
     /// Notified when a peer connection closes.
     pub connection_lost: Notify,
     /// On the leader: when the next heartbeat is due.
@@ -138,6 +148,7 @@ impl MemberCore {
         let me = SenderIdentity {
             name: options.name.clone(),
             address: options.address.clone(),
+            client_address: options.client_address.clone(),
             instance,
         };
         MemberCore {
@@ -152,6 +163,11 @@ impl MemberCore {
             raft: OnceLock::new(),
             election: Mutex::default(),
             links: Links::default(),
+            addresses: AddressBook::default(),
+            health: HealthTracker::default(),
+            candidates: Candidates::default(),
+            waiting: WaitingReason::default(),
+            membership_lock: Arc::default(),
             connection_lost: Notify::new(),
             heartbeat_due: Mutex::default(),
             acknowledged: Mutex::default(),
@@ -293,11 +309,11 @@ impl MemberCore {
         self.commit_demand.is_in_use() || self.shared.observer.needs_commits()
     }
 
-    /// Looks up a member by Raft ID.
+    /// Looks up a member by Raft ID, and returns it with its current addresses.
     pub fn member(&self, raft_id: u64) -> Option<MemberIdentity> {
         let metrics = self.raft().ok()?.server_metrics();
         let metrics = metrics.borrow_watched();
-        metrics.membership_config.get_node(&raft_id).cloned()
+        metrics.membership_config.get_node(&raft_id).map(|member| self.at_current_address(member))
     }
 
     /// Returns whether a node with this name and disk ID is a member.
@@ -305,8 +321,13 @@ impl MemberCore {
         self.member(raft_id_of(disk_id)).is_some_and(|member| member.name == name)
     }
 
-    /// Returns the latest locally known membership, which may be uncommitted.
+    /// Returns the members of [`MemberCore::recorded_members`] with their current addresses.
     pub fn members(&self) -> Vec<MemberIdentity> {
+        self.recorded_members().iter().map(|member| self.at_current_address(member)).collect()
+    }
+
+    /// Returns the latest locally known membership, which may be uncommitted.
+    pub fn recorded_members(&self) -> Vec<MemberIdentity> {
         let Ok(raft) = self.raft() else { return Vec::new() };
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -391,6 +412,26 @@ impl MemberCore {
             Ok(Err(error)) => Err(unavailable(error.to_string())),
             Err(_) => Err(unavailable("the proposal was dropped")),
         }
+    }
+
+    /// On the leader: excludes other membership changes. A change must hold this lock from before
+    /// it reads the membership, or two changes that are each safe could together cost the quorum.
+    ///
+    /// # Errors
+    /// [`Status::Unavailable`] while another change is in progress.
+    pub fn lock_membership(&self) -> Result<OwnedMutexGuard<()>> {
+        let guard = self.membership_lock.clone().try_lock_owned();
+        guard.map_err(|_| unavailable("another membership change is in progress"))
+    }
+
+    /// On the leader: changes the membership, and waits until the change has committed. A voter
+    /// that is removed becomes a learner.
+    pub async fn change_membership(
+        &self,
+        change: ChangeMembers<u64, MemberIdentity>,
+    ) -> Result<()> {
+        let changed = self.raft()?.change_membership(change, true).await;
+        changed.map(drop).map_err(|e| unavailable(e.to_string()))
     }
 
     /// Stops this member's participation in the cluster until it is reopened. If it is called more

@@ -178,7 +178,8 @@ mod tests {
 
     #[test]
     fn entries_round_trip() {
-        let member = MemberIdentity { name: "a".into(), address: "127.0.0.1:1".into(), disk_id: 7 };
+        let member =
+            MemberIdentity { name: "a".into(), disk_id: 7, ..MemberIdentity::at("h:1".into()) };
         let members = Membership::new(
             vec![BTreeSet::from([5, 6])],
             BTreeMap::from([(5, member.clone()), (6, member)]),

@@ -15,6 +15,7 @@ pub(crate) fn error_for_peers(error: Error) -> Error {
         | Status::InvalidArgument
         | Status::Limit
         | Status::Misuse
+        | Status::Unsafe
         | Status::Unsupported => error,
         _ => unavailable(format!("the member has stopped: {}", error.message())),
     }

@@ -14,29 +14,36 @@
 //! distinguishes clusters of the same name) and the ledger parameters before any operation is
 //! proposed.
 //!
+//! With `bootstrap_expect`, [`super::discovery`] determines the initial members instead.
+//!
 //! # Membership changes
 //!
 //! Voters change through Raft's joint consensus, which requires a majority of both the old and the
 //! new voters and so rules out two disjoint quorums. The leader completes a change that was
 //! abandoned in the joint configuration.
 //!
-//! A new node sends join requests to its seeds. The leader checks its join token, adds it as a
-//! learner, and promotes it once it has caught up.
+//! A new node sends join requests to its seeds; see [`super::seeds`]. The leader checks its join
+//! token, adds it as a learner, and promotes it once it has caught up.
 //!
-//! A voter is removed only if a quorum of the remaining voters is healthy. The leader demotes it,
-//! drops it from the membership, and finally retires its disk ID in the roster, so that it cannot
-//! return with the same data directory. A leader that is to be removed transfers leadership first.
+//! To remove a voter, the leader demotes it, drops it from the membership, and finally retires its
+//! disk ID in the roster, so that it cannot return with the same data directory. A leader that is
+//! to be removed transfers leadership first.
+//!
+//! Raft keeps these changes safe, but not available: it lets a promotion, a removal or a leadership
+//! transfer rely on a member that is down. So each of them first waits until the members that it
+//! relies on have persisted the current log; see [`super::health::wait_for_catch_up`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::{ChangeMembers, Instant as _};
 
 use super::core::{MemberCore, RaftRole};
 use super::errors::{error_for_callers, fatal, unavailable};
+use super::health::{self, wait_for_catch_up};
 use super::roster::{self, NodeRejection, RosterChange};
 use super::runtime::{now, spawn};
 use super::types::{MemberIdentity, RaftEntryId, check_members};
@@ -46,17 +53,15 @@ use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Result, Status};
 use crate::net::AdminCommand;
 
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Delay between attempts to bootstrap, to join, or to reach the leader.
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Delay between attempts to bootstrap or to reach the leader.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout of a join request, which includes sending a snapshot to the new node.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval at which the leader checks whether to record replication progress in the roster.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// A member's progress is recorded once it has advanced by more than this many entries.
 const PROGRESS_THRESHOLD: u64 = 64;
-/// A voter counts as unreachable after this many times `election_max` without a response.
-const UNREACHABLE_FACTOR: u32 = 8;
 /// Interval at which the leader checks for a stalled membership change.
 const JOINT_CONFIG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -157,9 +162,8 @@ pub(super) async fn finish_membership_changes(core: Arc<MemberCore>) {
         if joint.is_some()
             && joint == previous
             && !mutant!("joint-config-not-finished")
-            && let Ok(raft) = core.raft()
             && let Err(error) =
-                raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true).await
+                core.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new())).await
         {
             tracing::debug!(%error, "cannot complete the membership change; will retry");
         }
@@ -213,7 +217,7 @@ async fn try_bootstrap(
         if named { name == core.options.name } else { address == core.options.address }
     };
     let mut members = BTreeMap::from([(core.raft_id, core.me.member())]);
-    let mut blocked = false;
+    let (mut blocked, mut unreachable) = (false, None);
     for (name, address) in initial_members.iter().filter(|(name, address)| !is_self(name, address))
     {
         // Stop trying only once this node is in the membership. Having a log is not enough: a node
@@ -222,7 +226,7 @@ async fn try_bootstrap(
         if core.member(core.raft_id).is_some() {
             return Ok(true);
         }
-        let to = MemberIdentity { name: name.clone(), address: address.clone(), disk_id: 0 };
+        let to = MemberIdentity { name: name.clone(), ..MemberIdentity::at(address.clone()) };
         match probe(core, &to).await {
             Ok((sender, PeerResponse::Probed { has_log: true, member: false })) => {
                 blocked = true;
@@ -244,15 +248,20 @@ async fn try_bootstrap(
                 drop(members.insert(raft_id_of(sender.instance.disk_id), sender.member()))
             }
             Err(error) => {
-                tracing::debug!(
-                    %error,
-                    member = %address,
-                    "cannot reach an initial member; retrying"
-                );
+                unreachable.get_or_insert(error);
                 blocked = true;
             }
         }
     }
+    core.waiting.set(match unreachable {
+        Some(error) => {
+            format!(
+                "cannot bootstrap a cluster yet: {}; start all initial members",
+                error.message()
+            )
+        }
+        None => "waiting for a leader to contact this node".to_owned(),
+    });
     if blocked || initial_members.first().is_none_or(|(name, address)| !is_self(name, address)) {
         return Ok(false);
     }
@@ -273,37 +282,6 @@ async fn try_bootstrap(
     }
 }
 
-/// Updates a sole member's address in the membership if it is missing or outdated. This turns a
-/// standalone node into a cluster that others can join.
-pub(super) async fn publish_address(core: Arc<MemberCore>) {
-    while core.check_running().is_ok() && !core.options.address.is_empty() {
-        match &core.members()[..] {
-            [] => {}
-            [sole]
-                if sole.disk_id == core.options.disk_id && sole.address != core.options.address =>
-            {
-                if core.is_bootstrapped()
-                    && let Err(error) = try_to_publish_address(&core, sole).await
-                {
-                    tracing::debug!(%error, "cannot record this member's address; retrying");
-                }
-            }
-            _ => return,
-        }
-        tokio::time::sleep(RETRY_DELAY).await;
-    }
-}
-
-async fn try_to_publish_address(core: &MemberCore, recorded: &MemberIdentity) -> Result<()> {
-    // Require tokens first: joins become possible as soon as the address is recorded.
-    if recorded.address.is_empty() && core.options.tokens_required {
-        core.write_roster_change(&RosterChange::RequireTokens).await?;
-    }
-    let change = ChangeMembers::SetNodes(BTreeMap::from([(core.raft_id, core.me.member())]));
-    let changed = core.raft()?.change_membership(change, true).await;
-    changed.map(drop).map_err(|e| unavailable(e.to_string()))
-}
-
 /// Queries an initial member's identity. If `to` has no name, accepts any node at that address.
 async fn probe(
     core: &Arc<MemberCore>,
@@ -314,43 +292,12 @@ async fn probe(
         .await?;
     match response {
         PeerResponse::Probed { .. } if to.name.is_empty() || sender.name == to.name => {
-            Ok((SenderIdentity { address: to.address.clone(), ..sender }, response))
+            Ok((sender, response))
         }
         _ => Err(Error::new(
             Status::Unavailable,
             format!("node {} responded at the address of {}", sender.name, to.name),
         )),
-    }
-}
-
-/// Sends join requests to the seeds until a leader admits or rejects this node. Join requests are
-/// idempotent.
-pub(super) async fn join(core: Arc<MemberCore>) {
-    let mut seeds = core.options.seeds.clone();
-    seeds.retain(|seed| *seed != core.options.address);
-    let mut stopped = core.stopped();
-    for attempt in 0.. {
-        if stopped.borrow_and_update().is_some() || seeds.is_empty() {
-            return;
-        }
-        let address = seeds[attempt % seeds.len()].clone();
-        let to = MemberIdentity { name: String::new(), address, disk_id: 0 };
-        let request = PeerRequest::Join { token: core.options.join_token };
-        match core.send_request(&to, MessageLane::Client, &request, &[], JOIN_TIMEOUT).await {
-            Ok(PeerResponse::Done) => return,
-            Ok(PeerResponse::NotLeader(Some(leader)))
-                if leader != core.options.address && !seeds.contains(&leader) =>
-            {
-                seeds.push(leader)
-            }
-            Ok(_) => {}
-            // Only the leader checks tokens, so this rejection is final.
-            Err(error) if error.status() == Status::Refused => core.stop(&error),
-            Err(error) => {
-                tracing::debug!(%error, seed = %to.address, "cannot join the cluster; retrying")
-            }
-        }
-        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -429,23 +376,37 @@ pub(super) async fn admit_member(
     if core.is_voter(raft_id) {
         return Ok(());
     }
-    let raft = core.raft()?;
-    let (disk_id, removed) = (member.disk_id, NodeRejection::Removed.error(&member.name));
     if !known.contains_key(&raft_id) {
-        check_members(known.values().chain([&member]))?;
         check_token(core, &member, token).await?;
+        let _guard = core.lock_membership()?;
+        check_members(core.members().iter().chain([&member]))?;
+        let learner = BTreeMap::from([(raft_id, member.clone())]);
+        core.change_membership(ChangeMembers::AddNodes(learner)).await?;
     }
-    // Wait for catch-up even if the node is already a learner: its previous leader may have failed
-    // midway, and promoting a voter without the log could cost the cluster its quorum.
-    raft.add_learner(raft_id, member, true).await.map_err(|e| unavailable(e.to_string()))?;
+    promote(core, &member).await
+}
+
+/// On the leader: promotes a learner once it has caught up. A voter that receives no entries would
+/// raise the quorum without contributing to it.
+async fn promote(core: &MemberCore, member: &MemberIdentity) -> Result<()> {
+    let learner = BTreeSet::from([raft_id_of(member.disk_id)]);
+    // The second round covers the entries that were appended during the first, which may have
+    // included a long snapshot transfer.
+    for limit in [JOIN_TIMEOUT / 2, core.options.timeout] {
+        let target = (health::log_end(core), limit);
+        if wait_for_catch_up(core, &learner, target, |_| false).await?.is_empty() {
+            return Err(unavailable(format!(
+                "node {} has not caught up with the log; check that the leader can reach it at {}",
+                member.name, member.address
+            )));
+        }
+    }
+    let _guard = core.lock_membership()?;
     // The node may have been removed while it was catching up.
-    if core.shared.live().state.roster.is_retired(disk_id) {
-        return Err(removed);
+    if core.shared.live().state.roster.is_retired(member.disk_id) {
+        return Err(NodeRejection::Removed.error(&member.name));
     }
-    raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([raft_id])), true)
-        .await
-        .map_err(|e| unavailable(e.to_string()))?;
-    Ok(())
+    core.change_membership(ChangeMembers::AddVoterIds(learner)).await
 }
 
 /// On the leader: checks the join token of a new node, if the cluster requires one.
@@ -483,52 +444,11 @@ async fn check_token(
 
 /// On the leader: executes an admin command.
 pub(super) async fn execute_admin(core: &Arc<MemberCore>, command: AdminCommand) -> Result<()> {
-    let (known, voters) = members(core)?;
-    let find_member = |name: &str| {
-        let member_entry = known.iter().find(|(_, m)| m.name == name);
-        member_entry.map(|(raft_id, m)| (*raft_id, m.clone())).ok_or_else(|| {
-            let hint = did_you_mean(name, known.values().map(|member| member.name.as_str()));
-            Error::invalid("name", format_args!("{name} is not a member{hint}"))
-        })
-    };
     match command {
-        AdminCommand::RemoveMember(name) => {
-            if core.shared.live().state.roster.is_retired_list_full() {
-                let max_retired = roster::RETIRED_MAX;
-                return Err(Error::new(
-                    Status::Limit,
-                    format!(
-                        "cannot remove the member: the limit of {max_retired} removed members \
-                         is reached"
-                    ),
-                ));
-            }
-            let (raft_id, member) = match find_member(&name) {
-                Ok(member_entry) => member_entry,
-                Err(unknown) => {
-                    let recorded_disk_id = core.shared.live().state.roster.disk_of(&name);
-                    return match recorded_disk_id {
-                        Some(disk_id) => {
-                            core.write_roster_change(&RosterChange::Retired { name, disk_id }).await
-                        }
-                        None => Err(unknown),
-                    };
-                }
-            };
-            if voters.len() == 1 && voters.contains(&raft_id) {
-                return Err(Error::new(Status::Misuse, "cannot remove the last voter"));
-            }
-            if raft_id == core.raft_id {
-                transfer_leadership(core, None, &voters).await?;
-                return Err(unavailable(
-                    "cannot remove the leader: it has transferred leadership; retry",
-                ));
-            }
-            remove(core, raft_id, &member, &voters).await
-        }
+        AdminCommand::RemoveMember { name, force } => remove_member(core, name, force).await,
         AdminCommand::TransferLeader(to) => {
-            let to = to.map(|name| find_member(&name)).transpose()?.map(|(raft_id, _)| raft_id);
-            transfer_leadership(core, to, &voters).await
+            let to = to.map(|name| find_member(core, &name)).transpose()?;
+            transfer_leadership(core, to.as_ref()).await
         }
         AdminCommand::CreateJoinToken { hash, node, ttl_ms } => {
             core.write_roster_change(&RosterChange::TokenCreated { hash, node, ttl_ms }).await?;
@@ -546,94 +466,133 @@ pub(super) async fn execute_admin(core: &Arc<MemberCore>, command: AdminCommand)
     }
 }
 
-/// On the leader: returns the `voters` that have responded recently. The leader itself always
-/// qualifies.
-fn healthy_voters(core: &MemberCore, voters: &BTreeSet<u64>) -> Result<BTreeSet<u64>> {
-    let metrics = core.raft()?.data_metrics();
-    let metrics = metrics.borrow_watched();
-    let limit =
-        core.options.timing.election_max * UNREACHABLE_FACTOR + core.links.longest_round_trip() * 2;
-    let has_responded = |raft_id: &u64| {
-        let acked = metrics.heartbeat.as_ref().and_then(|acked| acked.get(raft_id));
-        acked.is_some_and(|at| at.as_ref().is_some_and(|at| at.elapsed() < limit))
-    };
-    let healthy =
-        voters.iter().filter(|raft_id| **raft_id == core.raft_id || has_responded(raft_id));
-    Ok(healthy.copied().collect())
+fn find_member(core: &MemberCore, name: &str) -> Result<MemberIdentity> {
+    core.check_running()?;
+    let known = core.members();
+    known.iter().find(|member| member.name == name).cloned().ok_or_else(|| {
+        let hint = did_you_mean(name, known.iter().map(|member| member.name.as_str()));
+        Error::invalid("name", format_args!("{name} is not a member{hint}"))
+    })
 }
 
-async fn remove(
-    core: &Arc<MemberCore>,
-    raft_id: u64,
+async fn remove_member(core: &Arc<MemberCore>, name: String, force: bool) -> Result<()> {
+    if core.shared.live().state.roster.is_retired_list_full() {
+        let max_retired = roster::RETIRED_MAX;
+        return Err(Error::new(
+            Status::Limit,
+            format!(
+                "cannot remove the member: the limit of {max_retired} removed members is reached"
+            ),
+        ));
+    }
+    let guard = core.lock_membership()?;
+    let member = match find_member(core, &name) {
+        Ok(member) => member,
+        Err(unknown) => {
+            // An earlier attempt may have failed before its last step.
+            let disk_id = core.shared.live().state.roster.disk_of(&name).ok_or(unknown)?;
+            return core.write_roster_change(&RosterChange::Retired { name, disk_id }).await;
+        }
+    };
+    let (raft_id, (_, voters)) = (raft_id_of(member.disk_id), members(core)?);
+    let is_voter = voters.contains(&raft_id);
+    if is_voter && voters.len() == 1 {
+        return Err(Error::new(Status::Misuse, "cannot remove the last voter"));
+    }
+    if is_voter && !force {
+        check_removal(core, &member, &voters).await?;
+    }
+    if raft_id == core.raft_id {
+        transfer_leadership(core, None).await?;
+        return Err(unavailable("cannot remove the leader: it has transferred leadership; retry"));
+    }
+    // The steps run in their own task, so that they continue if the caller gives up.
+    let (task_core, timeout) = (core.clone(), core.options.timeout);
+    let removal = spawn(async move {
+        let _guard = guard;
+        remove(&task_core, member, is_voter).await
+    });
+    match tokio::time::timeout(timeout, removal).await {
+        Ok(Ok(result)) => result,
+        _ => Err(unavailable(format!("the removal of member {name} is waiting for a quorum"))),
+    }
+}
+
+/// On the leader: rejects the removal of a voter while another voter is unhealthy, unless the
+/// removed voter is unhealthy too and the healthy ones remain a quorum.
+async fn check_removal(
+    core: &MemberCore,
     member: &MemberIdentity,
     voters: &BTreeSet<u64>,
 ) -> Result<()> {
-    let raft = core.raft()?;
-    let removed = BTreeSet::from([raft_id]);
-    if voters.contains(&raft_id) {
-        let remaining = voters - &removed;
-        let healthy = healthy_voters(core, &remaining)?.len();
-        if healthy <= remaining.len() / 2 {
-            return Err(unavailable(format!(
-                "cannot remove {}: only {healthy} of the other {} voters are healthy, which \
-                 is not a quorum; start the unreachable members first",
-                member.name,
-                remaining.len()
-            )));
-        }
-        raft.change_membership(ChangeMembers::RemoveVoters(removed.clone()), true)
-            .await
-            .map_err(|e| unavailable(e.to_string()))?;
+    // A voter that failed a moment ago still has the whole log, so append an entry that it lacks.
+    let (no_op, timeout) = (RosterChange::Progress { ends: Vec::new() }, core.options.timeout);
+    let written = tokio::time::timeout(timeout, core.write_roster_change(&no_op)).await;
+    written.map_err(|_| unavailable("the leader has lost its quorum"))??;
+    let raft_id = raft_id_of(member.disk_id);
+    let remaining = voters - &BTreeSet::from([raft_id]);
+    // Half the timeout, so that the caller receives the rejection before its request times out.
+    let target = (health::log_end(core), timeout / 2);
+    let healthy = wait_for_catch_up(core, voters, target, |up| remaining.is_subset(up)).await?;
+    let unhealthy: Vec<String> =
+        (&remaining - &healthy).iter().filter_map(|id| Some(core.member(*id)?.name)).collect();
+    let keeps_quorum = unhealthy.len() * 2 < remaining.len();
+    if unhealthy.is_empty() || (keeps_quorum && !healthy.contains(&raft_id)) {
+        return Ok(());
     }
-    raft.change_membership(ChangeMembers::RemoveNodes(removed), false)
-        .await
-        .map_err(|e| unavailable(e.to_string()))?;
+    let (verb, unhealthy) = (if unhealthy.len() == 1 { "is" } else { "are" }, unhealthy.join(", "));
+    Err(Error::new(
+        Status::Unsafe,
+        format!(
+            "cannot remove member {}: {unhealthy} {verb} not healthy, so the removal would \
+             endanger the quorum; start or remove {unhealthy} first, or force the removal",
+            member.name
+        ),
+    ))
+}
+
+async fn remove(core: &MemberCore, member: MemberIdentity, is_voter: bool) -> Result<()> {
+    let MemberIdentity { name, disk_id, .. } = member;
+    let removed = BTreeSet::from([raft_id_of(disk_id)]);
+    if is_voter {
+        core.change_membership(ChangeMembers::RemoveVoters(removed.clone())).await?;
+    }
+    core.change_membership(ChangeMembers::RemoveNodes(removed)).await?;
     // Retire the disk last, because the steps above may need this member's acknowledgements. If
     // the write fails, repeating the command completes it.
-    core.write_roster_change(&RosterChange::Retired {
-        name: member.name.clone(),
-        disk_id: member.disk_id,
+    core.write_roster_change(&RosterChange::Retired { name, disk_id }).await
+}
+
+/// On the leader: returns the Raft ID of voter `to`, or of the most up-to-date other voter, once it
+/// has caught up. The leader accepts no writes during a transfer, so it must not start one earlier.
+async fn wait_for_successor(core: &MemberCore, to: Option<&MemberIdentity>) -> Result<u64> {
+    let (_, mut candidates) = members(core)?;
+    candidates
+        .retain(|id| *id != core.raft_id && to.is_none_or(|to| raft_id_of(to.disk_id) == *id));
+    if candidates.is_empty() {
+        return Err(match to {
+            Some(to) => Error::invalid("name", format_args!("{} is not a voter", to.name)),
+            None => {
+                Error::new(Status::Misuse, "cannot transfer leadership: there is no other voter")
+            }
+        });
+    }
+    let target = (health::log_end(core), core.options.timeout / 2);
+    let caught_up = wait_for_catch_up(core, &candidates, target, |up| !up.is_empty()).await?;
+    caught_up.into_iter().max_by_key(|id| health::persisted_end(core, *id)).ok_or_else(|| {
+        let who = to.map_or("every other voter", |to| &to.name);
+        unavailable(format!("cannot transfer leadership: {who} is unreachable or lagging"))
     })
-    .await
 }
 
 /// On the leader: transfers leadership to voter `to`, or to the most up-to-date healthy voter if
 /// `to` is `None`. Waits until this node has stepped down.
-async fn transfer_leadership(
-    core: &Arc<MemberCore>,
-    to: Option<u64>,
-    voters: &BTreeSet<u64>,
-) -> Result<()> {
-    let raft = core.raft()?;
-    let healthy = healthy_voters(core, voters)?;
-    let most_up_to_date = || {
-        let metrics = raft.data_metrics();
-        let metrics = metrics.borrow_watched();
-        let matched = metrics.replication.iter().flatten();
-        let others =
-            matched.filter(|(n, at)| healthy.contains(n) && **n != core.raft_id && at.is_some());
-        others.max_by_key(|(_, at)| at.map(|a| a.index)).map(|(n, _)| *n)
-    };
-    let to = match to {
+async fn transfer_leadership(core: &Arc<MemberCore>, to: Option<&MemberIdentity>) -> Result<()> {
+    if to.is_some_and(|to| to.disk_id == core.options.disk_id) {
         // Already the leader; confirm that with a quorum.
-        Some(to) if to == core.raft_id => return super::serve::read_index(core).await.map(drop),
-        Some(to) => to,
-        None if voters.len() == 1 => {
-            return Err(Error::new(
-                Status::Misuse,
-                "cannot transfer leadership: there is no other voter",
-            ));
-        }
-        None => most_up_to_date().ok_or_else(|| {
-            unavailable("cannot transfer leadership: no other voter is reachable")
-        })?,
-    };
-    if !voters.contains(&to) {
-        return Err(Error::invalid("name", "is not a voter"));
+        return super::serve::read_index(core).await.map(drop);
     }
-    if !healthy.contains(&to) {
-        return Err(unavailable("cannot transfer leadership: the target member is unreachable"));
-    }
+    let (to, raft) = (wait_for_successor(core, to).await?, core.raft()?);
     raft.trigger().transfer_leader(to).await.map_err(fatal)?;
     let mut roles = raft.server_metrics();
     let limit = core.options.timing.election_max * 5 + core.links.append_latency(to) * 3;

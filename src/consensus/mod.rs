@@ -7,18 +7,21 @@
 //! openraft's types and serialization are private to this module. They appear in no other module,
 //! file format or network message.
 
+mod addresses;
 mod admission;
 mod calls;
 mod change;
 mod change_tracker;
 mod commit_demand;
 mod core;
+mod discovery;
 mod disk_space;
 mod early_releases;
 mod election;
 mod encoding;
 mod errors;
 mod fast_failover;
+mod health;
 mod journal;
 mod levels;
 mod links;
@@ -38,6 +41,7 @@ mod recovery;
 mod relay;
 mod roster;
 mod runtime;
+mod seeds;
 mod serve;
 #[cfg(test)]
 #[allow(clippy::panic)]
@@ -80,7 +84,7 @@ pub use options::{ConsensusOptions, ElectionTiming};
 pub(crate) use peer_network::MESSAGE;
 pub use peer_network::{LocalIdentity, NodeAddresses, PeerNetwork};
 #[cfg(test)]
-pub(crate) use peer_transport::{ExitProbeFuture, PeerResponseFuture};
+pub(crate) use peer_transport::{ExitProbeFuture, PeerResponseFuture, ResolveFuture};
 pub(crate) use peer_transport::{PeerTransport, Unconnected};
 pub use queue::QueueBounds;
 pub use recovery::{Survivor, SurvivorStatus};

@@ -18,7 +18,6 @@ use super::election;
 use super::encoding::RaftPosition;
 use super::errors::{error_for_callers, fatal, unavailable};
 use super::log::RaftLog;
-use super::members;
 use super::metrics::{self, RaftMetrics};
 use super::options::ConsensusOptions;
 use super::peer_client::PeerClientFactory;
@@ -35,6 +34,7 @@ use super::state_machine::{
 };
 use super::types::StoredMembership;
 use super::wire::{MessageLane, PeerRequest, PeerResponse};
+use super::{addresses, discovery, health, members, seeds};
 use crate::base::histogram::TimeHistogram;
 use crate::base::interrupt::receive;
 use crate::base::mutant::mutant;
@@ -43,7 +43,7 @@ use crate::base::timekeeping::TimingCriticalGuard;
 use crate::base::worker_pool::WorkerPool;
 use crate::base::{Clock, Error, Result, Status as Code, process};
 use crate::ledger::{Ledger, Request};
-use crate::net::AdminCommand;
+use crate::net::{AdminCommand, MemberHealth};
 use crate::store::{ClockMarkFile, LogStore, StateStore};
 
 const READ_RETRY_DELAY: Duration = Duration::from_millis(5);
@@ -55,10 +55,14 @@ pub struct MemberStatus {
     pub name: String,
     /// The member's peer address.
     pub address: String,
+    /// The address to which clients connect.
+    pub client_address: String,
     /// True for a voter, false for a learner.
     pub voter: bool,
     /// Index after the last entry that the member has persisted. Known only on the leader.
     pub log_end: Option<u64>,
+    /// Whether the member replicates the log. Known only on the leader.
+    pub health: MemberHealth,
 }
 
 /// One member's view of the cluster.
@@ -90,6 +94,8 @@ pub struct ConsensusStatus {
     pub recorded_progress: BTreeMap<String, u64>,
     /// Number of leaders that this member has seen since startup.
     pub leader_changes: u64,
+    /// Why this node has not bootstrapped or joined a cluster yet.
+    pub waiting_reason: Option<String>,
     /// Why this member stopped; `None` while it is running.
     pub stop_reason: Option<Error>,
 }
@@ -208,15 +214,19 @@ impl RunningMember {
         drop(spawn(election::run(core.clone())));
         drop(spawn(super::fast_failover::run(core.clone())));
         drop(spawn(members::announce_instance(core.clone())));
-        drop(spawn(members::bootstrap(core.clone())));
-        drop(spawn(members::publish_address(core.clone())));
+        match core.options.bootstrap_expect {
+            0 => drop(spawn(members::bootstrap(core.clone()))),
+            _ => drop(spawn(discovery::bootstrap(core.clone()))),
+        }
+        drop(spawn(addresses::search(core.clone())));
+        drop(spawn(health::probe_failing(core.clone())));
         drop(spawn(members::record_progress(core.clone())));
         drop(spawn(members::finish_membership_changes(core.clone())));
         let has_membership = core.raft()?.is_initialized().await.map_err(fatal)?;
         // A learner repeats its join request, because the leader that added it may have failed
         // before promoting it.
         if !has_membership || !(core.is_voter(core.raft_id) || mutant!("learner-never-promoted")) {
-            drop(spawn(members::join(core.clone())));
+            drop(spawn(seeds::join(core.clone())));
         }
         Ok(RunningMember { core, log_thread })
     }
@@ -265,8 +275,8 @@ fn config(options: &ConsensusOptions) -> Result<Arc<openraft::Config>> {
     config.validate().map(Arc::new).map_err(|e| Error::invalid("timing", e))
 }
 
-/// Reports cluster changes, and stops the member if openraft exits. Triggers a snapshot when the
-/// log has grown enough or disk space is low.
+/// Reports cluster changes, tracks the members' addresses and health, and stops the member if
+/// openraft exits. Triggers a snapshot when the log has grown enough or disk space is low.
 async fn monitor(core: Arc<MemberCore>) {
     let Ok(raft) = core.raft() else { return };
     // Watch only the server metrics: the others change several times per entry.
@@ -291,6 +301,8 @@ async fn monitor(core: Arc<MemberCore>) {
         if stopped.borrow_and_update().is_some() {
             return;
         }
+        addresses::maintain(&core);
+        health::measure(&core);
         let log_growth =
             core.shared.bytes_since_snapshot.load(std::sync::atomic::Ordering::Relaxed);
         let threshold = core
@@ -461,8 +473,9 @@ impl Consensus {
     ///
     /// # Errors
     /// [`Code::InvalidArgument`] for an unknown member, [`Code::Misuse`] for removing the last
-    /// voter, [`Code::Limit`] for too many join tokens or removed data directories, and
-    /// [`Code::Unavailable`] if no leader completes the command in time.
+    /// voter, [`Code::Unsafe`] for a removal that endangers the quorum, [`Code::Limit`] for too
+    /// many join tokens or removed data directories, and [`Code::Unavailable`] if no leader
+    /// completes the command in time.
     pub fn admin(&self, command: AdminCommand) -> Result<()> {
         self.run(members::admin(self.core.clone(), command))
     }
@@ -636,16 +649,11 @@ impl ConsensusHandle {
     pub fn leader(&self) -> Option<String> {
         let core = self.core().ok()?;
         match core.role() {
-            RaftRole::Follower { leader } => core
-                .member(leader)
-                .map(|m| core.transport.client_address(&m.name).unwrap_or(m.address)),
+            RaftRole::Follower { leader } => {
+                core.member(leader).map(|m| m.address_for_clients().to_owned())
+            }
             RaftRole::Leader { .. } | RaftRole::Leaderless => None,
         }
-    }
-
-    /// Returns the client address of member `name`, if it differs from its peer address.
-    pub fn client_address(&self, name: &str) -> Option<String> {
-        self.core().ok()?.transport.client_address(name)
     }
 }
 
@@ -733,10 +741,14 @@ pub(super) fn status(core: &MemberCore) -> ConsensusStatus {
         rejected_messages: core.admission.rejected_messages(),
         recorded_progress,
         leader_changes: core.leader_changes.load(std::sync::atomic::Ordering::Relaxed),
+        waiting_reason: core
+            .waiting
+            .get()
+            .filter(|_| stop_reason.is_none() && !core.has_membership()),
         stop_reason,
         ..ConsensusStatus::default()
     };
-    let is_leader = core.is_leader_with_quorum();
+    let (is_leader, health) = (core.is_leader_with_quorum(), health::measure(core));
     let Some(raft) = core.raft.get() else { return status };
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
@@ -755,9 +767,12 @@ pub(super) fn status(core: &MemberCore) -> ConsensusStatus {
     let matched = metrics.replication.as_ref();
     status.members = membership
         .nodes()
+        .map(|(raft_id, recorded)| (raft_id, core.at_current_address(recorded)))
         .map(|(raft_id, m)| MemberStatus {
-            name: m.name.clone(),
-            address: m.address.clone(),
+            client_address: m.address_for_clients().to_owned(),
+            name: m.name,
+            address: m.address,
+            health: health.get(raft_id).copied().unwrap_or_default(),
             voter: voters.contains(raft_id),
             log_end: matched.and_then(|r| r.get(raft_id).copied().flatten()).map(|p| p.index + 1),
         })

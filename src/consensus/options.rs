@@ -34,6 +34,8 @@ pub struct ConsensusOptions {
     pub name: String,
     /// This node's advertised peer address.
     pub address: String,
+    /// This node's advertised client address; empty if clients use the peer address.
+    pub client_address: String,
     /// Disk ID: the random identifier of this node's data directory.
     pub disk_id: u128,
     /// Number of times that the data directory has been opened, including this time.
@@ -45,6 +47,9 @@ pub struct ConsensusOptions {
     /// Addresses to which a new node sends join requests. If no cluster exists yet, the nodes at
     /// these addresses bootstrap one together.
     pub seeds: Vec<String>,
+    /// Minimum number of nodes that bootstrap a cluster after finding each other through `seeds`.
+    /// If 0, a bootstrap requires that `seeds` lists all initial members, including this node.
+    pub bootstrap_expect: usize,
     /// Digest of the join token that this node presents.
     pub join_token: Option<[u8; 32]>,
     /// Whether new nodes need a join token. The first leader's setting applies to the cluster.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::peer_transport::{ExitProbeFuture, PeerResponseFuture, PeerTransport};
+use super::peer_transport::{ExitProbeFuture, PeerResponseFuture, PeerTransport, ResolveFuture};
 use super::runtime::now;
 use super::serve::PeerServer;
 use super::wire::MessageLane;
@@ -181,6 +181,11 @@ impl PeerNetwork {
         Ok((PeerNetwork { net, peers: Mutex::default() }, address))
     }
 
+    /// Returns the advertised client address; empty if clients use the peer address.
+    pub fn client_address(&self) -> String {
+        self.net.client_address()
+    }
+
     /// Returns the network status: transport security, connections and rejections.
     pub fn status(&self) -> net::NetStatus {
         self.net.status()
@@ -215,8 +220,13 @@ impl PeerTransport for PeerNetwork {
         self.net.set_incarnation(incarnation, retired.clone());
     }
 
-    fn client_address(&self, name: &str) -> Option<String> {
-        self.net.client_address(name)
+    fn resolve(&self, address: &str) -> ResolveFuture {
+        let (net, address) = (self.net.clone(), address.to_owned());
+        Box::pin(async move { net.resolve(&address).await })
+    }
+
+    fn retain(&self, is_needed: &dyn Fn(&str, &str) -> bool) {
+        lock(&self.peers).retain(|(name, address), _| is_needed(name, address));
     }
 
     fn levels(&self) -> BTreeMap<String, FeatureLevel> {
@@ -240,7 +250,9 @@ impl PeerTransport for PeerNetwork {
         Box::pin(async move {
             let start = now();
             let unsent = |e: Error| Error::new(Status::Io, e.message().to_owned());
-            let connection = peer?.connection(class(lane), timeout).await.map_err(unsent)?;
+            // Dropping the last handle to a peer closes its connections.
+            let peer = peer?;
+            let connection = peer.connection(class(lane), timeout).await.map_err(unsent)?;
             let left = timeout.saturating_sub(start.elapsed()).max(Duration::from_millis(1));
             connection.call(net::CallOptions::new(MESSAGE, left), &body).await
         })

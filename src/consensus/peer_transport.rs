@@ -15,6 +15,9 @@ pub type PeerResponseFuture = Pin<Box<dyn Future<Output = Result<Bytes>> + Send>
 /// Resolves to whether a peer's process has exited.
 pub type ExitProbeFuture = Pin<Box<dyn Future<Output = bool> + Send>>;
 
+/// Resolves to the addresses of a DNS name.
+pub type ResolveFuture = Pin<Box<dyn Future<Output = Result<Vec<String>>> + Send>>;
+
 /// Transport for requests to other nodes.
 pub trait PeerTransport: Send + Sync {
     /// Sends a request to the node at `address`, and waits up to `timeout` for the response. The
@@ -31,10 +34,15 @@ pub trait PeerTransport: Send + Sync {
         timeout: Duration,
     ) -> PeerResponseFuture;
 
-    /// Returns the client address of member `name`, if it differs from its peer address.
-    fn client_address(&self, name: &str) -> Option<String> {
-        let _ = name;
-        None
+    /// Returns the addresses of all DNS records of `address`.
+    fn resolve(&self, address: &str) -> ResolveFuture {
+        Box::pin(std::future::ready(Ok(vec![address.to_owned()])))
+    }
+
+    /// Stops connecting to every destination whose name and address do not satisfy `is_needed`.
+    /// Requests in flight are unaffected.
+    fn retain(&self, is_needed: &dyn Fn(&str, &str) -> bool) {
+        let _ = is_needed;
     }
 
     /// Returns the feature level of each connected node, by name.

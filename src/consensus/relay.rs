@@ -66,9 +66,12 @@ async fn call_directly(
 ) -> Result<Bytes> {
     // A probe can outlive the member, which must send nothing after a storage failure.
     core.check_running()?;
-    core.links.record_request(raft_id_of(to.disk_id));
-    let response = core.transport.call(&to.name, &to.address, lane, body, timeout).await?;
-    core.links.record_response(raft_id_of(to.disk_id));
+    let raft_id = raft_id_of(to.disk_id);
+    // openraft keeps the address that a member had when replication to it started.
+    let address = core.member(raft_id).map_or_else(|| to.address.clone(), |member| member.address);
+    core.links.record_request(raft_id);
+    let response = core.transport.call(&to.name, &address, lane, body, timeout).await?;
+    core.links.record_response(raft_id);
     Ok(response)
 }
 

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 use super::admission;
 use super::core::{MemberCore, RaftRole};
+use super::discovery;
 use super::encoding::{self, RaftPosition};
 use super::errors::{error_for_peers, fatal, unavailable, undecodable};
 use super::fast_failover;
@@ -306,6 +307,7 @@ async fn handle_request(
                 member: core.member(wire::raft_id_of(sender.instance.disk_id)).is_some(),
             }
         }
+        PeerRequest::Discover => discovery::respond(core, sender).await?,
         PeerRequest::Vouch { name, disk_id } => PeerResponse::Vouched(
             core.members().iter().any(|m| m.name == name && m.disk_id == disk_id),
         ),

@@ -18,23 +18,35 @@ pub struct MemberIdentity {
     pub name: String,
     /// The member's peer address.
     pub address: String,
+    /// The member's separate client address; empty if clients use the peer address.
+    pub client_address: String,
     /// Disk ID: the random identifier of the member's data directory.
     pub disk_id: u128,
 }
 
 /// Maximum number of members, including learners.
-const MEMBERS_MAX: usize = 256;
+pub(super) const MEMBERS_MAX: usize = 256;
 /// Maximum address length, in bytes.
 const ADDRESS_MAX: usize = 300;
 
 impl MemberIdentity {
-    /// Validates the name and the address length.
+    /// Returns the destination for a request to whichever node listens at `address`.
+    pub(super) fn at(address: String) -> MemberIdentity {
+        MemberIdentity { address, ..MemberIdentity::default() }
+    }
+
+    /// Returns the address to which clients connect.
+    pub(super) fn address_for_clients(&self) -> &str {
+        if self.client_address.is_empty() { &self.address } else { &self.client_address }
+    }
+
+    /// Validates the name and the address lengths.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] naming the field and its limit.
     pub(super) fn check(&self) -> Result<()> {
         NodeId::new(&self.name)?;
-        match self.address.len() {
+        match self.address.len().max(self.client_address.len()) {
             length if length > ADDRESS_MAX => Err(Error::invalid(
                 "address",
                 format_args!("{length} bytes exceed the limit of {ADDRESS_MAX}"),
@@ -67,6 +79,7 @@ pub(super) fn members_length() -> usize {
     let member = MemberIdentity {
         name: "n".repeat(64),
         address: "a".repeat(ADDRESS_MAX),
+        client_address: "a".repeat(ADDRESS_MAX),
         disk_id: u128::MAX,
     };
     MEMBERS_MAX * (crate::base::codec::length(&(u64::MAX, member)) + 2 * 9)

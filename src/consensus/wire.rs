@@ -36,6 +36,7 @@ pub enum MessageLane {
 pub(super) struct SenderIdentity {
     pub name: String,
     pub address: String,
+    pub client_address: String,
     pub instance: NodeInstance,
 }
 
@@ -44,6 +45,7 @@ impl SenderIdentity {
         MemberIdentity {
             name: self.name.clone(),
             address: self.address.clone(),
+            client_address: self.client_address.clone(),
             disk_id: self.instance.disk_id,
         }
     }
@@ -129,6 +131,8 @@ pub(super) enum PeerRequest {
     },
     /// Delivers another member's request, which is in the first record.
     Relayed,
+    /// Requests the nodes with which the receiver would bootstrap; see [`super::discovery`].
+    Discover,
 }
 
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
@@ -175,6 +179,13 @@ pub(super) enum PeerResponse {
     Removed(WireError),
     /// The encoded response to a relayed request.
     Relayed(Vec<u8>),
+    /// The responder's `bootstrap_expect` setting, and the nodes with which it would bootstrap.
+    Candidates {
+        expect: u64,
+        candidates: Vec<MemberIdentity>,
+    },
+    /// The responder already has a log, so it takes part in no bootstrap.
+    Bootstrapped,
 }
 
 fn encode<T: Encode>(sender: &SenderIdentity, message: &T, records: &[Bytes]) -> Result<Vec<u8>> {
@@ -253,7 +264,7 @@ pub(crate) fn encode_join_request(name: &str, disk_id: u128, address: String) ->
     let instance =
         NodeInstance { disk_id, open_count: 1, instance_id: 1, ..NodeInstance::default() };
     encode_request(
-        &SenderIdentity { name: name.into(), address, instance },
+        &SenderIdentity { name: name.into(), address, client_address: String::new(), instance },
         &PeerRequest::Join { token: None },
         &[],
     )
@@ -291,6 +302,7 @@ pub(crate) fn sample_messages() -> Vec<Vec<u8>> {
     let sender = SenderIdentity {
         name: "a".into(),
         address: "h:1".into(),
+        client_address: String::new(),
         instance: NodeInstance { disk_id: 9, ..NodeInstance::default() },
     };
     let ballot = StoredVote { term: 1, node: 2, elected: true };
@@ -328,6 +340,7 @@ mod tests {
         SenderIdentity {
             name: "a".into(),
             address: "h:1".into(),
+            client_address: String::new(),
             instance: NodeInstance { disk_id: 9, ..NodeInstance::default() },
         }
     }

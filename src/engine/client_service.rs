@@ -143,6 +143,17 @@ impl ClientService {
         }
     }
 
+    /// Makes the attached clients fetch the member list. A client that learned new addresses only
+    /// when it fails over would know none that work after a rolling restart.
+    pub fn send_members_changed(&self) {
+        for connection in self.sessions.listeners() {
+            if let Err(error) = connection.send_event(client::MEMBERS_CHANGED, &[]) {
+                // The client fetches the list when it reconnects.
+                connection.close(error);
+            }
+        }
+    }
+
     /// Closes every connection that has a session, because it may miss events. A connection keeps
     /// its sessions until the close completes, so in-flight requests are still accepted.
     pub fn close_listeners(&self, reason: &'static str) {
@@ -540,10 +551,11 @@ fn members(member: &ConsensusHandle) -> Result<ClientQueryResult> {
     }
     let row = |m: crate::consensus::MemberStatus| Member {
         leader: status.leader.as_ref() == Some(&m.name),
-        address: member.client_address(&m.name).unwrap_or(m.address),
+        address: m.client_address,
         name: m.name,
         voter: m.voter,
         log_end: m.log_end,
+        health: m.health,
     };
     Ok(ClientQueryResult::Members(status.term, status.members.iter().cloned().map(row).collect()))
 }

@@ -87,12 +87,14 @@ impl<'a> ClusterEngine<'a> {
     pub fn explain_unavailable(self) -> Option<String> {
         let (failures, remedy) = match self {
             ClusterEngine::Member(engine) => {
-                if let Some(rejection) = engine.status().rejections.into_values().next() {
-                    return Some(format!("cannot open the session: {rejection}"));
+                let (status, failures) = (engine.status(), engine.failures());
+                let waiting_reason = status.waiting_reason.filter(|_| failures.is_empty());
+                if let Some(cause) = status.rejections.into_values().next().or(waiting_reason) {
+                    return Some(format!("cannot open the session: {cause}"));
                 }
                 let remedy = "check that a quorum of members is running and listed in \
                               `peers` or `seeds`";
-                (engine.failures(), remedy)
+                (failures, remedy)
             }
             ClusterEngine::Client(engine) => (
                 engine.failures(),

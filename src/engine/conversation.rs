@@ -76,8 +76,9 @@ impl FuzzedMember {
             advertise: String::new(),
             initial_members: vec![("m".into(), address.clone())],
             seeds: Vec::new(),
+            bootstrap_expect: 0,
             join_token: None,
-            // Otherwise any join request would add a member, and the cluster would lose its quorum.
+            // Otherwise any join request would add a member.
             tokens_required: true,
             security: TransportSecurity::Loopback,
             net: NetSettings { limits, ..Default::default() },

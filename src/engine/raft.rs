@@ -87,6 +87,8 @@ pub struct MemberOptions {
     pub initial_members: Vec<(String, String)>,
     /// Addresses of the members that a joining node contacts.
     pub seeds: Vec<String>,
+    /// See [`ConsensusOptions::bootstrap_expect`].
+    pub bootstrap_expect: usize,
     /// Token that a joining node presents.
     pub join_token: Option<String>,
     /// Whether a cluster that this node bootstraps requires join tokens.
@@ -198,6 +200,7 @@ impl ConsensusObserver for RaftEngineCore {
     }
 
     fn cluster_changed(&self, change: &str) {
+        self.clients.send_members_changed();
         self.delivery.sink().cluster_changed(change);
     }
 
@@ -365,10 +368,12 @@ impl RaftEngine {
                 initial_members: vec![(name.clone(), String::new())],
                 name,
                 address: String::new(),
+                client_address: String::new(),
                 disk_id: files.disk_id,
                 open_count: files.open_count,
                 instance_id: instance_id as u64,
                 seeds: Vec::new(),
+                bootstrap_expect: 0,
                 join_token: None,
                 tokens_required: false,
                 first_token: options.first_token,
@@ -399,6 +404,8 @@ impl RaftEngine {
                     handler,
                 );
                 let (network, bound) = network.await?;
+                consensus_options.client_address = network.client_address();
+                consensus_options.bootstrap_expect = member.bootstrap_expect;
                 transport = opened.get_or_init(|| Arc::new(network)).clone();
                 consensus_options.address =
                     if member.advertise.is_empty() { bound } else { member.advertise };

@@ -67,6 +67,7 @@ impl RaftTestCluster {
             advertise: String::new(),
             initial_members: self.initial_members.clone(),
             seeds: Vec::new(),
+            bootstrap_expect: 0,
             join_token: None,
             tokens_required: false,
             security: TransportSecurity::Loopback,

@@ -86,7 +86,8 @@ pub fn restore_snapshot(
         create_files(disk, disk_id, segment_bytes)?;
         let store = RedbState::open(disk.as_ref(), disk_id, false)?;
         // The member records its address when it starts.
-        let member = MemberIdentity { name: node.to_string(), address: String::new(), disk_id };
+        let member =
+            MemberIdentity { name: node.to_string(), disk_id, ..MemberIdentity::default() };
         let origin = (incarnation, options.tokens_above, now_us());
         let values = [(INCARNATION, &incarnation.to_le_bytes()[..])];
         last_token = Some(snapshot.restore(&store, member, origin, &values)?);

@@ -12,9 +12,35 @@ use super::guard::{guard_blocking, guard_clone};
 use super::log::check_may_block;
 use super::node::{NodeObject, tenure_node};
 use super::owned::{OwnedOut, TextOut, json};
+use crate::base::Error;
 use crate::base::ids::NODE_ID_MAX;
 use crate::base::key::KEY_MAX;
-use crate::node::ACL_MAX;
+use crate::node::{ACL_MAX, MemberHealth};
+
+/// Flag of tenure_node_remove_member(): remove the member even if that endangers the quorum.
+pub const TENURE_REMOVE_FORCE: u32 = 1;
+
+/// Whether a member replicates the log.
+#[repr(i32)]
+pub enum tenure_member_health {
+    /// Only the leader knows the members' health.
+    Unknown = 0,
+    /// The member persists new log entries promptly.
+    Healthy = 1,
+    /// The member responds, but does not persist new log entries promptly.
+    Lagging = 2,
+    /// The member does not respond.
+    Unreachable = 3,
+}
+
+fn health_to_c(health: MemberHealth) -> tenure_member_health {
+    match health {
+        MemberHealth::Unknown => tenure_member_health::Unknown,
+        MemberHealth::Healthy => tenure_member_health::Healthy,
+        MemberHealth::Lagging => tenure_member_health::Lagging,
+        MemberHealth::Unreachable => tenure_member_health::Unreachable,
+    }
+}
 
 /// A cluster member.
 #[repr(C)]
@@ -31,6 +57,8 @@ pub struct tenure_member {
     pub voter: bool,
     /// Whether the member is the Raft leader.
     pub leader: bool,
+    /// A #tenure_member_health.
+    pub health: i32,
 }
 
 /// Lists the members known to this node. The list is empty until it has contacted the cluster.
@@ -59,6 +87,7 @@ pub unsafe extern "C" fn tenure_node_members(
                 log_end: member.log_end.unwrap_or(u64::MAX),
                 voter: member.voter,
                 leader: member.leader,
+                health: health_to_c(member.health) as i32,
             })
         }
     })
@@ -90,20 +119,26 @@ pub unsafe extern "C" fn tenure_node_transfer_leader(
 ///
 /// @param node Node handle.
 /// @param name Node ID of the member.
+/// @param flags 0 or TENURE_REMOVE_FORCE.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_INVALID_ARGUMENT if there is no such member; #TENURE_ERR_MISUSE for the last
-///   voter. Otherwise #TENURE_OK or a common error.
+///   voter; #TENURE_ERR_UNSAFE for a healthy voter while another voter is unhealthy, unless forced.
+///   Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_remove_member(
     node: tenure_node,
     name: tenure_bytes,
+    flags: u32,
     err: *mut tenure_error,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         // SAFETY: guaranteed by the caller.
         let name = unsafe { text(name, "name", NODE_ID_MAX)? };
-        n.node.remove_member(name)
+        if flags & !TENURE_REMOVE_FORCE != 0 {
+            return Err(Error::invalid("flags", format_args!("{flags:#x} has unknown bits")));
+        }
+        n.node.remove_member(name, flags & TENURE_REMOVE_FORCE != 0)
     })
 }
 

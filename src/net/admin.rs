@@ -8,7 +8,12 @@ pub enum AdminCommand {
     /// Transfers leadership to the named member or, if `None`, to the member with the longest log.
     TransferLeader(Option<String>),
     /// Removes a member permanently. Its data directory is rejected from then on.
-    RemoveMember(String),
+    RemoveMember {
+        /// Name of the member.
+        name: String,
+        /// Whether to remove the member even if that endangers the quorum.
+        force: bool,
+    },
     /// Creates a single-use join token for a node.
     CreateJoinToken {
         /// SHA-256 of the token.

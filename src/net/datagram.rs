@@ -18,8 +18,11 @@ use super::{LOG_INTERVAL, now, socket};
 
 /// Maximum datagram size, in bytes. Small enough to avoid fragmentation on common networks.
 pub const DATAGRAM_MAX: usize = 1_200;
-/// Interval between DNS lookups of the same host name.
-const LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
+/// Time for which a DNS result is reused. A peer that restarts under the same host name with a new
+/// IP address receives nothing until then, so this is shorter than the time to declare it dead.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
+/// Time after which a lookup that has not finished is started again.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of entries in the DNS cache.
 const LOOKUPS_MAX: usize = 16_384;
 
@@ -99,7 +102,7 @@ impl UdpDatagrams {
             if lookups.len() >= LOOKUPS_MAX {
                 lookups.clear();
             }
-            let next = now() + LOOKUP_INTERVAL;
+            let next = now() + LOOKUP_TIMEOUT;
             lookups.insert(address.to_owned(), HostLookup { address: resolved, next });
             self.start_lookup(address.to_owned());
         }
@@ -109,10 +112,11 @@ impl UdpDatagrams {
     fn start_lookup(&self, address: String) {
         let (lookups, bound) = (self.lookups.clone(), self.bound);
         drop(self.runtime.spawn(async move {
-            let Ok(mut resolved) = tokio::net::lookup_host(&address).await else { return };
-            let resolved = resolved.find_map(|resolved| reachable(bound, resolved));
+            let records = tokio::net::lookup_host(&address).await;
+            let resolved = records.into_iter().flatten().find_map(|at| reachable(bound, at));
             if let Some(lookup) = lock(&lookups).get_mut(&address) {
                 lookup.address = resolved.or(lookup.address);
+                lookup.next = now() + LOOKUP_INTERVAL;
             }
         }));
     }

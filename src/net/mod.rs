@@ -7,6 +7,7 @@
 //! | `cert`, `tls` | certificate identities and certificate reloading |
 //! | `secret` | shared-secret authentication for plaintext connections |
 //! | `admin` | administrative commands sent to the leader |
+//! | `health` | member health, as reported to clients |
 //! | `breaker` | circuit breaker for peers that are connected but unresponsive |
 //! | `budget` | memory budget shared by all client connections |
 //! | `connection`, `driver` | a single connection: requests, responses and events |
@@ -32,6 +33,7 @@ mod datagram;
 mod driver;
 pub mod frame;
 mod handshake;
+mod health;
 mod hello;
 mod peer;
 mod protocol_check;
@@ -68,6 +70,7 @@ pub use connection::{
 };
 pub use datagram::{DATAGRAM_MAX, Datagrams, DropCounts, DropReason, UdpDatagrams};
 pub use frame::Method;
+pub use health::MemberHealth;
 pub use hello::{
     Admission, ConnectionClass, ConnectionRejection, ConnectionRejectionReason, Hello, PROTOCOL,
     PROTOCOL_MIN, Party, PartyRole,
@@ -220,8 +223,6 @@ pub(crate) struct NetCore {
     /// Total number of accepted connections, including those that failed the handshake.
     accepted: AtomicU64,
     budget: Arc<MemoryBudget>,
-    /// Each node's client-only address, taken from its hello.
-    client_addresses: Mutex<BTreeMap<String, String>>,
     connections: Mutex<BTreeMap<u64, Connection>>,
     connection_closed: Notify,
     peers: Mutex<Vec<Weak<peer::PeerCore>>>,
@@ -236,8 +237,6 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// Maximum number of cached client addresses. Larger than any cluster's member count.
-const ADDRESSES_MAX: usize = 1024;
 /// Minimum interval between log messages for the same rejection reason.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -360,14 +359,6 @@ impl NetCore {
     ) -> Connection {
         let id = self.last_connection_id.fetch_add(1, Relaxed) + 1;
         let limits = self.settings.limits.clone();
-        if let (Party::Node(name), address) = (&remote.hello.party, &remote.hello.address)
-            && !address.is_empty()
-        {
-            let mut known = lock(&self.client_addresses);
-            if known.len() < ADDRESSES_MAX || known.contains_key(name) {
-                known.insert(name.clone(), address.clone());
-            }
-        }
         let budget = (side == ConnectionSide::Acceptor && !self.admission.is_member(&remote.hello))
             .then(|| self.budget.clone());
         let core = connection::ConnectionCore::new(
@@ -454,7 +445,6 @@ impl Net {
             runtime,
             last_connection_id: AtomicU64::new(0),
             accepted: AtomicU64::new(0),
-            client_addresses: Mutex::default(),
             connections: Mutex::default(),
             connection_closed: Notify::new(),
             peers: Mutex::default(),
@@ -485,8 +475,7 @@ impl Net {
         }
     }
 
-    /// Sets the client-only address that this process advertises in its hellos. Peers learn the
-    /// node-to-node address from the cluster membership instead.
+    /// Sets the client-only address, to which clients that connect to the wrong port are referred.
     pub fn set_address(&self, address: &str) {
         address.clone_into(&mut lock(&self.0.hello).address);
     }
@@ -516,14 +505,17 @@ impl Net {
         Ok(bound)
     }
 
-    /// Returns a node's client-only address, if it has advertised one.
-    pub fn client_address(&self, node: &str) -> Option<String> {
-        let own = lock(&self.0.hello);
-        if matches!(&own.party, Party::Node(me) if me == node) {
-            return Some(own.address.clone()).filter(|address| !address.is_empty());
-        }
-        drop(own);
-        lock(&self.0.client_addresses).get(node).cloned()
+    /// Returns the address given to [`Net::set_address`], or an empty string.
+    pub fn client_address(&self) -> String {
+        lock(&self.0.hello).address.clone()
+    }
+
+    /// Returns the addresses of all DNS records of `address`. The lookup runs on another thread.
+    ///
+    /// # Errors
+    /// [`Status::Unavailable`] if the lookup fails.
+    pub async fn resolve(&self, address: &str) -> Result<Vec<String>> {
+        self.0.transport.resolve(address).await
     }
 
     /// Returns the feature level of each connected node. If a node has several connections, the

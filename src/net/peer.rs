@@ -260,7 +260,11 @@ async fn attempt(
     let settings = &shared.settings;
     let lookup = shared.transport.resolve(address);
     let step_name = format!("the DNS lookup of {address}");
-    let resolved = slow_step(shared, link, &step_name, LOOKUP_TIMEOUT, lookup).await??;
+    let mut resolved = slow_step(shared, link, &step_name, LOOKUP_TIMEOUT, lookup).await??;
+    // Start with another record after each failure. The first one may accept connections but fail
+    // every handshake, for example because its IP address was reassigned.
+    let first = address_index / target.addresses.len() % resolved.len().max(1);
+    resolved.rotate_left(first);
     if matches!(shared.security, TransportSecurity::Loopback) {
         for at in &resolved {
             if !shared.transport.is_local(at).await {

@@ -102,11 +102,15 @@ impl Node {
     /// be used. A node with an empty directory may reuse the name. To replace a machine, remove its
     /// member and let the new machine join.
     ///
+    /// The leader rejects the removal of a healthy voter while another voter is unhealthy. `force`
+    /// skips that check. The cluster may then be unavailable until the other voter returns.
+    ///
     /// # Errors
     /// [`Status::InvalidArgument`] if there is no such member; [`Status::Misuse`] for the last
-    /// voter; the common administration errors.
-    pub fn remove_member(&self, name: &str) -> Result<()> {
-        self.cluster_engine()?.admin(AdminCommand::RemoveMember(name.to_owned()))
+    /// voter; [`Status::Unsafe`] if the removal would endanger the quorum; the common
+    /// administration errors.
+    pub fn remove_member(&self, name: &str, force: bool) -> Result<()> {
+        self.cluster_engine()?.admin(AdminCommand::RemoveMember { name: name.to_owned(), force })
     }
 
     /// Returns the contents of a [`super::SnapshotFile`]: a backup that contains every operation

@@ -291,6 +291,10 @@ pub(super) fn options(
     if !config.get("join_token")?.is_empty() && seeds.is_empty() {
         return Err(Error::invalid("join_token", "requires seeds"));
     }
+    let bootstrap_expect = config.number("bootstrap_expect")? as usize;
+    if bootstrap_expect != 0 && seeds.is_empty() {
+        return Err(Error::invalid("bootstrap_expect", "requires seeds"));
+    }
     if !advertise.is_empty() {
         validate_dial_address("advertise", &advertise)?;
     }
@@ -341,6 +345,7 @@ pub(super) fn options(
         advertise,
         initial_members,
         seeds,
+        bootstrap_expect,
         join_token,
         tokens_required,
         security,
@@ -465,6 +470,7 @@ mod tests {
                 ],
             ),
             ("join_token: ", &[("join_token", "x")]),
+            ("bootstrap_expect: ", &[("bootstrap_expect", "3")]),
             ("advertise_clients: ", &[("advertise_clients", "127.0.0.1:7003")]),
             ("advertise_clients: ", &[("listen_clients", "0.0.0.0:7003")]),
             ("listen_clients: ", &[("listen_clients", "10.0.0.1:7003")]),

@@ -98,6 +98,8 @@ pub struct ClusterStatus {
     /// For each node, the index after the last log entry that it is known to have persisted. A node
     /// that restarts with a shorter log has lost data and is rejected.
     pub persisted_log_ends: BTreeMap<String, u64>,
+    /// Why this node has not bootstrapped or joined a cluster yet. `None` once it is a member.
+    pub waiting_reason: Option<String>,
     /// Member that a client is connected to.
     pub connected_to: Option<String>,
     /// Network status. `security` is `tls`, `loopback` or the unsafe option `insecure`. `rejected`
@@ -117,6 +119,7 @@ pub(super) fn cluster(id: &str, engine: &RaftEngine) -> ClusterStatus {
             voter: m.voter,
             leader: is_leader(&m.name),
             log_end: m.log_end,
+            health: m.health,
         })
         .collect();
     let role = match members.iter().find(|m| m.name == id) {
@@ -146,6 +149,7 @@ pub(super) fn cluster(id: &str, engine: &RaftEngine) -> ClusterStatus {
         pending: PendingStatus { waiting: status.pending.0, in_progress: status.pending.1 },
         rejected_by: status.rejections,
         persisted_log_ends: status.recorded_progress,
+        waiting_reason: status.waiting_reason,
         connected_to: None,
         net,
     }
@@ -167,6 +171,7 @@ fn client(engine: &ClientEngine) -> ClusterStatus {
         }),
         rejected_by: BTreeMap::new(),
         persisted_log_ends: BTreeMap::new(),
+        waiting_reason: None,
         connected_to: link.as_ref().and_then(|l| l.member.clone()).map(|(name, _)| name),
         net: link.map(|l| l.net),
     }

@@ -83,6 +83,8 @@ pub use crate::ledger::HANDOVER_RECORD_MAX;
 pub use crate::ledger::{ACL_MAX, ClientUsage, LockMode, REVOKE_REASON_MAX};
 #[cfg(feature = "cluster")]
 pub use crate::membership::{PeerChange, PeerState};
+#[cfg(feature = "cluster")]
+pub use crate::net::MemberHealth;
 pub use clocks::ClockStatus;
 #[cfg(feature = "cluster")]
 pub use cluster::{GossipKeyChange, JOIN_TOKEN_TTL_MAX, JOIN_TOKEN_TTL_MIN};

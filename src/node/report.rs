@@ -331,9 +331,7 @@ impl Node {
     pub(crate) fn client_addresses(&self) -> Vec<String> {
         let by_name: BTreeMap<String, String> = match self.cluster_engine() {
             Ok(ClusterEngine::Member(engine)) => {
-                let (handle, members) = (engine.consensus().handle(), engine.status().members);
-                let address = |name: &str, peer| handle.client_address(name).unwrap_or(peer);
-                members.into_iter().map(|m| (m.name.clone(), address(&m.name, m.address))).collect()
+                engine.status().members.into_iter().map(|m| (m.name, m.client_address)).collect()
             }
             Ok(ClusterEngine::Client(engine)) => {
                 engine.known_members().1.into_iter().map(|m| (m.name, m.address)).collect()

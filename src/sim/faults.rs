@@ -391,9 +391,9 @@ impl FaultInjector {
             Replacement::Removing => {
                 let operator_host = (i + 1 + self.rng.below(self.hosts.len() as u64 - 1) as usize)
                     % self.hosts.len();
-                let result = self
-                    .send_command(operator_host, AdminCommand::RemoveMember(self.names[i].clone()))
-                    .await;
+                let command =
+                    AdminCommand::RemoveMember { name: self.names[i].clone(), force: false };
+                let result = self.send_command(operator_host, command).await;
                 // "No such member" means that an earlier attempt succeeded without a response.
                 if result.map_or_else(|e| e.status() == Status::InvalidArgument, |()| true) {
                     self.world.counts.record_fault(Fault::MemberRemoval);

@@ -216,11 +216,13 @@ impl Host {
         let options = ConsensusOptions {
             name: self.name.clone(),
             address: self.address.clone(),
+            client_address: String::new(),
             disk_id: self.disk_id,
             open_count: self.open_count,
             instance_id,
             initial_members: initial_members.iter().map(|n| (n.clone(), n.clone())).collect(),
             seeds,
+            bootstrap_expect: 0,
             join_token: None,
             tokens_required: false,
             first_token: 0,

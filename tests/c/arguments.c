@@ -384,9 +384,10 @@ static void nodes(void) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_transfer_leader(node, huge, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_transfer_leader(node, not_utf8, err));
   REJECTED(TENURE_ERR_MISUSE, tenure_node_transfer_leader(node, empty, err));
-  BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_remove_member(n, text("b"), err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_remove_member(node, null_with_length, err));
-  REJECTED(TENURE_ERR_MISUSE, tenure_node_remove_member(node, text("b"), err));
+  BAD_HANDLE(tenure_node, n, node, stale_node, tenure_node_remove_member(n, text("b"), 0, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_remove_member(node, null_with_length, 0, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_node_remove_member(node, text("b"), 2, err));
+  REJECTED(TENURE_ERR_MISUSE, tenure_node_remove_member(node, text("b"), 0, err));
   BAD_HANDLE(tenure_node, n, node, stale_node,
              tenure_node_join_token_create(n, text("b"), 60000, &o.text, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,

@@ -169,8 +169,8 @@ impl Node {
     }
 
     /// Permanently removes a member from the cluster.
-    fn remove_member(&self, py: Python<'_>, name: String) -> PyResult<()> {
-        self.call(py, |n| n.remove_member(&name))
+    fn remove_member(&self, py: Python<'_>, name: String, force: bool) -> PyResult<()> {
+        self.call(py, |n| n.remove_member(&name, force))
     }
 
     /// Creates a join token.

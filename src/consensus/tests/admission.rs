@@ -9,7 +9,7 @@ use super::super::encoding::StoredVote;
 use super::super::members;
 use super::super::roster::NodeInstance;
 use super::super::wire::{self, PeerRequest, PeerResponse, SenderIdentity};
-use super::rig::ClusterRig;
+use super::rig::{ClusterRig, removal};
 use crate::base::{Error, Status};
 use crate::net::AdminCommand;
 use crate::waiting::wait_until_virtual;
@@ -42,6 +42,7 @@ async fn non_member_requests_are_rejected() {
     let non_member = SenderIdentity {
         name: "x".into(),
         address: "x".into(),
+        client_address: String::new(),
         instance: NodeInstance {
             disk_id: 99,
             open_count: 1,
@@ -52,8 +53,7 @@ async fn non_member_requests_are_rejected() {
     let ballot = StoredVote { term: 100, node: 99, elected: false };
     for at in 0..3 {
         let term = rig.core(at).term();
-        for command in [AdminCommand::RemoveMember("a".into()), AdminCommand::TransferLeader(None)]
-        {
+        for command in [removal("a"), AdminCommand::TransferLeader(None)] {
             let rejected =
                 rejection(send_as(&rig, at, &non_member, &PeerRequest::Admin(command)).await);
             assert_eq!(rejected.status(), Status::Refused, "{rejected}");
@@ -89,7 +89,12 @@ async fn non_member_probes_leave_no_state() {
     for instance_id in 1..=100 {
         let instance =
             NodeInstance { disk_id: 99, open_count: 1, instance_id, ..NodeInstance::default() };
-        let non_member = SenderIdentity { name: "x".into(), address: "x".into(), instance };
+        let non_member = SenderIdentity {
+            name: "x".into(),
+            address: "x".into(),
+            client_address: String::new(),
+            instance,
+        };
         assert!(matches!(
             send_as(&rig, 0, &non_member, &PeerRequest::Probe).await,
             PeerResponse::Probed { .. }
@@ -101,13 +106,18 @@ async fn non_member_probes_leave_no_state() {
 #[tokio::test(start_paused = true)]
 async fn removed_initial_member_is_rejected_with_a_new_disk() {
     let mut rig = ClusterRig::start(3, 25).await;
-    members::admin(rig.core(1).clone(), AdminCommand::RemoveMember("a".into())).await.unwrap();
+    members::admin(rig.core(1).clone(), removal("a")).await.unwrap();
     rig.kill(0).await;
     rig.open_session(1, 60_000).await;
     rig.converge().await;
     let instance =
         NodeInstance { disk_id: 99, open_count: 1, instance_id: 5, ..NodeInstance::default() };
-    let removed = SenderIdentity { name: "a".into(), address: "a".into(), instance };
+    let removed = SenderIdentity {
+        name: "a".into(),
+        address: "a".into(),
+        client_address: String::new(),
+        instance,
+    };
     for at in 1..3 {
         let ballot = StoredVote { term: rig.core(at).term() + 100, node: 99, elected: false };
         let vote = PeerRequest::Vote { ballot, last: None, transfer: true, pre: false };
@@ -181,7 +191,7 @@ async fn add_member(rig: &mut ClusterRig, name: &str, seed: &str) -> usize {
 
 /// Removes a member from the cluster, and kills its process.
 async fn remove_member(rig: &mut ClusterRig, member: usize, by: usize) {
-    let command = AdminCommand::RemoveMember(rig.machines[member].name.clone());
+    let command = removal(&rig.machines[member].name);
     members::admin(rig.core(by).clone(), command).await.unwrap();
     rig.kill(member).await;
 }
@@ -208,9 +218,9 @@ async fn removal_that_would_lose_the_quorum_is_rejected() {
     let (needed, unreachable) = ((leader + 1) % 3, (leader + 2) % 3);
     rig.kill(unreachable).await;
     tokio::time::sleep(Duration::from_secs(5)).await;
-    let command = |member: usize| AdminCommand::RemoveMember(rig.machines[member].name.clone());
+    let command = |member: usize| removal(&rig.machines[member].name);
     let rejected = members::admin(rig.core(leader).clone(), command(needed)).await.unwrap_err();
-    assert!(rejected.message().contains("only 1 of the other 2"), "{rejected:?}");
+    assert_eq!(rejected.status(), Status::Unsafe, "{rejected:?}");
     let to_unreachable = AdminCommand::TransferLeader(Some(rig.machines[unreachable].name.clone()));
     let rejected = members::admin(rig.core(leader).clone(), to_unreachable).await.unwrap_err();
     assert!(rejected.message().contains("is unreachable"), "{rejected:?}");

@@ -9,7 +9,7 @@ use openraft::raft::VoteRequest;
 use super::super::encoding::{RaftPosition, StoredVote};
 use super::super::types::{RaftEntryId, Vote};
 use super::super::wire::MessageLane;
-use super::rig::{ClusterRig, acquire, key};
+use super::rig::{ClusterRig, acquire, key, removal};
 use crate::base::{SessionId, Status, Token};
 use crate::ledger::{Event, Op, Outcome};
 use crate::net::AdminCommand;
@@ -329,7 +329,7 @@ async fn members_can_be_added_and_removed() {
     };
     wait_until_virtual("four voters", || voters(&rig, d).len() == 4).await;
     assert_eq!(rig.holder(d, "k").await.unwrap(), Some(token));
-    let command = AdminCommand::RemoveMember("a".into());
+    let command = removal("a");
     super::super::members::admin(rig.core(1).clone(), command).await.unwrap();
     wait_until_virtual("three voters", || !voters(&rig, d).contains(&"a".to_owned())).await;
     // A removed node cannot rejoin with its old disk.

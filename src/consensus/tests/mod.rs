@@ -2,13 +2,16 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
 
+mod addresses;
 mod admission;
 mod basics;
 mod changes;
 mod commit_demand;
+mod discovery;
 mod early_releases;
 mod fast_failover;
 mod forwarding;
+mod health;
 mod installing;
 mod leases;
 mod ledger_restarts;

@@ -19,7 +19,7 @@ use super::super::node::{ConsensusParts, RunningMember};
 use super::super::queue::Forwarding;
 use super::super::{
     ConsensusObserver, ConsensusOptions, ElectionTiming, ExitProbeFuture, MessageLane,
-    PeerResponseFuture, PeerServer, PeerTransport, QueueBounds,
+    PeerResponseFuture, PeerServer, PeerTransport, QueueBounds, ResolveFuture,
 };
 use crate::base::{
     Clock, Error, FeatureLevel, Key, Result, Rng, SeededRng, SessionId, Status, Token,
@@ -32,6 +32,9 @@ use crate::waiting::wait_until_virtual;
 
 /// Log segment size on a [`CrashDisk`], in bytes.
 const SEGMENT: u64 = 32 << 10;
+
+/// The only DNS name; see [`TestNetwork::set_records`].
+pub(crate) const SERVICE: &str = "service";
 
 /// A machine's clocks. The wall clock jumps forward or back by an hour every second.
 #[derive(Debug)]
@@ -107,7 +110,12 @@ impl StateStore for MemoryState {
 
 #[derive(Default)]
 struct TestNetworkState {
+    /// The servers by address. Unless a test moves a node, its address is its name.
     servers: BTreeMap<String, PeerServer>,
+    /// Name of the node that last started at each address.
+    names: BTreeMap<String, String>,
+    /// Records of [`SERVICE`], by the address of the node that resolves it.
+    records: BTreeMap<String, Vec<String>>,
     /// (sender, receiver) pairs whose messages are dropped.
     partitioned: BTreeSet<(String, String)>,
     /// (receiver, lane) pairs that are blocked.
@@ -181,6 +189,13 @@ impl TestNetwork {
         self.0.lock().unwrap().servers.insert(address.to_owned(), server);
     }
 
+    /// Makes [`SERVICE`] resolve to `records` for the nodes at these addresses.
+    pub fn set_records(&self, resolvers: &[&str], records: &[&str]) {
+        let records: Vec<String> = records.iter().map(|at| (*at).to_owned()).collect();
+        let answers = resolvers.iter().map(|at| ((*at).to_owned(), records.clone()));
+        self.0.lock().unwrap().records.extend(answers);
+    }
+
     /// Sets the feature level of a node for its next start.
     pub fn set_level(&self, name: &str, level: FeatureLevel) {
         self.0.lock().unwrap().levels.insert(name.to_owned(), level);
@@ -214,8 +229,16 @@ struct TestTransport {
 }
 
 impl PeerTransport for TestTransport {
-    fn has_exited(&self, name: &str, _: &str) -> ExitProbeFuture {
-        let (net, pair) = (self.net.clone(), (self.me.clone(), name.to_owned()));
+    fn resolve(&self, address: &str) -> ResolveFuture {
+        let records = match address {
+            SERVICE => self.net.0.lock().unwrap().records.get(&self.me).cloned(),
+            _ => Some(vec![address.to_owned()]),
+        };
+        Box::pin(std::future::ready(records.ok_or_else(|| unavailable("no such name"))))
+    }
+
+    fn has_exited(&self, _: &str, address: &str) -> ExitProbeFuture {
+        let (net, pair) = (self.net.clone(), (self.me.clone(), address.to_owned()));
         Box::pin(async move {
             tokio::time::sleep(net.delay()).await;
             let network = net.0.lock().unwrap();
@@ -262,10 +285,9 @@ impl PeerTransport for TestTransport {
                     .get(&to)
                     .cloned()
                     .ok_or_else(|| Error::new(Status::Io, "refused"))?;
-                assert!(
-                    name.is_empty() || name == to,
-                    "in these tests a node's address is its name"
-                );
+                if !name.is_empty() && net.0.lock().unwrap().names.get(&to) != Some(&name) {
+                    return Err(Error::new(Status::Io, "another node has this address"));
+                }
                 let response = server.serve(None, Bytes::from(body)).await?;
                 tokio::time::sleep(net.delay()).await;
                 if !net.can_deliver(&to, &me) {
@@ -318,6 +340,8 @@ pub(crate) fn stores(crash: &CrashDisk, id: u128) -> Result<(Wal, RedbState)> {
 /// A machine. Its disk outlives the member that runs on it.
 pub(crate) struct TestMachine {
     pub name: String,
+    /// Address for the next start.
+    pub address: String,
     pub disk_id: u128,
     pub open_count: u64,
     pub log: MemoryLog,
@@ -338,6 +362,9 @@ pub(crate) struct ClusterRig {
     pub retained_entries: u64,
     pub timeout: Duration,
     pub timing: ElectionTiming,
+    /// Setting for the nodes that start with seeds.
+    pub bootstrap_expect: usize,
+    pub tokens_required: bool,
     initial_members: Vec<String>,
     seq: std::sync::atomic::AtomicU64,
 }
@@ -368,6 +395,8 @@ impl ClusterRig {
             retained_entries: 512,
             timeout: Duration::from_secs(2),
             timing: ElectionTiming::default(),
+            bootstrap_expect: 0,
+            tokens_required: false,
             initial_members: names.clone(),
             seq: 0.into(),
         };
@@ -383,6 +412,7 @@ impl ClusterRig {
         let recorded = Arc::new(RecordedEvents::default());
         let host = TestMachine {
             name: name.into(),
+            address: name.into(),
             disk_id,
             open_count: 0,
             log: MemoryLog::default(),
@@ -402,7 +432,11 @@ impl ClusterRig {
     pub async fn boot_with_seeds(&mut self, i: usize, seeds: Vec<String>) -> Result<()> {
         let instance_id = self.rng.next_u64();
         let initial_members = if seeds.is_empty() {
-            self.initial_members.iter().map(|n| (n.clone(), n.clone())).collect()
+            let address_of = |name: &String| {
+                let host = self.machines.iter().find(|host| host.name == *name);
+                host.map_or(name, |host| &host.address).clone()
+            };
+            self.initial_members.iter().map(|name| (name.clone(), address_of(name))).collect()
         } else {
             Vec::new()
         };
@@ -412,14 +446,16 @@ impl ClusterRig {
         host.recorded = Arc::default();
         let options = ConsensusOptions {
             name: host.name.clone(),
-            address: host.name.clone(),
+            address: host.address.clone(),
+            client_address: String::new(),
             disk_id: host.disk_id,
             open_count: host.open_count,
             instance_id,
             initial_members,
+            bootstrap_expect: if seeds.is_empty() { 0 } else { self.bootstrap_expect },
             seeds,
             join_token: None,
-            tokens_required: false,
+            tokens_required: self.tokens_required,
             first_token: 0,
             params: Params::default(),
             timing: self.timing,
@@ -447,11 +483,12 @@ impl ClusterRig {
                 .filter(|_| self.initial_members.len() == 1)
                 .and_then(|crash| ClockMarkFile::open(crash)),
             disk_space: DiskSpace::default(),
-            transport: Arc::new(TestTransport { net: self.net.clone(), me: host.name.clone() }),
+            transport: Arc::new(TestTransport { net: self.net.clone(), me: host.address.clone() }),
             observer: host.recorded.clone(),
             server: server.clone(),
         };
-        self.net.0.lock().unwrap().servers.insert(host.name.clone(), server);
+        self.net.0.lock().unwrap().names.insert(host.address.clone(), host.name.clone());
+        self.net.serve_at(&host.address, server);
         let running = RunningMember::start(options, parts).await?;
         host.running = Some(running);
         Ok(())
@@ -460,7 +497,7 @@ impl ClusterRig {
     /// Kills the process of a member.
     pub async fn kill(&mut self, i: usize) {
         let host = &mut self.machines[i];
-        self.net.0.lock().unwrap().servers.remove(&host.name);
+        self.net.0.lock().unwrap().servers.remove(&host.address);
         for name in &self.initial_members {
             self.net.close_connections(name);
         }
@@ -474,7 +511,7 @@ impl ClusterRig {
 
     /// Returns a member's peer server.
     pub fn server(&self, i: usize) -> PeerServer {
-        self.net.0.lock().unwrap().servers[&self.machines[i].name].clone()
+        self.net.0.lock().unwrap().servers[&self.machines[i].address].clone()
     }
 
     pub fn core(&self, i: usize) -> &Arc<super::super::core::MemberCore> {
@@ -611,6 +648,7 @@ impl ClusterRig {
         for host in &self.machines {
             rig.machines.push(TestMachine {
                 name: host.name.clone(),
+                address: host.address.clone(),
                 disk_id: host.disk_id,
                 open_count: host.open_count,
                 log: host.log.copy(),
@@ -622,6 +660,10 @@ impl ClusterRig {
         }
         rig
     }
+}
+
+pub(crate) fn removal(name: &str) -> AdminCommand {
+    AdminCommand::RemoveMember { name: name.to_owned(), force: false }
 }
 
 pub(crate) fn key(name: &str) -> Key {

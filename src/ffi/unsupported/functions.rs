@@ -14,7 +14,7 @@ unsupported!(tenure_catalog_lease_finish(Handle));
 free_nothing!(tenure_catalog_lease_free);
 unsupported!(tenure_node_members(Handle, Address, Address));
 unsupported!(tenure_node_transfer_leader(Handle, Bytes));
-unsupported!(tenure_node_remove_member(Handle, Bytes));
+unsupported!(tenure_node_remove_member(Handle, Bytes, u32));
 unsupported!(tenure_node_join_token_create(Handle, Bytes, u64, Address, Address));
 unsupported!(tenure_node_acl(Handle, Address, Address));
 unsupported!(tenure_node_set_acl(Handle, Bytes));

@@ -16,6 +16,7 @@ from cluster import (
     Member,
     acquired,
     assert_unavailable,
+    connected,
     free_address,
     paused,
     wait_for_lease_expiry,
@@ -82,6 +83,38 @@ def test_removed_member_is_rejected_and_can_be_replaced(tmp_path):
         wait_for_members(cluster[others[0]], *(f"n{i}" for i in others), "n3")
         assert new.holder("k")["token"] == held
         assert acquired(new, "other") > held
+
+
+def test_member_that_is_down_is_logged_once_and_blocks_other_removals(tmp_path):
+    with Cluster(tmp_path, timing={}, **PATIENT) as cluster, connected(cluster) as client:
+        down, healthy = cluster.others(cluster.leader())
+        cluster.kill(down)
+        for admin in (client.admin, cluster[healthy].admin):
+            with pytest.raises(tenure.UnsafeError, match=f"n{down} is not healthy"):
+                admin.remove_member(f"n{healthy}")
+        client.acquire("k", timeout=LIMIT).release()
+        leader = cluster[cluster.leader()]
+
+        def logged(message: str) -> int:
+            lines = leader.log.read_text().splitlines()
+            return sum(message in line and f"n{down}" in line for line in lines)
+
+        wait_until(lambda: logged("member is unreachable"), "the leader logs the failure")
+        assert logged("member is unreachable") == logged("member is reachable again") + 1
+        cluster.restart(down)
+        wait_until(
+            lambda: logged("member is unreachable") == logged("member is reachable again"),
+            "the leader logs the return",
+        )
+
+
+def test_forced_removal_ignores_a_member_that_is_down(tmp_path):
+    with Cluster(tmp_path, 4, **PATIENT) as cluster:
+        leader = cluster.leader()
+        down, removed, kept = cluster.others(leader)
+        cluster.kill(down)
+        cluster[kept].admin.remove_member(f"n{removed}", force=True)
+        wait_for_members(cluster[kept], *(f"n{i}" for i in (leader, down, kept)))
 
 
 def test_nodes_started_concurrently_with_the_same_seeds_form_one_cluster(tmp_path):

@@ -29,11 +29,14 @@ pub enum Action {
     List(Query),
     /// Remove a member permanently
     ///
-    /// Only a node with an empty data directory can reuse the member's name. The removal is
-    /// rejected unless a quorum of the remaining members is healthy.
+    /// Only a node with an empty data directory can reuse the member's name. The removal of a
+    /// healthy member is rejected while another member is unhealthy.
     Remove {
         /// The member's node ID
         name: Name,
+        /// Remove the member even if the cluster then has no quorum
+        #[arg(long)]
+        force: bool,
     },
     /// Print a single-use token that allows a new node to join
     JoinToken {
@@ -58,9 +61,9 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
             print_table(&view, out)?;
             return Ok(report_problems(&view, out));
         }
-        Action::Remove { name } => {
+        Action::Remove { name, force } => {
             let id = name.to_str()?.to_owned();
-            let remove = move |node: &Node| node.remove_member(&id);
+            let remove = move |node: &Node| node.remove_member(&id, force);
             with_progress(&client, out, format_args!("removing {name}"), remove)?;
             out.value(&json!({ "removed": name }), format_args!("removed member {name}"))?;
         }

@@ -1,0 +1,112 @@
+//! Joining a cluster through *seeds*, the configured addresses that a new node contacts.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::Instant;
+
+use super::core::MemberCore;
+use super::members::JOIN_TIMEOUT;
+use super::runtime::now;
+use super::types::MemberIdentity;
+use super::wire::{MessageLane, PeerRequest, PeerResponse};
+use crate::base::sync::lock;
+use crate::base::{Result, Status};
+
+/// Delay between attempts to join or bootstrap through the seeds, each of which queries DNS.
+pub(super) const ATTEMPT_INTERVAL: Duration = Duration::from_millis(250);
+/// A wait is logged only after this long, because nodes rarely start at the same instant. Also the
+/// minimum interval between log lines.
+const LOG_DELAY: Duration = Duration::from_secs(3);
+
+/// Why this node is not a member yet.
+#[derive(Default)]
+pub(super) struct WaitingReason(Mutex<Option<Wait>>);
+
+struct Wait {
+    reason: String,
+    logged: String,
+    next_log: Instant,
+}
+
+impl WaitingReason {
+    /// Sets the reason, and logs it if it has changed.
+    pub fn set(&self, reason: String) {
+        let mut wait = lock(&self.0);
+        let wait = wait.get_or_insert_with(|| Wait {
+            reason: String::new(),
+            logged: String::new(),
+            next_log: now() + LOG_DELAY,
+        });
+        if reason != wait.logged && now() >= wait.next_log {
+            tracing::warn!("{reason}");
+            (wait.logged, wait.next_log) = (reason.clone(), now() + LOG_DELAY);
+        }
+        wait.reason = reason;
+    }
+
+    pub fn get(&self) -> Option<String> {
+        lock(&self.0).as_ref().map(|wait| wait.reason.clone())
+    }
+}
+
+/// Returns the addresses of each seed. A DNS name stands for all of its records, which may belong
+/// to different nodes and change at any time.
+pub(super) async fn resolve(core: &MemberCore) -> Vec<Result<Vec<String>>> {
+    let seeds = core.options.seeds.iter().filter(|seed| **seed != core.options.address);
+    join_all(seeds.map(|seed| core.transport.resolve(seed))).await
+}
+
+/// Sends join requests to the seeds until a leader admits or rejects this node. Join requests are
+/// idempotent.
+pub(super) async fn join(core: Arc<MemberCore>) {
+    let options = &core.options;
+    if options.seeds.iter().all(|seed| *seed == options.address) {
+        return;
+    }
+    let mut leader = None;
+    while core.check_running().is_ok() {
+        let Err(cause) = try_to_join(&core, &mut leader).await else { return };
+        // A node that may bootstrap reports why it cannot do that instead.
+        if options.bootstrap_expect == 0 && !options.seeds.contains(&options.address) {
+            core.waiting.set(format!(
+                "cannot join a cluster yet: {cause}; to bootstrap a new cluster instead, set \
+                 `bootstrap_expect` to the number of initial members"
+            ));
+        }
+        tokio::time::sleep(ATTEMPT_INTERVAL).await;
+    }
+}
+
+/// Sends a join request to the last known `leader`, and then to each seed. Fails with the reason
+/// why another attempt is needed.
+async fn try_to_join(
+    core: &Arc<MemberCore>,
+    leader: &mut Option<String>,
+) -> std::result::Result<(), String> {
+    let mut cause = "no seed belongs to a cluster that has a leader".to_owned();
+    let mut addresses = Vec::from_iter(leader.clone());
+    for seed in resolve(core).await {
+        match seed {
+            Ok(records) => addresses.extend(records),
+            Err(error) => error.message().clone_into(&mut cause),
+        }
+    }
+    addresses.retain(|address| *address != core.options.address);
+    let request = PeerRequest::Join { token: core.options.join_token };
+    for to in addresses.into_iter().map(MemberIdentity::at) {
+        match core.send_request(&to, MessageLane::Client, &request, &[], JOIN_TIMEOUT).await {
+            Ok(PeerResponse::Done) => return Ok(()),
+            Ok(PeerResponse::NotLeader(Some(address))) => *leader = Some(address),
+            Ok(_) => {}
+            // Only the leader checks tokens, so this rejection is final.
+            Err(error) if error.status() == Status::Refused => {
+                core.stop(&error);
+                return Ok(());
+            }
+            Err(error) => error.message().clone_into(&mut cause),
+        }
+    }
+    Err(cause)
+}

@@ -1,0 +1,44 @@
+//! [`MemberHealth`]: the health of a member, as members report it to clients and operators.
+
+use crate::base::codec::{Decode, Encode};
+
+/// Whether a member replicates the log. Only the leader can tell.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, serde::Serialize, serde::Deserialize,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum MemberHealth {
+    /// The reporting node is not the leader, or has only just been elected.
+    #[default]
+    Unknown,
+    /// The member persists new log entries promptly.
+    Healthy,
+    /// The member responds, but does not receive or persist new log entries promptly. It cannot be
+    /// relied on for a quorum.
+    Lagging,
+    /// The member does not respond.
+    Unreachable,
+}
+
+impl MemberHealth {
+    /// Combines the leader's report (`self`) with whether the member `responds` to an observer's
+    /// own request. A response alone never makes a member healthy.
+    #[must_use]
+    pub fn observed(self, responds: bool) -> MemberHealth {
+        match (self, responds) {
+            (_, false) => MemberHealth::Unreachable,
+            (MemberHealth::Unreachable | MemberHealth::Lagging, true) => MemberHealth::Lagging,
+            (MemberHealth::Unknown | MemberHealth::Healthy, true) => self,
+        }
+    }
+
+    /// Returns the name used in status output.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            MemberHealth::Unknown => "unknown",
+            MemberHealth::Healthy => "healthy",
+            MemberHealth::Lagging => "lagging",
+            MemberHealth::Unreachable => "unreachable",
+        }
+    }
+}
