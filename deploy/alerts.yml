@@ -44,6 +44,13 @@ groups:
         annotations:
           summary: "{{ $labels.node }} is unreachable"
           runbook_url: *runbook_url
+      - alert: TenureMemberLagging
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="member_lagging"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node }} is not replicating the log"
+          runbook_url: *runbook_url
       - alert: TenureGroupNoPrimary
         expr: max by (job, id, node, subject) (tenure_alert_active{id="group_no_primary"})
         for: 15s

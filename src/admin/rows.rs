@@ -262,7 +262,7 @@ fn peers(node: &Node) -> Result<Vec<Row>> {
     let (own, unreachable) = (node.id().as_str(), node.unreachable_members());
     let member_row = |member: &ops::view::MemberRow| {
         let state = match member.state.as_str() {
-            "healthy" => PeerState::Alive.as_str(),
+            _ if member.rtt_us.is_some() => PeerState::Alive.as_str(),
             "unreachable" => PeerState::Suspect.as_str(),
             _ => "",
         };

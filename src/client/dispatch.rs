@@ -335,10 +335,12 @@ impl RequestDispatcher {
                 .send(&connection, &ClientRequest::Query(ClientQuery::Members), dispatcher.timeout)
                 .await;
             if let Ok(ClientResponse {
-                query_result: Some(ClientQueryResult::Members(term, members)),
+                query_result: Some(ClientQueryResult::Members(term, mut members)),
                 ..
             }) = response
             {
+                // The cache is not refreshed when a member's health changes.
+                members.iter_mut().for_each(|member| member.health = net::MemberHealth::Unknown);
                 if !members.is_empty() {
                     dispatcher
                         .targets()

@@ -93,10 +93,11 @@ const fn rule(
 }
 
 /// All alert rules, most severe first.
-pub const RULES: [AlertRule; 27] = [
+pub const RULES: [AlertRule; 28] = [
     rule("no_quorum", AlertLevel::Critical, no_quorum),
     rule("node_poisoned", AlertLevel::Critical, node_poisoned),
     rule("member_unreachable", AlertLevel::Critical, member_unreachable),
+    rule("member_lagging", AlertLevel::Critical, member_lagging),
     rule("group_no_primary", AlertLevel::Critical, group_no_primary),
     rule("group_below_min_in_sync", AlertLevel::Critical, group_below_min_in_sync),
     rule("gate_no_holder", AlertLevel::Critical, gate_no_holder),
@@ -194,7 +195,12 @@ fn no_quorum(status: &StatusView) -> Vec<Finding> {
         return Vec::new();
     }
     let VoterCounts { responding, quorum, total, .. } = voter_counts(status);
-    let (title, text) = if status.whole_cluster && responding < quorum {
+    // Without a leader, a member that responds has an error only while it waits to join.
+    let mut responded = status.members.iter().filter(|member| member.rtt_us.is_some());
+    let waiting = responded.find_map(|member| Some((&member.name, member.error.as_ref()?)));
+    let (title, text) = if let Some((name, reason)) = waiting {
+        ("No leader".to_owned(), format!("{name} is not a member yet: {reason}."))
+    } else if status.whole_cluster && responding < quorum {
         let text = format!(
             "A quorum requires {quorum}. Start the other members with their existing data \
              directories. Do not wipe a directory: a member that has lost its state is rejected."
@@ -229,6 +235,21 @@ fn member_unreachable(status: &StatusView) -> Vec<Finding> {
         fix: command(status, "member list"),
     };
     status.members.iter().filter(|member| member.is_unreachable()).map(finding).collect()
+}
+
+fn member_lagging(status: &StatusView) -> Vec<Finding> {
+    let finding = |member: &MemberRow| Finding {
+        node: member.name.clone(),
+        subject: String::new(),
+        title: format!("{} is not replicating the log", member.name),
+        text: format!(
+            "The member responds, but cannot be relied on for a quorum. Unless it is catching up \
+             after a restart, check its disk, and that the leader can reach it at {}.",
+            member.address
+        ),
+        fix: command(status, "member list"),
+    };
+    status.members.iter().filter(|member| member.is_lagging()).map(finding).collect()
 }
 
 fn group_finding(status: &StatusView, group: &GroupStatus, title: String, effect: &str) -> Finding {

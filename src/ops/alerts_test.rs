@@ -111,6 +111,7 @@ const CASES: &[Case] = &[
         |s| s.members[2].state = "unreachable".to_owned(),
         &["member_unreachable", "no_fault_tolerance"],
     ),
+    (|s| s.members[2].state = "lagging".to_owned(), &["member_lagging", "no_fault_tolerance"]),
     (
         |s| {
             s.gates.remove(0);

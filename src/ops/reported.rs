@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::node::{LedgerLease, ProcessInfo};
+use crate::node::{LedgerLease, MemberHealth, ProcessInfo};
 
 /// See [`crate::node::NodeReport`].
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -82,6 +82,7 @@ pub(super) struct ReportedCluster {
     pub leader_changes: u64,
     pub members: Vec<ReportedMember>,
     pub log: ReportedLog,
+    pub waiting_reason: Option<String>,
     pub net: Option<ReportedNet>,
 }
 
@@ -100,6 +101,7 @@ pub(super) struct ReportedMember {
     pub address: String,
     pub voter: bool,
     pub log_end: Option<u64>,
+    pub health: MemberHealth,
 }
 
 /// Network status within a [`ReportedCluster`].

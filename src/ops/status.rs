@@ -21,8 +21,8 @@ use crate::base::escape::escape;
 use crate::base::sync::lock;
 use crate::node::orchestrator::{RunScope, RunState};
 use crate::node::{
-    BusyLock, LedgerLease, LedgerOverview, LockMode, MemberReportResult, MigrationOverview, Node,
-    RouteOverview, ScheduleOverview,
+    BusyLock, LedgerLease, LedgerOverview, LockMode, MemberHealth, MemberReportResult,
+    MigrationOverview, Node, RouteOverview, ScheduleOverview,
 };
 
 /// Timeout for collecting member reports.
@@ -317,9 +317,18 @@ fn members(
             (Some(_), _) => vec![own_row("learner")],
         };
     }
+    let reported_health = |name: &str| match listed.iter().find(|member| member.name == name) {
+        _ if own.status.cluster.is_none() => MemberHealth::Healthy,
+        Some(member) if best.is_some_and(ReportedNode::is_leader) => member.health,
+        _ => MemberHealth::Unknown,
+    };
     for row in &mut rows {
+        let health = match (reports.contains_key(&row.name), responses) {
+            (false, None) => MemberHealth::Unknown,
+            (responds, _) => reported_health(&row.name).observed(responds),
+        };
+        health.as_str().clone_into(&mut row.state);
         let Some((report, rtt_us)) = reports.get(&row.name) else {
-            row.state = if responses.is_some() { "unreachable" } else { "unknown" }.to_owned();
             if responses.is_some() {
                 row.behind = None;
             }
@@ -329,7 +338,10 @@ fn members(
         };
         let status = &report.status;
         let net = status.cluster.as_ref().and_then(|cluster| cluster.net.as_ref());
-        row.state = "healthy".to_owned();
+        row.error = match health {
+            MemberHealth::Lagging => Some("it responds, but does not replicate the log".to_owned()),
+            _ => status.cluster.as_ref().and_then(|cluster| cluster.waiting_reason.clone()),
+        };
         row.rtt_us = *rtt_us;
         row.fsync_p99_us = report.fsync_p99_us;
         row.disk_full = report.disk_full;

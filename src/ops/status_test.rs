@@ -9,6 +9,7 @@ fn report(name: &str, role: &str, phase: &str) -> Value {
     let member = |name: &str, end: u64| {
         json!({"name": name, "address": format!("{name}:1"),
         "voter": true, "leader": name == "a",
+        "health": if role == "leader" { "healthy" } else { "unknown" },
         "log_end": if role == "leader" { Some(end) } else { None }})
     };
     json!({
@@ -86,13 +87,24 @@ fn gate_of_unreachable_member_is_unknown() {
     );
     let status = build_status(&[response("a", None), response("c", None)], &mut history);
     let states: Vec<&str> = status.members.iter().map(|m| m.state.as_str()).collect();
-    assert_eq!(states, ["unreachable", "healthy", "unreachable"]);
+    assert_eq!(states, ["unreachable", "unknown", "unreachable"]);
     assert_eq!(status.members[0].unreachable_ms, Some(0));
     assert_eq!(status.members[2].unreachable_ms, None, "c has never responded");
     assert_eq!((status.gates[0].node.as_str(), status.gates[0].phase.as_str()), ("a", "unknown"));
     assert_eq!(status.alerts[0].id, "no_quorum");
     let text = "1 of 3 members reachable; a quorum requires 2. Acknowledged data is safe.";
     assert_eq!(status.health.text, text);
+}
+
+#[test]
+fn member_that_responds_only_to_the_observer_is_lagging() {
+    let mut leader = report("a", "leader", "open");
+    leader["status"]["cluster"]["members"][2]["health"] = json!("unreachable");
+    let responses =
+        [response("a", Some(leader)), response("c", Some(report("c", "follower", "closed")))];
+    let status = build_status(&responses, &mut StatusHistory::default());
+    assert!(status.members[2].is_lagging());
+    assert_eq!((status.alerts[0].id, status.alerts[0].node.as_str()), ("member_lagging", "c"));
 }
 
 #[test]

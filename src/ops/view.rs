@@ -126,9 +126,10 @@ pub struct MemberRow {
     pub address: String,
     /// `leader`, `voter` or `learner`.
     pub role: String,
-    /// `healthy`, `unreachable`, or `unknown` if the member was not queried.
+    /// `healthy`, `lagging`, `unreachable`, or `unknown` if the member was not queried or there is
+    /// no leader to report on it. See [`crate::node::MemberHealth`].
     pub state: String,
-    /// Why the status query failed.
+    /// Why the member is not healthy, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// Round-trip time of the status query in microseconds, or 0 for the responding process.
@@ -172,9 +173,14 @@ pub struct MemberRow {
 }
 
 impl MemberRow {
-    /// Returns whether the member responded.
+    /// Returns whether the member responded and replicates the log.
     pub fn is_healthy(&self) -> bool {
         self.state == "healthy"
+    }
+
+    /// Returns whether the member responded, but does not replicate the log.
+    pub fn is_lagging(&self) -> bool {
+        self.state == "lagging"
     }
 
     /// Returns whether the member was queried and did not respond.
