@@ -78,7 +78,8 @@ def command(*arguments: str | bytes, **environment: str) -> subprocess.Completed
 def test_cli_passes_a_non_utf8_name_to_its_child(service, subcommand):
     options = ["--connect", service.address, *LONG_TIMEOUT]
     result = command(*subcommand, *options, NAME, "--", "printenv", "TENURE_LOCK_KEY", "TENURE_JOB")
-    assert (result.stdout, result.stderr) == (NAME + b"\n", b"")
+    # The name is escaped, because a variable cannot hold every name, such as one with a NUL byte.
+    assert (result.stdout, result.stderr) == (b"old\\xff\n", b"")
 
 
 def test_cli_lists_non_utf8_and_non_ascii_keys(service):
