@@ -8,13 +8,13 @@ use super::text::truncated;
 /// Messages are truncated to this many bytes.
 const MESSAGE_MAX: usize = 1024;
 
-/// The serialized status, token and message of an [`Error`]. `errno` is omitted because it is
-/// meaningless to the receiver.
+/// A serialized [`Error`]. `errno` is omitted because it is meaningless to the receiver.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct WireError {
     status: i32,
     token: u64,
     message: String,
+    retry_after_ms: u64,
 }
 
 impl From<&Error> for WireError {
@@ -23,6 +23,7 @@ impl From<&Error> for WireError {
             status: error.status() as i32,
             token: error.token(),
             message: truncated(error.message(), MESSAGE_MAX).to_owned(),
+            retry_after_ms: error.retry_after_ms(),
         }
     }
 }
@@ -40,7 +41,9 @@ impl From<WireError> for Error {
                     wire.status, wire.message
                 ),
             ),
-            Some(status) => Error::new(status, wire.message).with_token(wire.token),
+            Some(status) => Error::new(status, wire.message)
+                .with_token(wire.token)
+                .with_retry_after(wire.retry_after_ms),
         }
     }
 }
@@ -51,15 +54,16 @@ mod tests {
 
     #[test]
     fn error_round_trips() {
-        let error = Error::new(Status::Fenced, "é".repeat(2000)).with_token(77);
+        let error =
+            Error::new(Status::Fenced, "é".repeat(2000)).with_token(77).with_retry_after(250);
         let back = Error::from(WireError::from(&error));
-        assert_eq!((back.status(), back.token()), (Status::Fenced, 77));
+        assert_eq!((back.status(), back.token(), back.retry_after_ms()), (Status::Fenced, 77, 250));
         assert!(back.message().len() <= MESSAGE_MAX && error.message().starts_with(back.message()));
     }
 
     #[test]
     fn unknown_status_maps_to_unavailable() {
-        let newer = WireError { status: 299, token: 5, message: "m".into() };
+        let newer = WireError { status: 299, token: 5, message: "m".into(), retry_after_ms: 0 };
         let error = Error::from(newer);
         assert_eq!(
             (error.status(), error.token(), error.message()),
