@@ -626,12 +626,17 @@ impl Config {
         Ok(())
     }
 
-    /// Returns a copy with the values set in `overrides` applied on top. Used to override a node's
-    /// settings for one gate.
-    pub fn with_overrides(&self, overrides: &Config) -> Config {
+    /// Returns a copy of a node's settings with one gate's `overrides` applied on top.
+    ///
+    /// # Errors
+    /// [`Status::InvalidArgument`] if an override is not a `gate.*` setting.
+    pub fn with_gate_overrides(&self, overrides: &Config) -> Result<Config> {
+        if let Some(name) = overrides.values.keys().find(|name| !name.starts_with("gate.")) {
+            return Err(Error::invalid(name, "is not a gate setting; set it on the node"));
+        }
         let mut merged = self.clone();
         merged.values.extend(overrides.values.iter().map(|(k, v)| (*k, v.clone())));
-        merged
+        Ok(merged)
     }
 
     /// Returns the value of a [`SettingType::Number`] setting.

@@ -12,7 +12,7 @@ use crate::base::sync::lock;
 use crate::base::{Key, Result, SessionId};
 use crate::client::SessionEvent;
 use crate::ledger::routes::is_shard_host_lock;
-use crate::ledger::{ComponentOp, Event, IssuedLeaseOp, Op, Request};
+use crate::ledger::{ClaimOp, ComponentOp, Event, GateOp, IssuedLeaseOp, Op, Request};
 use crate::net::Connection;
 
 #[derive(Default)]
@@ -122,7 +122,7 @@ pub(super) fn stored_secret(connection: &Connection, secret: u128) -> u128 {
     u128::from_le_bytes(hashed)
 }
 
-/// Checks that a client's operation does not acquire a lock with a name reserved for the library.
+/// Checks that a client's operation does not use a name that is reserved for the library.
 ///
 /// # Errors
 /// [`crate::base::Status::InvalidArgument`], the same error that a host would get.
@@ -130,9 +130,11 @@ pub(super) fn check_names(op: &Op) -> Result<()> {
     let keys = match op {
         Op::Acquire { key, .. } => std::slice::from_ref(key),
         Op::AcquireAll { keys, .. } => keys,
-        Op::Component(ComponentOp::IssuedLeases(IssuedLeaseOp::Promote { lease_key, .. })) => {
-            std::slice::from_ref(lease_key)
-        }
+        Op::Component(
+            ComponentOp::IssuedLeases(IssuedLeaseOp::Promote { lease_key: key, .. })
+            | ComponentOp::Gates(GateOp::Campaign { lease_key: key, .. })
+            | ComponentOp::Claims(ClaimOp::Claim { job: key, .. }),
+        ) => std::slice::from_ref(key),
         _ => &[],
     };
     let reserved = keys.iter().find(|key| key.is_reserved() && !is_shard_host_lock(key));

@@ -716,12 +716,6 @@ unsafe fn gate_settings(opts: *const tenure_gate_opts) -> Result<Config> {
         reserved("opts", &[opts.reserved0.into()])?;
         let settings = array(opts.settings, opts.setting_count, "opts.settings")?;
         apply_settings(&mut config, settings)?;
-        for pair in settings {
-            let name = text(pair.name, "setting name", NAME_MAX)?;
-            if !name.starts_with("gate.") {
-                return Err(Error::invalid(name, "is not a gate setting; set it on the node"));
-            }
-        }
     }
     Ok(config)
 }

@@ -686,7 +686,7 @@ unsafe fn options_from_c(opts: *const tenure_orchestrator_opts) -> Result<Orches
             return Ok(OrchestratorOptions::default());
         };
         reserved("opts", &o.reserved.map(u64::from))?;
-        let converted = OrchestratorOptions {
+        Ok(OrchestratorOptions {
             labels: map_from_c(o.labels, o.label_count, "opts.labels")?,
             version: o.version,
             capacity: o.capacity,
@@ -695,9 +695,7 @@ unsafe fn options_from_c(opts: *const tenure_orchestrator_opts) -> Result<Orches
             lock_only: o.lock_only,
             wall_offset_ms: o.wall_offset_ms,
             ..OrchestratorOptions::default()
-        };
-        converted.check()?;
-        Ok(converted)
+        })
     }
 }
 

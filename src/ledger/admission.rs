@@ -7,7 +7,9 @@ use crate::base::codec::{self, EnvelopeKind};
 use crate::base::ids::NODE_ID_MAX;
 use crate::base::{Error, FeatureLevel, Key, Result, Status};
 
-use super::bounds::{ENTRY_MAX, KEYS_MAX, METADATA_MAX, OPERATION_MAX, check_bytes, check_count};
+use super::bounds::{
+    ENTRY_MAX, KEYS_MAX, METADATA_MAX, OPERATION_MAX, check_bytes, check_count, check_node_name,
+};
 use super::command::{LogEntry, Op, REVOKE_REASON_MAX, Request, Spec};
 
 /// Test-only metadata that makes an [`Op::Annotate`] require the latest feature level.
@@ -80,7 +82,7 @@ impl Request {
     pub fn check(&self) -> Result<()> {
         match &self.op {
             Op::OpenSession { name, .. } | Op::TakeOver { name, .. } => {
-                check_bytes("name", name, NODE_ID_MAX)
+                check_node_name("name", name)
             }
             Op::Acquire { spec: s, .. } => spec(s),
             Op::AcquireAll { keys: k, spec: s, .. } => keys(k).and_then(|()| spec(s)),

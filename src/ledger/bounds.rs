@@ -1,6 +1,7 @@
 //! Size limits for the fields of operations.
 
-use crate::base::{Error, Result};
+use crate::base::ids::NODE_ID_MAX;
+use crate::base::{Error, NodeId, Result};
 
 /// Maximum encoded size of one operation, in bytes.
 pub const OPERATION_MAX: usize = 1_000_000;
@@ -33,6 +34,12 @@ pub(super) fn check_bytes(
         }
         _ => Ok(()),
     }
+}
+
+/// Checks the name of a session, lease holder or gate. These have the syntax of a node ID.
+pub(super) fn check_node_name(field: &str, name: &str) -> Result<()> {
+    check_bytes(field, name, NODE_ID_MAX)?;
+    NodeId::from_argument(field, name).map(drop)
 }
 
 pub(super) fn check_count(field: &str, items: usize, max: usize) -> Result<()> {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use super::super::bounds::{check_bytes, limit_to_usize};
+use super::super::bounds::{check_bytes, check_node_name, limit_to_usize};
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::history::{HistoryEvent, HistoryKind};
 use super::super::parts::split;
@@ -312,7 +312,7 @@ impl Component for GateCampaigns {
 
     fn check(op: &GateOp) -> Result<()> {
         match op {
-            GateOp::Campaign { gate, .. } => check_bytes("gate", gate, NODE_ID_MAX),
+            GateOp::Campaign { gate, .. } => check_node_name("gate", gate),
             GateOp::Switchover { to, .. } => check_bytes("to", to, NODE_ID_MAX),
             GateOp::Accept { .. } | GateOp::Deregister { .. } => Ok(()),
             GateOp::Report { result: SwitchoverResult::HandedOver { to, .. }, .. } => {

@@ -11,7 +11,7 @@ use crate::base::ids::NODE_ID_MAX;
 use crate::base::mutant::mutant;
 use crate::base::{Key, Result, Token};
 
-use super::super::bounds::{check_bytes, limit_to_usize};
+use super::super::bounds::{check_node_name, limit_to_usize};
 use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::key_range::KeyRange;
@@ -137,7 +137,7 @@ impl Component for IssuedLeases {
 
     fn check(op: &IssuedLeaseOp) -> Result<()> {
         match op {
-            IssuedLeaseOp::Promote { holder, .. } => check_bytes("holder", holder, NODE_ID_MAX),
+            IssuedLeaseOp::Promote { holder, .. } => check_node_name("holder", holder),
             IssuedLeaseOp::Extend { .. } | IssuedLeaseOp::Acknowledge { .. } => Ok(()),
         }
     }

@@ -170,6 +170,9 @@ impl RouteChange<'_> {
             if !spec.ranges.is_empty() && !table.can_own_shards(existing) {
                 return Err(RouteRejection::WrongHost);
             }
+            if spec.ranges.iter().any(|range| range.last >= table.settings.shards) {
+                return Err(RouteRejection::NoShard);
+            }
             let number = existing.number;
             let free: Vec<ShardRange> =
                 table.parts(&spec.ranges).filter(|(_, owner)| *owner == 0).map(|p| p.0).collect();

@@ -61,7 +61,7 @@ impl Gate {
     ) -> Result<Gate> {
         let context = session.context.clone();
         NodeId::from_argument("gate", name)?;
-        let config = context.config.with_overrides(overrides);
+        let config = context.config.with_gate_overrides(overrides)?;
         let options = GateOptions::from_config(&config)?;
         let injected = (!context.clock.is_system()).then(|| context.clock.clone());
         let kernel_uses_tsc = injected.is_none() && kernel_clock_is_tsc();

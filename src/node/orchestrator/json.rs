@@ -36,13 +36,11 @@ impl OrchestratorOptions {
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`] for malformed JSON or an invalid field.
     pub fn from_json(text: &str) -> Result<OrchestratorOptions> {
-        let options: OrchestratorOptions = parse_options("options", text)?;
-        options.check()?;
-        Ok(options)
+        parse_options("options", text)
     }
 
     /// Checks that the durations are in range.
-    pub(crate) fn check(&self) -> Result<()> {
+    pub(super) fn check(&self) -> Result<()> {
         if self.ramp_up > Duration::from_millis(RAMP_UP_MAX_MS) {
             return Err(Error::invalid("ramp_up_ms", format_args!("exceeds {RAMP_UP_MAX_MS}")));
         }

@@ -255,7 +255,7 @@ impl Session {
     /// threads and the caller drives it with [`Orchestrator::step`].
     ///
     /// # Errors
-    /// - [`Status::InvalidArgument`] for invalid labels, or for `lock_only` with `manual`.
+    /// - [`Status::InvalidArgument`] for invalid options, or for `lock_only` with `manual`.
     /// - [`Status::Misuse`] if the node is backed by a host's lock service, or if this session
     ///   already has an open orchestrator.
     /// - [`Status::Io`] if a thread cannot be spawned.
@@ -263,6 +263,7 @@ impl Session {
     pub fn orchestrator(&self, options: OrchestratorOptions, manual: bool) -> Result<Orchestrator> {
         self.context.check()?;
         check_labels(&options.labels)?;
+        options.check()?;
         let orchestrator = if options.lock_only {
             self.open_lock_only(options, manual)
         } else {
