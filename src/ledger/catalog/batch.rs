@@ -176,6 +176,9 @@ impl<'a> BatchExecutor<'a> {
             }
         }
         let family = object.family();
+        if new_payload.is_some() {
+            self.check_first_definition(object)?;
+        }
         self.check_converged(family)?;
         if former_name.is_some() {
             self.effects.former_names.push((object.name.clone(), family));
@@ -234,14 +237,41 @@ impl<'a> BatchExecutor<'a> {
     }
 
     /// Rejects a name that was freed by a drop or rename that has not converged. Some host may
-    /// still use the name for the old object.
+    /// still use the name for the old object. The same holds for a name that this batch has freed.
     fn check_name_available(&self, name: &ObjectName) -> StepResult {
+        let is_freed = self.effects.former_names.iter().any(|(former, _)| former == name);
+        if is_freed && !self.hosts.is_empty() {
+            return Err(CatalogRejection::NameFreedInBatch);
+        }
         match self.unconverged.reserved_by(name) {
             Some(family) if !mutant!("change-without-wait") => {
                 Err(CatalogRejection::NameReserved { family })
             }
             _ => Ok(()),
         }
+    }
+
+    /// Rejects a second definition of an object in this batch. Transactions would skip the first
+    /// one, so concurrent transactions could be two stages apart. A family that this batch has
+    /// created is exempt, because no transaction uses it yet.
+    fn check_first_definition(&self, object: &CatalogObject) -> StepResult {
+        let (mut is_defined, mut is_new_family) = (false, false);
+        for effect in &self.effects.objects {
+            match effect {
+                CatalogEffect::Create(created) => {
+                    is_defined |= created.id == object.id;
+                    is_new_family |= created.id == object.family();
+                }
+                CatalogEffect::Alter { id, payload, .. } => {
+                    is_defined |= *id == object.id && payload.is_some();
+                }
+                CatalogEffect::Drop { .. } => {}
+            }
+        }
+        if is_defined && !is_new_family && !self.hosts.is_empty() {
+            return Err(CatalogRejection::DefinedTwiceInBatch);
+        }
+        Ok(())
     }
 
     fn check_converged(&self, family: u64) -> StepResult {

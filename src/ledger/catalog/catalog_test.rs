@@ -300,14 +300,32 @@ fn dropped_name_is_reserved_until_converged() {
     c.commit(&[rename("collection", "a", "b")]).unwrap();
     assert_eq!(c.commit(&[old]), Err(CatalogRejection::NameReserved { family: 2 }));
     c.report("h", 4, &[]);
-    // A batch may drop a name and reuse it. A later batch must wait for that change to converge.
-    let replace = [drop_step("collection", "b"), create("collection", "b", b"new")];
-    assert_eq!(c.commit(&replace), Ok(5));
-    c.report("h", 5, &[(2, 2)]);
-    let retry = c.commit(&replace);
-    assert_eq!(retry, Err(CatalogRejection::NameReserved { family: 2 }));
-    c.report("h", 5, &[]);
-    assert_eq!(c.commit(&replace), Ok(6));
+}
+
+#[test]
+fn rules_between_batches_also_apply_within_one() {
+    use CatalogRejection::{DefinedTwiceInBatch, NameFreedInBatch};
+    let name = ObjectName::new("t", "a");
+    let cascade = CatalogStep::Drop { name, cascade: true, if_exists: false };
+    let cases = [
+        ([drop_step("t", "b"), create("t", "b", b"")], NameFreedInBatch),
+        ([drop_step("t", "b"), rename("t", "a", "b")], NameFreedInBatch),
+        ([rename("t", "a", "c"), create("t", "a", b"")], NameFreedInBatch),
+        ([rename("t", "a", "c"), rename("t", "b", "a")], NameFreedInBatch),
+        ([drop_step("i", "child"), create_on("i", "child", "b")], NameFreedInBatch),
+        ([cascade, create_on("i", "child", "b")], NameFreedInBatch),
+        ([alter("i", "child", b"1"), alter("i", "child", b"2")], DefinedTwiceInBatch),
+        ([create_on("i", "new", "b"), alter("i", "new", b"2")], DefinedTwiceInBatch),
+    ];
+    let objects = [create("t", "a", b""), create("t", "b", b""), create_on("i", "child", "a")];
+    for (steps, rejection) in cases {
+        let mut c = CatalogLedger::new();
+        c.commit(&objects).unwrap();
+        c.start("h", &["t", "i"]);
+        assert_eq!(c.commit(&steps), Err(rejection), "{steps:?}");
+        c.expire_sessions_except(&[]);
+        assert_eq!(c.commit(&steps), Ok(2), "without hosts, no transaction is affected");
+    }
 }
 
 #[test]
@@ -348,6 +366,8 @@ fn schedule_steps_are_atomic_with_their_batch() {
     );
     assert_eq!(cron(&c), None);
     assert_eq!(c.commit(&[alter(None)]), Err(CatalogRejection::NotFound));
+    let rejected = c.commit(&[create_backup(false), alter(Some(0))]);
+    assert_eq!(rejected, Err(CatalogRejection::VersionMismatch { version: 0 }));
 }
 
 #[test]

@@ -34,6 +34,8 @@
 //! - A family changes only after its previous change has converged, so live hosts use at most two
 //!   consecutive versions of it.
 //! - A name freed by a drop or rename stays reserved until that change has converged.
+//! - Both rules also apply within a batch. While any host is live, a batch cannot reuse a name that
+//!   it has freed, or set two payloads for one object of an existing family.
 //! - Every live host supports the kind of every object.
 //! - Versions only increase, even across a forced recovery.
 

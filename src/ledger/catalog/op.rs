@@ -247,6 +247,10 @@ pub enum CatalogRejection {
         /// Maximum number of effects of a batch.
         max: u64,
     },
+    /// An earlier step of the batch freed the name, and a host may still be using it.
+    NameFreedInBatch,
+    /// An earlier step of the batch set the object's payload, and a host may be using its family.
+    DefinedTwiceInBatch,
 }
 
 /// Result of a catalog operation.

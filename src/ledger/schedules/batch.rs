@@ -62,10 +62,12 @@ impl<'a> ScheduleValidator<'a> {
             (None, true) => return Err(ScheduleRejection::NotFound),
             _ => {}
         }
-        // A schedule changed earlier in this batch has no known revision yet.
+        // A schedule that this batch has already written has no known revision yet. Revision 0
+        // means that the schedule does not exist, so it must not match either.
         let revision =
             existing.filter(|_| !self.changed.contains_key(id)).map_or(0, |e| e.revision);
-        if expected.is_some_and(|expected| expected != revision) {
+        let is_known = revision != 0 || before.is_none();
+        if expected.is_some_and(|expected| !is_known || expected != revision) {
             return Err(ScheduleRejection::Changed { revision });
         }
         let (old, new) = (before.unwrap_or(0), after.unwrap_or(0));

@@ -143,7 +143,8 @@ impl CatalogChange {
     /// - [`Status::Exists`], [`Status::NotFound`], [`Status::InvalidArgument`], [`Status::Limit`]
     ///   or [`Status::Forbidden`].
     /// - [`Status::Conflict`]: an object is not at the expected version.
-    /// - [`Status::Unsafe`]: an object to drop has children.
+    /// - [`Status::Unsafe`]: an object to drop has children, or the change reuses a name that it
+    ///   frees or sets two definitions for one object.
     /// - [`Status::NotConverged`]: an earlier change has not converged. Names the lagging nodes.
     /// - [`Status::Unsupported`]: a host does not support a kind. Names that node.
     /// - An error from [`super::SchemaHost::check_batch`].

@@ -291,6 +291,20 @@ pub(super) fn rejection_error(
                 format!("{name}: {hosts} may still be using a previous object with this name");
             error(Status::NotConverged, message)
         }
+        CatalogRejection::NameFreedInBatch => {
+            let message = format!(
+                "cannot use the name of {name}: an earlier step frees it, and transactions may \
+                 still be using the previous object; commit that step as a separate change first"
+            );
+            error(Status::Unsafe, message)
+        }
+        CatalogRejection::DefinedTwiceInBatch => {
+            let message = format!(
+                "cannot alter {name}: an earlier step sets its definition, which transactions \
+                 would skip; commit that step as a separate change first"
+            );
+            error(Status::Unsafe, message)
+        }
         CatalogRejection::VersionMismatch { version } => {
             let message =
                 format!("cannot change {name}: it is now at version {version}; read it again");
