@@ -172,7 +172,7 @@ pub struct QueueBounds {
 impl QueueBounds {
     /// Returns the limits for `op`. Operations that renew or release sessions and grants get 25%
     /// headroom, so that one client's backlog cannot cost other clients their locks.
-    fn for_op(self, op: &Op) -> QueueBounds {
+    pub fn for_op(self, op: &Op) -> QueueBounds {
         match op {
             Op::RenewSession
             | Op::CloseSession

@@ -9,16 +9,67 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
+use tokio::sync::Semaphore;
+
 use crate::base::sync::lock;
-use crate::base::{Error, Result, Status};
-use crate::ledger::{AclTable, Demand, Ledger, Op, Outcome, Request};
+use crate::base::{Error, Key, Result};
+use crate::consensus::QueueBounds;
+use crate::ledger::{
+    AclTable, Caller, ClientOp, Demand, Ledger, Op, Outcome, Rejection, Request, check_quota_of,
+    quota_of,
+};
 use crate::net::{Connection, ConnectionRejection, ConnectionRejectionReason, Party};
 
+/// Maximum number of concurrent client RPCs. Each occupies one of the runtime's blocking threads,
+/// which RPCs from other members also need.
+pub(super) const CALLS_MAX: usize = 128;
+
+/// What one client is using on this member.
 #[derive(Debug, Default)]
 struct ClientLoad {
     connections: usize,
-    /// Demand of admitted requests that have not been applied yet.
+    /// Number of admitted requests that have not been applied yet.
+    requests: u64,
+    /// Encoded size of those requests.
+    bytes: u64,
+    /// Demand of those requests.
     pending: Demand,
+    /// For each lock, how many of those requests may join its wait queue.
+    waiters: HashMap<Key, u64>,
+    /// The client's slots for concurrent RPCs, with the quota that sized them.
+    calls: Option<(u32, Arc<Semaphore>)>,
+}
+
+impl ClientLoad {
+    fn add(&mut self, cost: &RequestCost) {
+        self.requests += 1;
+        self.bytes += cost.bytes;
+        self.pending += cost.demand;
+        for key in &cost.queues {
+            *self.waiters.entry(key.clone()).or_default() += 1;
+        }
+    }
+
+    fn subtract(&mut self, cost: &RequestCost) {
+        self.requests -= 1;
+        self.bytes -= cost.bytes;
+        self.pending -= cost.demand;
+        for key in &cost.queues {
+            match self.waiters.get_mut(key) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => _ = self.waiters.remove(key),
+            }
+        }
+    }
+
+    /// Checks that one more request fits within the client's quota of the proposal queue.
+    fn check_backlog(&self, client: (&str, u32), op: &Op, bytes: u64) -> Result<()> {
+        let bounds = QueueBounds::default().for_op(op);
+        check_quota_of(("requests in flight", bounds.ops as u64), client, self.requests, 1)?;
+        // A single request is always admitted, even if it is larger than a small quota.
+        let bytes = if self.requests == 0 { 0 } else { bytes };
+        check_quota_of(("bytes in flight", bounds.bytes as u64), client, self.bytes, bytes)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -27,6 +78,17 @@ struct ClientLoads {
     pending: Demand,
     /// Keyed by the name in the client's certificate.
     by_client: HashMap<String, ClientLoad>,
+}
+
+impl ClientLoads {
+    /// Lowers a client's load, and removes the client once it is idle.
+    fn release(&mut self, client: &str, release: impl FnOnce(&mut ClientLoad)) {
+        let Some(load) = self.by_client.get_mut(client) else { return };
+        release(load);
+        if load.connections == 0 && load.requests == 0 {
+            self.by_client.remove(client);
+        }
+    }
 }
 
 /// Enforces permissions and quotas on one member.
@@ -39,38 +101,95 @@ pub(super) struct ClientAccess {
     loads: Arc<Mutex<ClientLoads>>,
 }
 
-/// Quota reservation of an admitted request. Released on drop.
-struct AdmittedDemand {
-    loads: Arc<Mutex<ClientLoads>>,
-    client: Option<String>,
+/// What a request counts against quotas until it is applied.
+struct RequestCost {
+    bytes: u64,
     demand: Demand,
+    /// The locks whose wait queues the request may join.
+    queues: Vec<Key>,
 }
 
-impl Drop for AdmittedDemand {
+impl RequestCost {
+    fn of(ledger: &Ledger, request: &Request) -> RequestCost {
+        let (bytes, demand) = (request.encoded_len() as u64, Demand::of(request));
+        // A retry of an applied request consumes no additional quota.
+        if demand.is_none() || ledger.is_retry(request) {
+            return RequestCost { bytes, demand: Demand::default(), queues: Vec::new() };
+        }
+        let queues = match &request.op {
+            Op::Acquire { key, wait_ms: Some(1..), .. } => vec![key.clone()],
+            Op::AcquireAll { keys, wait_ms: Some(1..), .. } => keys.clone(),
+            _ => Vec::new(),
+        };
+        RequestCost { bytes, demand, queues }
+    }
+}
+
+/// Quota reservation of an admitted request. Released on drop.
+struct Reservation {
+    loads: Arc<Mutex<ClientLoads>>,
+    client: Option<String>,
+    cost: RequestCost,
+}
+
+impl Drop for Reservation {
     fn drop(&mut self) {
         let mut loads = lock(&self.loads);
-        loads.pending -= self.demand;
-        let Some(client) = &self.client else { return };
-        if let Some(load) = loads.by_client.get_mut(client) {
-            load.pending -= self.demand;
-            if load.connections == 0 && load.pending.is_none() {
-                loads.by_client.remove(client);
-            }
+        loads.pending -= self.cost.demand;
+        if let Some(client) = &self.client {
+            loads.release(client, |load| load.subtract(&self.cost));
         }
     }
 }
 
 /// Must be kept alive until the request is applied or fails, because it holds the reservation.
 pub(super) struct AdmittedRequest {
-    _demand: Option<AdmittedDemand>,
+    _reservation: Option<Reservation>,
+    /// The limits that the ledger enforces when it applies the request.
+    caller: Option<Caller>,
     /// Whether the client lacks permission to see the holder of the requested lock.
     hides_holder: bool,
 }
 
 impl AdmittedRequest {
-    /// Redacts the parts of an outcome that the client may not see.
-    pub fn redact(&self, outcome: Outcome) -> Outcome {
-        if self.hides_holder { outcome.without_holder() } else { outcome }
+    /// Returns the request to propose on the client's behalf.
+    pub fn proposal(&self, request: Request) -> Request {
+        let op = match (request.op, &self.caller) {
+            (Op::Component(op), Some(caller)) => {
+                Op::Client(Box::new(ClientOp { caller: caller.clone(), op }))
+            }
+            (op, _) => op,
+        };
+        Request { op, ..request }
+    }
+
+    /// Converts an outcome to the client's result, without the parts that the client may not see.
+    ///
+    /// # Errors
+    /// [`crate::base::Status::Limit`] if the ledger found the client over its quota.
+    pub fn result(&self, outcome: Outcome) -> Result<Outcome> {
+        match (outcome, &self.caller) {
+            (Outcome::Rejected(Rejection::Quota { resource, used }), Some(caller)) => {
+                Err(caller.quota_error(resource, used))
+            }
+            _ if self.hides_holder => Ok(outcome.without_holder()),
+            _ => Ok(outcome),
+        }
+    }
+}
+
+/// Why a request was not admitted.
+#[derive(Debug)]
+pub(super) enum Denial {
+    /// A quota is exhausted according to the local replica, which may be stale.
+    OverQuota(Error),
+    /// Any other reason.
+    Rejected(Error),
+}
+
+impl From<Denial> for Error {
+    fn from((Denial::OverQuota(error) | Denial::Rejected(error)): Denial) -> Error {
+        error
     }
 }
 
@@ -106,42 +225,61 @@ impl ClientAccess {
     /// `client_sessions::hash_secrets`.
     ///
     /// # Errors
-    /// [`Status::Forbidden`] if a permission is missing, [`Status::Limit`] if a quota is exceeded,
-    /// and [`Status::InvalidArgument`] if the session name differs from the certificate name.
+    /// A denial if a permission is missing, a quota is exceeded, or the session name differs from
+    /// the certificate name.
     pub fn admit(
         &self,
         ledger: &Ledger,
         client: Option<&str>,
         request: &Request,
-    ) -> Result<AdmittedRequest> {
+    ) -> std::result::Result<AdmittedRequest, Denial> {
         let acl = self.effective_acl(ledger);
-        acl.check_request(client, request)?;
-        if let (Some(client), Op::OpenSession { name, .. } | Op::TakeOver { name, .. }) =
-            (client, &request.op)
-            && name != client
-        {
-            // Usage is accounted by session name, so another name would bypass the quota.
-            let reason = format_args!(
-                "{name:?} does not match the client certificate, which is for {client}"
-            );
-            return Err(Error::invalid("name", reason));
-        }
-        let hides_holder = acl.hides_holder(client, &request.op);
-        let demand = Demand::of(request);
-        // A retry of an applied request consumes no additional quota.
-        if demand.is_none() || ledger.is_retry(request) {
-            return Ok(AdmittedRequest { _demand: None, hides_holder });
-        }
+        acl.check_request(client, request).map_err(Denial::Rejected)?;
+        check_session_name(client, &request.op).map_err(Denial::Rejected)?;
+        let is_free = client.is_none() && Demand::of(request).is_none();
+        let reservation = (!is_free).then(|| self.reserve(ledger, &acl, client, request));
+        Ok(AdmittedRequest {
+            _reservation: reservation.transpose()?,
+            caller: acl.caller(client, &request.op),
+            hides_holder: acl.hides_holder(client, &request.op),
+        })
+    }
+
+    fn reserve(
+        &self,
+        ledger: &Ledger,
+        acl: &AclTable,
+        client: Option<&str>,
+        request: &Request,
+    ) -> std::result::Result<Reservation, Denial> {
+        let (cost, idle) = (RequestCost::of(ledger, request), ClientLoad::default());
         let mut loads = lock(&self.loads);
-        let own = client.and_then(|name| loads.by_client.get(name)).map(|load| load.pending);
-        acl.check_quota(ledger, client, (loads.pending, own.unwrap_or_default()), demand)?;
-        loads.pending += demand;
-        if let Some(client) = client {
-            loads.by_client.entry(client.to_owned()).or_default().pending += demand;
+        let own = client.and_then(|name| loads.by_client.get(name)).unwrap_or(&idle);
+        if !cost.demand.is_none() {
+            acl.check_quota(ledger, client, (loads.pending, own.pending), cost.demand)
+                .map_err(Denial::OverQuota)?;
         }
-        let (loads, client) = (self.loads.clone(), client.map(str::to_owned));
-        let demand = Some(AdmittedDemand { loads, client, demand });
-        Ok(AdmittedRequest { _demand: demand, hides_holder })
+        if let Some(client) = client {
+            own.check_backlog((client, acl.quota(client)), &request.op, cost.bytes)
+                .map_err(Denial::Rejected)?;
+            for key in &cost.queues {
+                let pending = own.waiters.get(key).copied().unwrap_or(0);
+                acl.check_wait_quota(ledger, client, key, pending).map_err(Denial::OverQuota)?;
+            }
+            loads.by_client.entry(client.to_owned()).or_default().add(&cost);
+        }
+        loads.pending += cost.demand;
+        Ok(Reservation { loads: self.loads.clone(), client: client.map(str::to_owned), cost })
+    }
+
+    /// Returns a connected client's quota of the [`CALLS_MAX`] slots for concurrent RPCs.
+    pub fn call_slots(&self, acl: &AclTable, client: &str) -> Option<Arc<Semaphore>> {
+        let (mut loads, percent) = (lock(&self.loads), acl.quota(client));
+        let calls = &mut loads.by_client.get_mut(client)?.calls;
+        calls.take_if(|(sized_for, _)| *sized_for != percent);
+        let count = quota_of(CALLS_MAX as u64, percent) as usize;
+        let (_, slots) = calls.get_or_insert_with(|| (percent, Arc::new(Semaphore::new(count))));
+        Some(slots.clone())
     }
 
     /// Checks that a client may open another connection.
@@ -153,9 +291,9 @@ impl ClientAccess {
         acl: &AclTable,
         client: &str,
     ) -> std::result::Result<(), ConnectionRejection> {
-        let quota = (self.connections_max.saturating_mul(acl.quota(client) as usize) / 100).max(1);
+        let quota = quota_of(self.connections_max as u64, acl.quota(client));
         let open = lock(&self.loads).by_client.get(client).map_or(0, |load| load.connections);
-        if open < quota {
+        if (open as u64) < quota {
             return Ok(());
         }
         Err(ConnectionRejection::new(
@@ -174,27 +312,29 @@ impl ClientAccess {
     /// Returns a closed connection to its client's quota.
     pub fn closed(&self, connection: &Connection) {
         let Some(client) = certified_name(connection) else { return };
-        let mut loads = lock(&self.loads);
-        if let Some(load) = loads.by_client.get_mut(client) {
-            load.connections = load.connections.saturating_sub(1);
-            if load.connections == 0 && load.pending.is_none() {
-                loads.by_client.remove(client);
-            }
-        }
+        let close = |load: &mut ClientLoad| load.connections = load.connections.saturating_sub(1);
+        lock(&self.loads).release(client, close);
     }
 }
 
-/// Returns whether an error means that a client's quota, or the capacity available to all clients,
-/// is exhausted.
-pub(super) fn is_over_quota(error: &Error) -> bool {
-    error.status() == Status::Limit
+/// Checks that a new session has the name in the client's certificate. Usage is accounted by
+/// session name, so another name would bypass the quota.
+fn check_session_name(client: Option<&str>, op: &Op) -> Result<()> {
+    if let (Some(client), Op::OpenSession { name, .. } | Op::TakeOver { name, .. }) = (client, op)
+        && name != client
+    {
+        let reason =
+            format_args!("{name:?} does not match the client certificate, which is for {client}");
+        return Err(Error::invalid("name", reason));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
 mod tests {
     use super::*;
-    use crate::base::{Key, SessionId};
+    use crate::base::SessionId;
     use crate::ledger::{AclOp, ComponentOp, LogEntry, LogId, Params, Permission, Spec, Stamp};
 
     fn apply(ledger: &mut Ledger, request: Request) -> Outcome {
@@ -239,13 +379,42 @@ mod tests {
 
         // Two locks are 10 % of 20.
         let pending = [admit(&ledger, 1).unwrap(), admit(&ledger, 2).unwrap()];
-        assert!(admit(&ledger, 3).is_err_and(|e| is_over_quota(&e)), "two are pending");
+        assert!(matches!(admit(&ledger, 3), Err(Denial::OverQuota(_))), "two are pending");
         drop(pending);
         drop(admit(&ledger, 3).unwrap());
 
         apply(&mut ledger, acquire(1));
         apply(&mut ledger, acquire(2));
-        assert!(admit(&ledger, 3).is_err_and(|e| is_over_quota(&e)));
+        assert!(matches!(admit(&ledger, 3), Err(Denial::OverQuota(_))));
         admit(&ledger, 2).unwrap();
+    }
+
+    #[test]
+    fn pipelined_requests_count_against_the_queue_quotas() {
+        let access = ClientAccess::new(Arc::default(), 100);
+        let ledger = Ledger::new(Params::default());
+        let key = Key::new(b"k").unwrap();
+        let wait =
+            Op::Acquire { key: key.clone(), spec: Spec::default(), wait_ms: Some(9), req: 1 };
+        let annotate = Op::Annotate { key, token: crate::base::Token(1), metadata: vec![0; 1_017] };
+        // The annotation takes about 1 KiB, so it exhausts the quota of bytes first.
+        for (op, quota) in [(wait, 102), (Op::Tick, 6_553), (annotate, 3_276)] {
+            let request = Request { session: SessionId(1), seq: 0, op };
+            let admit = |client| access.admit(&ledger, Some(client), &request).ok();
+            let admitted: Vec<_> = std::iter::from_fn(|| admit("web")).take(10_000).collect();
+            assert!(admitted.len().abs_diff(quota) <= quota / 100, "{}", admitted.len());
+            assert!(admit("other").is_some());
+        }
+        assert!(lock(&access.loads).by_client.is_empty(), "all reservations were released");
+    }
+
+    #[test]
+    fn client_has_its_quota_of_the_rpc_slots() {
+        let access = ClientAccess::new(Arc::default(), 100);
+        lock(&access.loads).by_client.entry("web".into()).or_default().connections = 1;
+        let slots = |acl| access.call_slots(&AclTable::parse(acl).unwrap(), "web").unwrap();
+        let _in_use = slots("").try_acquire_owned().unwrap();
+        assert_eq!(slots("").available_permits(), 11);
+        assert_eq!(slots("web quota 50%").available_permits(), 64);
     }
 }

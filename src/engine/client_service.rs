@@ -26,7 +26,7 @@ use bytes::Bytes;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinError;
 
-use super::client_access::{AdmittedRequest, ClientAccess, certified_name, is_over_quota};
+use super::client_access::{AdmittedRequest, CALLS_MAX, ClientAccess, Denial, certified_name};
 use super::client_scheduler::ReadScheduler;
 use super::client_sessions::{ClientSessions, check_names, hash_secrets, stored_secret};
 use super::client_snapshots::ClientSnapshots;
@@ -47,10 +47,6 @@ use crate::ledger::{
 };
 use crate::net::AdminCommand;
 use crate::net::{self, Connection, ConnectionHandler, ConnectionRejection, Party, ResponseFuture};
-
-/// Maximum number of concurrent client RPCs. Each occupies one of the runtime's blocking threads,
-/// which RPCs from other members also need.
-const CALLS_MAX: usize = 128;
 
 pub(super) struct ClientService {
     access: ClientAccess,
@@ -129,6 +125,15 @@ impl ClientService {
 
     /// Sends each event to the connection that owns its session.
     pub fn send_events(&self, events: &[Event]) {
+        // Watches receive their changes after this call, so they see none that the ACL now hides.
+        if events.iter().any(|event| matches!(event, Event::Changed(_)))
+            && let Some((member, _)) = self.member.get()
+            && let Ok(acl) = member.read_local(Ledger::acl)
+            && self.watches.is_new_acl(acl)
+            && let Ok((_, acl)) = self.member_and_acl()
+        {
+            self.watches.cancel_forbidden(&acl);
+        }
         for (connection, batch) in self.sessions.route_events(events) {
             for part in client::event_batches(&batch) {
                 let sent = client::encode_events(part)
@@ -292,7 +297,7 @@ impl ClientService {
             Err(error) => return reject(error),
         };
         // Submit before creating the future, so that requests execute in arrival order.
-        let submit = |((request, may_run), admitted): ((Request, bool), Result<_>)| {
+        let submit = |((request, may_run), admitted): ((Request, bool), _)| {
             if !may_run {
                 return ClientOperation::NotOwned(request.session);
             }
@@ -303,8 +308,8 @@ impl ClientService {
                 Ok(admitted) => {
                     ClientOperation::Submitted(submit(&member, request, timeout, admitted))
                 }
-                Err(error) if is_over_quota(&error) => ClientOperation::OverQuota(request),
-                Err(error) => ClientOperation::Rejected(error),
+                Err(Denial::OverQuota(_)) => ClientOperation::OverQuota(request),
+                Err(Denial::Rejected(error)) => ClientOperation::Rejected(error),
             }
         };
         let running: Vec<ClientOperation> =
@@ -401,12 +406,16 @@ impl ClientService {
             ClientQuery::Call(payload) => {
                 let _admitted = self.scheduler.admit_read(&from).await?;
                 from.responses_sent().await?;
-                let permit = self.calls.clone().acquire_owned().await;
                 let (sink, (_, acl)) = (self.sink.clone(), self.member_and_acl()?);
+                let own_permit = match client.and_then(|name| self.access.call_slots(&acl, name)) {
+                    Some(slots) => slots.acquire_owned().await.ok(),
+                    None => None,
+                };
+                let permits = (own_permit, self.calls.clone().acquire_owned().await);
                 let origin = CallOrigin::Client { name: client.map(str::to_owned), acl };
                 let response = tokio::task::spawn_blocking(move || {
                     // The handler keeps running if the client cancels its request.
-                    let _permit = permit;
+                    let _permits = permits;
                     sink.handle_call(&origin, &payload)
                 });
                 let failed = |e: JoinError| Error::new(Status::Unavailable, e.to_string());
@@ -435,15 +444,16 @@ impl ClientService {
         query: &Query,
     ) -> Result<QueryResult> {
         query.check_page_size()?;
-        // A client may always inspect its own sessions. A terminated session holds nothing, so
-        // querying it reveals nothing.
-        let is_own = |session| {
-            self.sessions.owns_all(from, &[session])
-                || ledger.authenticate(session, None) == SessionAuth::Terminated
-        };
+        // A client may always inspect its own sessions. Once a session has terminated, its owner is
+        // unknown, and anyone who knows a key and token may check that grant. Listing the grants is
+        // different: it would reveal the keys that await cleanup.
+        let is_own = |session| self.sessions.owns_all(from, &[session]);
+        let has_ended = |session| ledger.authenticate(session, None) == SessionAuth::Terminated;
         let is_about_own_sessions = match query {
             Query::Held { session, .. } => is_own(*session),
-            Query::Grants(grants) => grants.iter().all(|grant| is_own(grant.session)),
+            Query::Grants(grants) => {
+                grants.iter().all(|g| is_own(g.session) || has_ended(g.session))
+            }
             _ => false,
         };
         if is_about_own_sessions {
@@ -513,8 +523,9 @@ fn submit(
     admitted: AdmittedRequest,
 ) -> oneshot::Receiver<Result<Outcome>> {
     let (sender, receiver) = oneshot::channel();
+    let request = admitted.proposal(request);
     let done = move |result: Result<Outcome>| {
-        drop(sender.send(result.map(|outcome| admitted.redact(outcome))));
+        drop(sender.send(result.and_then(|outcome| admitted.result(outcome))));
     };
     // A release may be acknowledged before it commits. The client later verifies that the lock was
     // freed.

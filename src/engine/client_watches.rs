@@ -6,12 +6,13 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 
+use super::client_access::certified_name;
 use super::watch::{KeyWatch, KeyWatches};
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
 use crate::client::{self, EVENTS, SessionEvent};
 use crate::consensus::ConsensusHandle;
-use crate::ledger::{HolderChange, KeyPattern};
+use crate::ledger::{AclTable, HolderChange, KeyPattern};
 use crate::net::Connection;
 
 /// Maximum number of watched patterns per connection.
@@ -94,6 +95,8 @@ impl ClientWatch {
 #[derive(Default)]
 pub(super) struct ClientWatches {
     by_connection: Mutex<HashMap<u64, HashMap<KeyPattern, Arc<ClientWatch>>>>,
+    /// The cluster's ACL when the watches were last checked against it.
+    checked_acl: Mutex<Arc<AclTable>>,
 }
 
 impl ClientWatches {
@@ -157,6 +160,27 @@ impl ClientWatches {
             .and_then(|patterns| patterns.remove(pattern));
         if let Some(client_watch) = client_watch {
             *lock(&client_watch.cancelled) = true;
+        }
+    }
+
+    /// Records the cluster's current ACL, and returns whether it has been replaced since the last
+    /// call.
+    pub fn is_new_acl(&self, acl: Arc<AclTable>) -> bool {
+        let mut checked = lock(&self.checked_acl);
+        let previous = std::mem::replace(&mut *checked, acl);
+        !Arc::ptr_eq(&previous, &checked)
+    }
+
+    /// Cancels the watches that `acl` forbids, and closes their connections. Each client then
+    /// reconnects and restarts its watches, which reports the missing permission.
+    pub fn cancel_forbidden(&self, acl: &AclTable) {
+        let all: Vec<_> =
+            lock(&self.by_connection).values().flat_map(HashMap::values).cloned().collect();
+        for watch in all {
+            if let Err(error) = acl.check_watch(certified_name(&watch.connection), &watch.pattern) {
+                self.cancel(&watch.connection, &watch.pattern);
+                watch.connection.close(Error::new(Status::Unavailable, error.message().to_owned()));
+            }
         }
     }
 

@@ -39,6 +39,7 @@ impl Request {
                 | Op::Cancel { .. }
                 | Op::Tick => true,
                 Op::Component(op) => op.is_idempotent(),
+                Op::Client(client) => client.op.is_idempotent(),
                 _ => false,
             }
     }
@@ -51,6 +52,7 @@ impl Op {
         match self {
             Op::OpenSession { .. } | Op::Acquire { .. } | Op::AcquireAll { .. } => true,
             Op::Component(op) => op.grows_state(),
+            Op::Client(client) => client.op.grows_state(),
             _ => false,
         }
     }
@@ -64,6 +66,7 @@ impl Op {
                 FeatureLevel::CURRENT
             }
             Op::Component(op) => op.feature_level(),
+            Op::Client(client) => client.op.feature_level(),
             _ => FeatureLevel::FIRST,
         }
     }
@@ -91,6 +94,10 @@ impl Request {
             Op::Annotate { metadata, .. } => check_bytes("metadata", metadata, METADATA_MAX),
             Op::HandOver { to, .. } => check_bytes("to", to, NODE_ID_MAX),
             Op::Component(op) => op.check(),
+            Op::Client(client) => {
+                client.caller.name.iter().try_for_each(|name| check_node_name("client", name))?;
+                client.op.check()
+            }
             // `Key::new` already limits the key length.
             Op::Release { .. }
             | Op::Renew { .. }

@@ -7,6 +7,7 @@
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Key, SessionId, Token};
 
+use super::acl::ClientOp;
 use super::clock::Stamp;
 use super::components::ComponentOp;
 
@@ -237,4 +238,7 @@ pub enum Op {
     /// A component operation. The component decides whether a session is required, except that a
     /// request with a sequence number always requires one.
     Component(ComponentOp),
+    /// Like `Component`, but subject to a client's permissions and quota. The member that admits a
+    /// client's operation converts it to this form.
+    Client(Box<ClientOp>),
 }

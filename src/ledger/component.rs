@@ -9,7 +9,7 @@ use std::sync::Mutex;
 
 use crate::base::{FeatureLevel, Key, Result, SessionId, Token};
 
-use super::acl::ClientUsage;
+use super::acl::{Acl, Caller, ClientUsage};
 use super::history::HistoryEvent;
 use super::issued_leases::RequiredLock;
 use super::params::Params;
@@ -207,6 +207,9 @@ pub trait LedgerAccess {
     /// Returns the orchestrator state, which a catalog batch can modify. Lock order: the catalog
     /// first, then this mutex.
     fn schedules(&self) -> &Mutex<OrchestratorState>;
+
+    /// Returns the component that tracks quota usage. Lock order: this mutex last.
+    fn acl(&self) -> &Mutex<Acl>;
 }
 
 /// A component's view of the ledger while it executes a query.
@@ -224,6 +227,8 @@ pub struct ComponentContext<'a> {
     pub(super) session: SessionId,
     /// The requesting session and its name; `None` if there is no session or it has terminated.
     pub(super) requester: Option<(SessionId, String)>,
+    /// The client that sent the operation; `None` if no permissions or quotas apply.
+    pub(super) caller: Option<&'a Caller>,
     /// Whether the session holds [`Component::required_lock`]. The error contains the token of the
     /// lock's first holder, or 0 if the lock is free.
     pub(super) lock_check: std::result::Result<(), Token>,

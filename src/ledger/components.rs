@@ -20,7 +20,7 @@ use super::component::{Component, QueryContext};
 use super::gates::GateCampaigns;
 use super::gossip::GossipRegistry;
 use super::history::History;
-use super::issued_leases::IssuedLeases;
+use super::issued_leases::{IssuedLeases, RequiredLock};
 use super::rejection::Rejection;
 use super::routes::Routes;
 use super::schedules::OrchestratorState;
@@ -136,6 +136,13 @@ macro_rules! components {
             pub(super) fn is_idempotent(&self) -> bool {
                 match self {
                     $(ComponentOp::$name(op) => <$state>::is_idempotent(op),)*
+                }
+            }
+
+            /// Dispatches to [`Component::required_lock`].
+            pub(super) fn required_lock(&self) -> Option<&RequiredLock> {
+                match self {
+                    $(ComponentOp::$name(op) => <$state>::required_lock(op),)*
                 }
             }
 

@@ -158,6 +158,10 @@ fn operations() -> Vec<CostRow<Op>> {
     }
     rows! { Op, f;
         Op::OpenSession { .. } => open(f.next_secret());
+        Op::Client(_) => Op::Client(Box::new(ClientOp {
+            caller: Caller { name: Some(text()), quota_percent: 10, ddl_prefixes: Vec::new() },
+            op: C::Claims(ClaimOp::Claim { job: key("charged"), tick_ms: 1, nonce: 1 }),
+        }));
         Op::RenewSession => Op::RenewSession;
         Op::CloseSession => Op::CloseSession;
         Op::TakeOver { .. } => Op::TakeOver {

@@ -42,10 +42,11 @@ mod state;
 mod summary;
 mod view;
 
-pub(crate) use acl::Demand;
 pub use acl::{
-    ACL_MAX, AclOp, AclOutcome, AclQuery, AclQueryResult, AclTable, ClientUsage, Permission,
+    ACL_MAX, AclOp, AclOutcome, AclQuery, AclQueryResult, AclTable, Caller, ClientOp, ClientUsage,
+    Permission, Resource,
 };
+pub(crate) use acl::{Demand, check_quota_of, quota_of};
 #[cfg(test)]
 pub(crate) use admission::LATEST_LEVEL_MARKER;
 pub(crate) use bounds::limit_to_usize;

@@ -13,6 +13,7 @@ use crate::base::{SessionId, Token, WireError};
 use super::components::ComponentOutcome;
 use super::issued_leases::IssuedLeaseOutcome;
 use super::rejection::Rejection;
+use super::routes::{RouteOutcome, RouteRejection};
 
 /// The result of an operation, as sent between processes.
 pub type OpResult = std::result::Result<Outcome, WireError>;
@@ -159,6 +160,12 @@ impl Outcome {
                 Outcome::Component(ComponentOutcome::IssuedLeases(IssuedLeaseOutcome::NotGranter {
                     current: Token(0),
                 }))
+            }
+            Outcome::Component(ComponentOutcome::Routes(RouteOutcome::Rejected(
+                RouteRejection::NotPrimary { .. },
+            ))) => {
+                let rejection = RouteRejection::NotPrimary { current: Token(0) };
+                Outcome::Component(ComponentOutcome::Routes(RouteOutcome::Rejected(rejection)))
             }
             other => other,
         }

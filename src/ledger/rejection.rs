@@ -1,5 +1,6 @@
 //! The reasons for which the ledger rejects an operation.
 
+use super::acl::Resource;
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Error, Status};
 
@@ -69,6 +70,13 @@ pub enum Rejection {
     /// The session no longer caches the outcome for this sequence number. The original request may
     /// or may not have been applied.
     OutcomeEvicted,
+    /// The operation would exceed the client's quota.
+    Quota {
+        /// The resource.
+        resource: Resource,
+        /// How much of the resource the client is using.
+        used: u64,
+    },
 }
 
 impl From<Rejection> for Error {
@@ -114,6 +122,9 @@ impl From<Rejection> for Error {
                     InvalidField::Exclusive => "key: only an exclusive lock can be handed over",
                 },
             ),
+            Rejection::Quota { resource, .. } => {
+                Error::new(Status::Limit, format!("{}: quota exceeded", resource.as_str()))
+            }
             Rejection::Cancelled => Error::from(Status::Cancelled),
             Rejection::OutcomeEvicted => {
                 let text = "outcome unknown: the retry arrived after the result was discarded";

@@ -174,6 +174,20 @@ impl Ledger {
         self.common.sessions.names().usage(name)
     }
 
+    /// Returns the number of requests in a lock's wait queue.
+    pub(crate) fn queue_length(&self, key: &Key) -> u64 {
+        let (stripe, hashed) = self.locate(key);
+        let details = stripe.find(&hashed).and_then(|entry| stripe.key_details(entry));
+        details.map_or(0, |details| details.waiting.into())
+    }
+
+    /// Returns the number of requests in a lock's wait queue whose session has this name.
+    pub(crate) fn waiters_named(&self, key: &Key, name: &str) -> u64 {
+        let (stripe, hashed) = self.locate(key);
+        let name_index = self.common.sessions.names().index_of(name);
+        name_index.map_or(0, |name_index| stripe.count_waiters(&self.cx(), &hashed, name_index))
+    }
+
     /// Returns this replica's watch registry.
     pub fn watch_registry(&self) -> &Arc<WatchRegistry> {
         &self.common.watch_registry

@@ -1,28 +1,25 @@
 //! Authorization: the permission that each operation and query requires.
 
 use crate::base::mutant::mutant;
-use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
 
-use super::super::bounds::limit_to_usize;
 use super::super::catalog::{self, CatalogOp, CatalogStep};
-use super::super::claims::{ClaimOp, ClaimQuery};
+use super::super::claims::ClaimOp;
 use super::super::command::{Op, Request};
-use super::super::components::{ComponentOp, ComponentQuery, ComponentResult};
-use super::super::gates::{GATES_WATCH_KEY, GateOp, GateQuery, GateQueryResult};
+use super::super::components::{ComponentOp, ComponentQuery};
+use super::super::gates::{GATES_WATCH_KEY, GateOp, GateQuery};
 use super::super::gossip::{GOSSIP_WATCH_KEY, GossipOp};
 use super::super::history::HISTORY_WATCH_KEY;
-use super::super::issued_leases::{IssuedLeaseOp, IssuedLeaseQuery};
-use super::super::reads::{Query, QueryResult};
+use super::super::issued_leases::IssuedLeaseOp;
+use super::super::reads::Query;
 use super::super::routes::{GROUP_LOCK_PREFIX, ROUTES_WATCH_KEY, RouteOp, RouteQuery};
 use super::super::schedules::{OrchOp, OrchQuery};
-use super::super::state::Ledger;
 use super::super::view::KeyPattern;
 use super::op::AclOp;
 use super::table::{AclTable, Permission};
 
 /// The empty prefix, which denotes all names.
-const ALL: &[u8] = b"";
+pub(super) const ALL: &[u8] = b"";
 
 impl AclTable {
     /// Checks that a client has `permission` on `name`. An empty name requires the permission
@@ -56,14 +53,10 @@ impl AclTable {
             self.require(client, Permission::Admin, ALL)?;
             return check_no_lockout(client, text);
         }
-        if self.allows_all() {
-            return Ok(());
-        }
         match &request.op {
-            Op::OpenSession { .. } | Op::TakeOver { .. } if !self.has_any_permission(client) => {
-                Err(forbidden(client, "has no permissions in this cluster"))
-            }
-            Op::OpenSession { .. } | Op::TakeOver { .. } => Ok(()),
+            // A client must not choose its own name, permissions or quota.
+            Op::Client(_) => Err(Error::invalid("operation", "only a member can name the caller")),
+            Op::OpenSession { .. } | Op::TakeOver { .. } | Op::Tick => self.require_any(client),
             Op::Acquire { key, .. } | Op::HandOver { key, .. } => {
                 self.require(client, Permission::Lock, key.as_bytes())
             }
@@ -78,9 +71,7 @@ impl AclTable {
             Op::ForceRelease { key, .. } | Op::Revoke { key, .. } => {
                 self.require(client, Permission::Revoke, key.as_bytes())
             }
-            Op::Component(ComponentOp::Schedules(op)) => {
-                self.require(client, Permission::Schedule, schedule(op).as_bytes())
-            }
+            Op::Component(ComponentOp::Schedules(op)) => self.check_schedule_op(client, op),
             Op::Component(ComponentOp::Acl(_)) => self.require(client, Permission::Admin, ALL),
             Op::Component(ComponentOp::Routes(op)) => match op {
                 RouteOp::Join { .. }
@@ -119,13 +110,10 @@ impl AclTable {
                 }
                 // The ledger ignores this unless the session is a catalog host.
                 CatalogOp::Report { .. } => Ok(()),
-                CatalogOp::Commit { steps, .. } => steps.iter().try_for_each(|step| {
-                    let is_schedule = matches!(step, CatalogStep::Schedule { .. });
-                    let permission =
-                        if is_schedule { Permission::Schedule } else { Permission::Ddl };
-                    step.names()
-                        .try_for_each(|name| self.require(client, permission, name.as_bytes()))
-                }),
+                CatalogOp::Commit { steps, .. } => {
+                    self.require_any(client)?;
+                    steps.iter().try_for_each(|step| self.check_catalog_step(client, step))
+                }
             },
             Op::RenewSession
             | Op::CloseSession
@@ -133,26 +121,45 @@ impl AclTable {
             | Op::Release { .. }
             | Op::ReleaseAll
             | Op::Renew { .. }
-            | Op::Annotate { .. }
-            | Op::Tick => Ok(()),
+            | Op::Annotate { .. } => Ok(()),
         }
+    }
+
+    fn require_any(&self, client: Option<&str>) -> Result<()> {
+        if self.has_any_permission(client) {
+            return Ok(());
+        }
+        Err(forbidden(client, "has no permissions in this cluster"))
+    }
+
+    fn check_schedule_op(&self, client: Option<&str>, op: &OrchOp) -> Result<()> {
+        let require = |name: &str| self.require(client, Permission::Schedule, name.as_bytes());
+        schedule_names(op).into_iter().try_for_each(require)
+    }
+
+    /// Checks the names in a step. The catalog checks the other objects that the step affects, such
+    /// as the children of a dropped object, when it applies the step.
+    fn check_catalog_step(&self, client: Option<&str>, step: &CatalogStep) -> Result<()> {
+        if let CatalogStep::Schedule { op, .. } = step {
+            return self.check_schedule_op(client, op);
+        }
+        step.names().try_for_each(|name| self.require(client, Permission::Ddl, name.as_bytes()))
     }
 
     /// Returns whether the lock's current holder must be redacted from the outcome of `op`.
     pub(crate) fn hides_holder(&self, client: Option<&str>, op: &Op) -> bool {
         let key = match op {
             Op::Release { key, .. } | Op::Renew { key, .. } | Op::Annotate { key, .. } => key,
-            Op::Component(ComponentOp::IssuedLeases(
-                IssuedLeaseOp::Promote { by, .. }
-                | IssuedLeaseOp::Extend { by, .. }
-                | IssuedLeaseOp::Acknowledge { by, .. },
-            )) => &by.key,
+            Op::Component(op) => match op.required_lock() {
+                Some(required) => &required.key,
+                None => return false,
+            },
             _ => return false,
         };
         !self.allows(client, Permission::Read, key.as_bytes())
     }
 
-    /// Authorizes a query. Most list queries are always allowed, and [`Ledger::query_as`] filters
+    /// Authorizes a query. Most list queries are always allowed, and [`super::filter`] filters
     /// their results instead.
     ///
     /// # Errors
@@ -220,75 +227,6 @@ impl AclTable {
     }
 }
 
-impl Ledger {
-    /// Executes a client's query. Lists contain only the items that the client may read, plus its
-    /// own sessions.
-    pub(crate) fn query_as(
-        &self,
-        acl: &AclTable,
-        client: Option<&str>,
-        query: &Query,
-    ) -> QueryResult {
-        let can_read = |name: &[u8]| acl.allows(client, Permission::Read, name);
-        match query {
-            // Filter before applying the limit, so that hidden items do not count against it.
-            Query::Locks { prefix, after, limit } => {
-                let readable = acl.readable(client, prefix).after(after.as_ref());
-                QueryResult::Locks(self.locks_in(&readable, limit_to_usize(*limit)))
-            }
-            Query::Component(ComponentQuery::IssuedLeases(IssuedLeaseQuery { prefix, limit })) => {
-                let readable = acl.readable(client, prefix);
-                let leases = lock(&self.common.components.issued_leases);
-                let infos = leases.infos(&readable, limit_to_usize(*limit), self.clock_ms());
-                QueryResult::Component(ComponentResult::IssuedLeases(infos))
-            }
-            Query::Component(ComponentQuery::Claims(ClaimQuery { prefix, limit })) => {
-                let readable = acl.readable(client, prefix);
-                let claims = lock(&self.common.components.claims);
-                let infos = claims.infos(&readable, limit_to_usize(*limit), self.clock_ms());
-                QueryResult::Component(ComponentResult::Claims(infos))
-            }
-            Query::Sessions => {
-                let sessions = &self.common.sessions;
-                let visible = sessions.names().sessions(&acl.readable(client, ALL), client);
-                QueryResult::Sessions(sessions.infos_of(visible, self.clock_ms()))
-            }
-            Query::Held { .. } => {
-                let mut result = self.query(query);
-                if let QueryResult::Held(grants) = &mut result {
-                    grants.retain(|grant| can_read(grant.key.as_bytes()));
-                }
-                result
-            }
-            Query::Component(ComponentQuery::History(_)) => {
-                let mut result = self.query(query);
-                if let QueryResult::Component(ComponentResult::History(page)) = &mut result {
-                    page.entries.retain(|entry| can_read(entry.event.name.as_bytes()));
-                }
-                result
-            }
-            Query::Component(ComponentQuery::Gates(_)) => {
-                let mut result = self.query(query);
-                match &mut result {
-                    QueryResult::Component(ComponentResult::Gates(GateQueryResult::Leases(
-                        leases,
-                    ))) => leases.retain(|(lease_key, _)| can_read(lease_key.as_bytes())),
-                    QueryResult::Component(ComponentResult::Gates(GateQueryResult::Commands(
-                        commands,
-                    ))) => commands.retain(|command| can_read(command.lease_key.as_bytes())),
-                    _ => {}
-                }
-                result
-            }
-            Query::Lock(_)
-            | Query::Grants(_)
-            | Query::Counts
-            | Query::Component(_)
-            | Query::Busiest { .. } => self.query(query),
-        }
-    }
-}
-
 /// Checks that the client keeps its `admin` permission under the new ACL. Otherwise a mistyped
 /// name could lock out all operators.
 ///
@@ -313,16 +251,29 @@ fn forbidden(client: Option<&str>, reason: &str) -> Error {
     )
 }
 
-/// Returns the schedule that an operation targets. Returns the empty name, which denotes all
-/// schedules, for global operations and for those that only workers or the driver (the node that
-/// dispatches work) issue.
-fn schedule(op: &OrchOp) -> &str {
+/// Returns the names on which an orchestrator operation requires the `schedule` permission.
+fn schedule_names(op: &OrchOp) -> Vec<&str> {
     match op {
-        OrchOp::Define { schedule, .. } => &schedule.id,
-        OrchOp::Remove { schedule, .. } | OrchOp::Trigger { schedule, .. } => schedule,
+        // The schedule's runs take units of its budgets, which other schedules may need.
+        OrchOp::Define { schedule, .. } => {
+            [&schedule.id].into_iter().chain(schedule.budgets.keys()).map(String::as_str).collect()
+        }
+        OrchOp::Remove { schedule, .. } | OrchOp::Trigger { schedule, .. } => vec![schedule],
         OrchOp::Pause { schedule, .. }
         | OrchOp::Unpause { schedule }
-        | OrchOp::Reset { schedule } => schedule.as_deref().unwrap_or(""),
-        _ => "",
+        | OrchOp::Reset { schedule } => vec![schedule.as_deref().unwrap_or("")],
+        // These can affect any schedule, so they require the permission on all names.
+        OrchOp::Join { .. }
+        | OrchOp::Leave
+        | OrchOp::Claim(_)
+        | OrchOp::Skip { .. }
+        | OrchOp::Assign { .. }
+        | OrchOp::Renew { .. }
+        | OrchOp::FinishTask { .. }
+        | OrchOp::Checkpoint { .. }
+        | OrchOp::Finish { .. }
+        | OrchOp::Cancel { .. }
+        | OrchOp::Budget { .. }
+        | OrchOp::Time { .. } => vec![""],
     }
 }

@@ -2,18 +2,34 @@
 //!
 //! An operator defines both in one text document; see [`AclTable::parse`]. The ledger replicates
 //! that text, so all members have the same ACL. The member that receives a request enforces the ACL
-//! before proposing it. Operations that are already in the log are applied without further checks.
+//! before proposing it. Its replica may be stale, so the checks that depend on the state of a
+//! component run when the operation is applied, for the [`Caller`] that the member has attached.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `table`, `state` | the parsed ACL, and the component that stores it |
+//! | `check` | the permission that each operation, query and watch requires |
+//! | `filter` | removes from query results what a client may not read |
+//! | `quotas` | quotas for sessions, locks and wait queues |
+//! | `charges` | quotas for the tables of the components |
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod acl_test;
+mod charges;
+#[cfg(test)]
+#[allow(clippy::unwrap_used, clippy::panic)]
+mod charges_test;
 mod check;
+mod filter;
 mod op;
 mod quotas;
 mod state;
 mod table;
 
-pub use op::{AclOp, AclOutcome, AclQuery, AclQueryResult, ClientUsage};
-pub(crate) use quotas::Demand;
+pub use charges::Resource;
+pub(super) use charges::{Amounts, Item};
+pub use op::{AclOp, AclOutcome, AclQuery, AclQueryResult, Caller, ClientOp, ClientUsage};
+pub(crate) use quotas::{Demand, check_quota_of, quota_of};
 pub use state::Acl;
 pub use table::{ACL_MAX, AclTable, Permission};

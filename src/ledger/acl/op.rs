@@ -1,6 +1,36 @@
 //! Operations and queries for the ACL.
 
+use super::super::components::ComponentOp;
 use crate::base::codec::{Decode, Encode};
+
+/// The client on whose behalf a member proposes an operation, with the limits that the member's
+/// ACL sets for it.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Caller {
+    /// The name in the client's certificate. A client without one has no individual quota.
+    pub name: Option<String>,
+    /// The client's quota, as a percentage of each limit.
+    pub quota_percent: u32,
+    /// The name prefixes on which the client has the `ddl` permission. Empty unless the operation
+    /// is a catalog commit.
+    pub ddl_prefixes: Vec<String>,
+}
+
+impl Caller {
+    /// Returns whether the client may change the catalog objects with this name.
+    pub(in crate::ledger) fn may_change(&self, name: &str) -> bool {
+        self.ddl_prefixes.iter().any(|prefix| name.starts_with(prefix))
+    }
+}
+
+/// A client's operation on a component.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ClientOp {
+    /// The client.
+    pub caller: Caller,
+    /// The operation.
+    pub op: ComponentOp,
+}
 
 /// An operation on the ACL.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -1,18 +1,67 @@
-//! Per-client quotas, which stop one client from exhausting the ledger's limits.
+//! Per-client quotas for sessions, locks and wait queues, which the receiving member enforces
+//! before it proposes a request. [`super::charges`] covers the ledger's other tables.
 
+use std::fmt::Display;
 use std::ops::{AddAssign, SubAssign};
 
 use crate::base::mutant::mutant;
-use crate::base::{Error, Result, Status};
+use crate::base::{Error, Key, Result, Status};
 
+use super::super::catalog::CatalogOp;
 use super::super::command::{Op, Request};
+use super::super::components::ComponentOp;
 use super::super::params::Params;
 use super::super::state::Ledger;
-use super::table::AclTable;
+use super::charges::Resource;
+use super::op::Caller;
+use super::table::{AclTable, Permission};
 
 /// `max_sessions` and `max_locks` are divided by this to give the amount that is reserved for the
 /// cluster members' own sessions and locks. Clients cannot use that reserve.
 const MEMBER_RESERVE_DIVISOR: u64 = 32;
+
+/// Returns how much of `limit` a client with a quota of `percent` may use; at least 1.
+pub(crate) fn quota_of(limit: u64, percent: u32) -> u64 {
+    (limit.saturating_mul(percent.into()) / 100).max(1)
+}
+
+/// Checks that a client that is using `used` of `limit` may use `requested` more.
+///
+/// # Errors
+/// [`Status::Limit`], identifying the resource, the quota and the client.
+pub(crate) fn check_quota_of(
+    (resource, limit): (impl Display, u64),
+    (client, percent): (&str, u32),
+    used: u64,
+    requested: u64,
+) -> Result<()> {
+    let fits = requested == 0 || used + requested <= quota_of(limit, percent);
+    if fits || mutant!("quota-not-enforced") {
+        return Ok(());
+    }
+    Err(quota_error((resource, limit), (client, percent), used))
+}
+
+fn quota_error(
+    (resource, limit): (impl Display, u64),
+    (client, percent): (&str, u32),
+    used: u64,
+) -> Error {
+    let quota = quota_of(limit, percent);
+    let message = format!(
+        "{resource}: client {client} is using {used} of its quota of {quota} ({percent}%); \
+         raise it with the ACL rule `{client} quota N%`"
+    );
+    Error::new(Status::Limit, message)
+}
+
+impl Caller {
+    /// Returns the error for this client's [`super::super::Rejection::Quota`].
+    pub(crate) fn quota_error(&self, resource: Resource, used: u64) -> Error {
+        let client = (self.name.as_deref().unwrap_or_default(), self.quota_percent);
+        quota_error((resource.as_str(), resource.limit()), client, used)
+    }
+}
 
 /// The number of new sessions and locks that a request needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,6 +100,44 @@ impl SubAssign for Demand {
 }
 
 impl AclTable {
+    /// Returns the limits that the ledger must enforce when it applies a client's operation, or
+    /// `None` if there are none.
+    pub(crate) fn caller(&self, client: Option<&str>, op: &Op) -> Option<Caller> {
+        let Op::Component(op) = op else { return None };
+        if client.is_none() && self.allows_all() {
+            return None;
+        }
+        let is_commit = matches!(op, ComponentOp::Catalog(CatalogOp::Commit { .. }));
+        let ddl_prefixes = is_commit.then(|| self.prefixes(client, Permission::Ddl));
+        Some(Caller {
+            name: client.map(str::to_owned),
+            quota_percent: client.map_or(100, |client| self.quota(client)),
+            ddl_prefixes: ddl_prefixes.into_iter().flatten().map(str::to_owned).collect(),
+        })
+    }
+
+    /// Checks that one more request of the client fits within its quota of the wait queue of `key`.
+    /// `pending` is the number of its requests in flight that may join that queue.
+    ///
+    /// # Errors
+    /// [`Status::Limit`], identifying the lock, the quota and the client.
+    pub(crate) fn check_wait_quota(
+        &self,
+        ledger: &Ledger,
+        client: &str,
+        key: &Key,
+        pending: u64,
+    ) -> Result<()> {
+        let (limit, percent) = (u64::from(ledger.params().max_waiters_per_key), self.quota(client));
+        // Most queues are too short to matter, which saves counting the client's own waiters.
+        if ledger.queue_length(key) + pending < quota_of(limit, percent) {
+            return Ok(());
+        }
+        let used = ledger.waiters_named(key, client) + pending;
+        let resource = format_args!("max_waiters_per_key of lock {key}");
+        check_quota_of((resource, limit), (client, percent), used, 1)
+    }
+
     /// Checks that `demand` fits within the client's quota and leaves the members' reserve intact.
     ///
     /// `all` is the demand of all clients' requests that are in flight (not yet applied), and `own`
@@ -84,22 +171,9 @@ impl AclTable {
             }
         }
         let Some(client) = client else { return Ok(()) };
-        let (percent, usage) = (u64::from(self.quota(client)), ledger.usage(client));
-        for (setting, used, requested, max) in [
-            ("max_sessions", usage.sessions + own.sessions, demand.sessions, max_sessions),
-            ("max_locks", usage.locks + own.locks, demand.locks, max_locks),
-        ] {
-            let quota = (max * percent / 100).max(1);
-            if requested != 0 && used + requested > quota && !mutant!("quota-not-enforced") {
-                return Err(Error::new(
-                    Status::Limit,
-                    format!(
-                        "{setting}: client {client} is using {used} of its quota of {quota} \
-                         ({percent}%); raise it with the ACL rule `{client} quota N%`"
-                    ),
-                ));
-            }
-        }
-        Ok(())
+        let (usage, client) = (ledger.usage(client), (client, self.quota(client)));
+        let (sessions, locks) = (usage.sessions + own.sessions, usage.locks + own.locks);
+        check_quota_of(("max_sessions", max_sessions), client, sessions, demand.sessions)?;
+        check_quota_of(("max_locks", max_locks), client, locks, demand.locks)
     }
 }

@@ -1,20 +1,36 @@
-//! [`Acl`]: the ledger component that stores the ACL.
+//! [`Acl`]: the ledger component that stores the ACL and the clients' quota usage.
 
 use std::sync::Arc;
 
 use crate::base::Result;
+use crate::base::codec::{Decode, Encode};
 
 use super::super::component::{Component, ComponentContext, QueryContext};
+use super::super::parts::split;
 use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
+use super::charges::{Charge, Charges, Item};
 use super::op::{AclOp, AclOutcome, AclQuery, AclQueryResult};
 use super::table::AclTable;
 
-/// The ACL, both as the operator's text and in parsed form.
+/// Maximum number of charges in one snapshot part.
+const PART_ITEMS: usize = 512;
+
+/// A snapshot part of this component.
+#[derive(Debug, Encode, Decode)]
+pub enum AclImage {
+    /// The ACL text.
+    Text(String),
+    /// Charged items.
+    Charges(Vec<(Item, Charge)>),
+}
+
+/// The ACL, both as the operator's text and in parsed form, and the items charged to each client.
 #[derive(Debug, Default)]
 pub struct Acl {
     text: String,
     table: Arc<AclTable>,
+    pub(super) charges: Charges,
 }
 
 impl Acl {
@@ -34,7 +50,7 @@ impl Component for Acl {
     type Outcome = AclOutcome;
     type Query = AclQuery;
     type QueryResult = AclQueryResult;
-    type Image = String;
+    type Image = AclImage;
 
     fn check(op: &AclOp) -> Result<()> {
         let AclOp::Set(text) = op;
@@ -65,11 +81,20 @@ impl Component for Acl {
     // Only an operator knows whether the ACL has changed since this state.
     fn recover(&mut self, _: Recovery, _: &mut ComponentContext<'_>) {}
 
-    fn write_snapshot(&self, out: &mut dyn FnMut(String) -> Result<()>) -> Result<()> {
-        if self.text.is_empty() { Ok(()) } else { out(self.text.clone()) }
+    fn write_snapshot(&self, out: &mut dyn FnMut(AclImage) -> Result<()>) -> Result<()> {
+        if !self.text.is_empty() {
+            out(AclImage::Text(self.text.clone()))?;
+        }
+        let charges = self.charges.by_item.iter().map(|(k, v)| (k.clone(), v.clone()));
+        split(charges, PART_ITEMS, |part| out(AclImage::Charges(part)))
     }
 
-    fn load_snapshot_part(&mut self, text: String) {
-        self.replace(&text);
+    fn load_snapshot_part(&mut self, image: AclImage) {
+        match image {
+            AclImage::Text(text) => self.replace(&text),
+            AclImage::Charges(part) => {
+                part.into_iter().for_each(|(item, charge)| self.charges.insert(item, charge));
+            }
+        }
     }
 }

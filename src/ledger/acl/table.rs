@@ -118,7 +118,7 @@ impl AclTable {
     ///
     /// A trailing `*` in a client name matches any suffix. The second column is always a prefix:
     /// `order` also matches `orders/1`, and `*` matches everything. It applies to the names of
-    /// locks, leases, schedules and sessions.
+    /// locks, leases, jobs, schedules, budgets, catalog objects and sessions.
     ///
     /// If the text has no permission rules, everything is allowed. Otherwise, anything that no rule
     /// allows is denied.
@@ -245,12 +245,20 @@ impl AclTable {
         if self.allows(client, Permission::Read, prefix) {
             return KeyRange::prefix(prefix);
         }
-        let reads =
-            |rule: &&AclRule| rule.client.matches(client) && rule.includes(Permission::Read);
-        let mut parts: Vec<&[u8]> =
-            self.rules.iter().filter(reads).map(|rule| rule.prefix.as_bytes()).collect();
-        parts.retain(|part| part.starts_with(prefix));
-        KeyRange::prefixes(parts)
+        let parts = self.prefixes(client, Permission::Read).map(str::as_bytes);
+        KeyRange::prefixes(parts.filter(|part| part.starts_with(prefix)).collect())
+    }
+
+    /// Returns the name prefixes on which a client has `permission`.
+    pub(super) fn prefixes(
+        &self,
+        client: Option<&str>,
+        permission: Permission,
+    ) -> impl Iterator<Item = &str> {
+        let applies =
+            move |rule: &&AclRule| rule.client.matches(client) && rule.includes(permission);
+        let granted = self.rules.iter().filter(applies).map(|rule| rule.prefix.as_str());
+        granted.chain(self.allows_all().then_some(""))
     }
 
     /// Returns whether a client has any permission.

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::super::acl::{Amounts, Caller, Item};
 use super::super::schedules::{ScheduleRejection, ScheduleValidator};
 use super::host::{CatalogHost, UnconvergedChanges};
 use super::object::{CatalogEffect, CatalogObject, FamilyVersion, ObjectName};
@@ -25,6 +26,8 @@ pub(super) struct BatchExecutor<'a> {
     pub(super) unconverged: &'a UnconvergedChanges,
     /// The live hosts.
     pub(super) hosts: &'a [&'a CatalogHost],
+    /// The client whose permissions limit the batch, if any.
+    pub(super) caller: Option<&'a Caller>,
     /// Schema version that the batch creates if it has any effect.
     pub(super) version: u64,
     /// Highest object ID issued so far.
@@ -43,6 +46,8 @@ pub(super) struct BatchEffects {
     families: BTreeMap<u64, u64>,
     /// Names freed by a drop or rename, each with the ID of the object's family.
     pub(super) former_names: Vec<(ObjectName, u64)>,
+    /// Kinds that had no object before a step created one.
+    new_kinds: Vec<Box<str>>,
     /// Indexes of the steps that change schedules. The undo log does not cover schedules, so these
     /// steps run only after all steps have been validated.
     pub(super) schedules: Vec<u32>,
@@ -114,6 +119,22 @@ impl<'a> BatchExecutor<'a> {
         }
     }
 
+    /// Returns the amounts that the executed steps charge or release, excluding schedules.
+    pub(super) fn amounts(&self) -> Amounts {
+        let mut amounts = Amounts::new();
+        for effect in &self.effects.objects {
+            let (id, kind) = (effect.id(), &effect.name().kind);
+            amounts.insert(Item::CatalogObject(id), self.table.get(id).map_or(0, |o| o.bytes()));
+            if self.table.kinds().all(|used| *used != **kind) {
+                amounts.insert(Item::CatalogKind(kind.clone()), 0);
+            } else if self.hosts.is_empty() && self.effects.new_kinds.contains(kind) {
+                // While a host is live, only its kinds can be used, and those fit within the limit.
+                amounts.insert(Item::CatalogKind(kind.clone()), 1);
+            }
+        }
+        amounts
+    }
+
     /// Rolls back all executed steps.
     pub(super) fn undo(self) {
         for (id, before) in self.undo.into_iter().rev() {
@@ -145,6 +166,7 @@ impl<'a> BatchExecutor<'a> {
         if parent != 0 {
             self.check_converged(parent)?;
         }
+        self.effects.new_kinds.extend(is_new_kind.then(|| name.kind.clone()));
         self.last_id += 1;
         let (id, changed) = (self.last_id, self.version);
         let (name, payload) = (name.clone(), payload.clone());
@@ -157,6 +179,7 @@ impl<'a> BatchExecutor<'a> {
     }
 
     fn alter(&mut self, object: &CatalogObject, edit: &ObjectEdit) -> StepResult {
+        self.check_permission(self.table.get(object.parent))?;
         let mut next = self.next_version(object);
         let (mut former_name, mut new_payload) = (None, None);
         match edit {
@@ -197,8 +220,9 @@ impl<'a> BatchExecutor<'a> {
 
     fn drop_object(&mut self, object: &CatalogObject) -> StepResult {
         let family = object.family();
-        self.check_converged(family)?;
         let children: Vec<_> = self.table.children(object.id).cloned().collect();
+        self.check_permission(children.iter().chain(self.table.get(object.parent)))?;
+        self.check_converged(family)?;
         if self.effects.objects.len() + children.len() >= EFFECTS_MAX {
             return Err(CatalogRejection::TooManyEffects { max: EFFECTS_MAX as u64 });
         }
@@ -215,6 +239,20 @@ impl<'a> BatchExecutor<'a> {
             self.bump_version(family);
         }
         Ok(())
+    }
+
+    /// Checks the caller's permission on objects that a step affects without naming them.
+    fn check_permission<'o>(
+        &self,
+        objects: impl IntoIterator<Item = &'o Arc<CatalogObject>>,
+    ) -> StepResult {
+        let may_change_all =
+            |caller: &Caller| objects.into_iter().all(|o| caller.may_change(&o.name.name));
+        if self.caller.is_none_or(may_change_all) {
+            Ok(())
+        } else {
+            Err(CatalogRejection::Forbidden)
+        }
     }
 
     /// Resolves a parent name to the ID of a root object. An empty kind matches any kind, but the

@@ -100,6 +100,14 @@ pub enum CatalogEffect {
 }
 
 impl CatalogEffect {
+    /// Returns the ID of the object.
+    pub fn id(&self) -> u64 {
+        match self {
+            CatalogEffect::Create(object) => object.id,
+            CatalogEffect::Alter { id, .. } | CatalogEffect::Drop { id, .. } => *id,
+        }
+    }
+
     /// Returns the name of the object.
     pub fn name(&self) -> &ObjectName {
         match self {

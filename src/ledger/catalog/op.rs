@@ -251,6 +251,8 @@ pub enum CatalogRejection {
     NameFreedInBatch,
     /// An earlier step of the batch set the object's payload, and a host may be using its family.
     DefinedTwiceInBatch,
+    /// The step affects a parent or child on which the client lacks the `ddl` permission.
+    Forbidden,
 }
 
 /// Result of a catalog operation.
@@ -324,8 +326,8 @@ pub struct CatalogObjects {
     pub version: u64,
     /// The objects, in ID order.
     pub objects: Vec<Arc<CatalogObject>>,
-    /// True if this is the last page.
-    pub is_last: bool,
+    /// The ID after which the next page starts; `None` on the last page.
+    pub next: Option<u64>,
 }
 
 /// Status of a committed batch, for operators.

@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use super::super::acl::{Amounts, Item};
 use super::super::bounds::limit_to_usize;
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::parts::split;
@@ -97,6 +98,14 @@ pub enum CatalogImage {
 
 type CatalogOpResult = std::result::Result<CatalogOutcome, CatalogRejection>;
 
+/// Why a batch was rolled back.
+enum BatchFailure {
+    /// The step at this index was rejected.
+    Step(u32, CatalogRejection),
+    /// The batch as a whole exceeds the caller's quota.
+    Quota(Rejection),
+}
+
 /// Returns the hosts that are open and have a live session.
 fn live_hosts<'a>(
     hosts: &'a BTreeMap<SessionId, CatalogHost>,
@@ -131,7 +140,13 @@ impl CatalogState {
     }
 
     /// Removes the hosts whose sessions have ended.
-    fn remove_dead_hosts(&mut self, is_alive: &dyn Fn(SessionId) -> bool) {
+    fn remove_dead_hosts(
+        &mut self,
+        is_alive: &dyn Fn(SessionId) -> bool,
+        cx: &ComponentContext<'_>,
+    ) {
+        let dead = self.hosts.keys().filter(|session| !is_alive(**session));
+        dead.for_each(|session| cx.release_charge(&Item::CatalogHost(*session)));
         self.hosts.retain(|session, _| is_alive(*session));
         self.remove_converged(is_alive);
     }
@@ -261,19 +276,23 @@ impl CatalogState {
         (id, steps): (u128, &[CatalogStep]),
         cx: &mut ComponentContext<'_>,
         is_alive: &dyn Fn(SessionId) -> bool,
-    ) -> CatalogOutcome {
+    ) -> std::result::Result<CatalogOutcome, Rejection> {
         if let Some(version) = self.committed_version(id)
             && !mutant!("batch-applied-again")
         {
-            return CatalogOutcome::Committed { version };
+            return Ok(CatalogOutcome::Committed { version });
         }
         self.remove_converged(is_alive);
         let has_schedules = steps.iter().any(|step| matches!(step, CatalogStep::Schedule { .. }));
         let ledger = cx.ledger;
         let mut schedules = has_schedules.then(|| lock(ledger.schedules()));
-        let (effects, last_id) = match self.execute_steps(steps, schedules.as_deref(), is_alive) {
+        let (effects, last_id) = match self.execute_steps(steps, schedules.as_deref(), cx, is_alive)
+        {
             Ok(result) => result,
-            Err((step, reason)) => return CatalogOutcome::Rejected { step, reason },
+            Err(BatchFailure::Step(step, reason)) => {
+                return Ok(CatalogOutcome::Rejected { step, reason });
+            }
+            Err(BatchFailure::Quota(rejection)) => return Err(rejection),
         };
         for at in &effects.schedules {
             if let Some(CatalogStep::Schedule { op, .. }) = steps.get(*at as usize)
@@ -294,44 +313,53 @@ impl CatalogState {
         if self.committed.len() > DEDUP_WINDOW {
             self.committed.pop_front();
         }
-        CatalogOutcome::Committed { version: self.head.version }
+        Ok(CatalogOutcome::Committed { version: self.head.version })
     }
 
-    /// Validates the steps of a batch and applies them to the table. Returns their effects and the
-    /// highest object ID issued.
+    /// Validates the steps of a batch and applies them to the table, charging the caller's quota.
+    /// Returns their effects and the highest object ID issued.
     ///
     /// # Errors
-    /// The index of the first rejected step and the reason. The table is then unchanged.
+    /// The reason for rejecting the batch. The table is then unchanged.
     fn execute_steps(
         &mut self,
         steps: &[CatalogStep],
         schedules: Option<&OrchestratorState>,
+        cx: &ComponentContext<'_>,
         is_alive: &dyn Fn(SessionId) -> bool,
-    ) -> std::result::Result<(BatchEffects, u64), (u32, CatalogRejection)> {
+    ) -> std::result::Result<(BatchEffects, u64), BatchFailure> {
         let (hosts, before) = (live_hosts(&self.hosts, is_alive), self.table.bytes());
         let mut executor = BatchExecutor {
             table: &mut self.table,
             unconverged: &self.unconverged,
             hosts: &hosts,
+            caller: cx.caller,
             version: self.head.version + 1,
             last_id: self.head.last_id,
             effects: BatchEffects::default(),
             schedules: schedules.map(ScheduleValidator::new),
             undo: Vec::new(),
         };
-        for (at, step) in (0..).zip(steps) {
-            let result = executor.step(at, step).and_then(|()| {
-                let bytes = executor.table.bytes();
-                let is_full = bytes > CATALOG_MAX && bytes > before;
-                if is_full { Err(CatalogRejection::Full { max: CATALOG_MAX }) } else { Ok(()) }
-            });
-            if let Err(reason) = result {
-                if !mutant!("batch-not-rolled-back") {
-                    executor.undo();
-                }
-                debug_assert!(self.table.bytes() == before, "a rejected batch changes nothing");
-                return Err((at, reason));
+        let executed = (0..).zip(steps).try_for_each(|(at, step)| {
+            executor.step(at, step).map_err(|reason| BatchFailure::Step(at, reason))?;
+            let bytes = executor.table.bytes();
+            if bytes > CATALOG_MAX && bytes > before {
+                return Err(BatchFailure::Step(at, CatalogRejection::Full { max: CATALOG_MAX }));
             }
+            Ok(())
+        });
+        let charged = executed.and_then(|()| {
+            let amounts = batch_amounts(&executor, steps, schedules);
+            cx.check_quota(&amounts).map_err(BatchFailure::Quota)?;
+            cx.record_charges(amounts);
+            Ok(())
+        });
+        if let Err(failure) = charged {
+            if !mutant!("batch-not-rolled-back") {
+                executor.undo();
+            }
+            debug_assert!(self.table.bytes() == before, "a rejected batch changes nothing");
+            return Err(failure);
         }
         Ok((executor.effects, executor.last_id))
     }
@@ -409,6 +437,23 @@ impl CatalogState {
     }
 }
 
+/// Returns the amounts that an executed batch charges or releases, including its schedules.
+fn batch_amounts(
+    executor: &BatchExecutor<'_>,
+    steps: &[CatalogStep],
+    schedules: Option<&OrchestratorState>,
+) -> Amounts {
+    let mut amounts = executor.amounts();
+    for at in &executor.effects.schedules {
+        if let Some(CatalogStep::Schedule { op, .. }) = steps.get(*at as usize)
+            && let Some(schedules) = schedules
+        {
+            amounts.extend(schedules.amounts(op));
+        }
+    }
+    amounts
+}
+
 /// Returns the leading items that fit in [`PAGE_BYTES`] (at least one), and whether this is the
 /// last page.
 fn page<'a, T: Encode + 'a>(items: impl Iterator<Item = &'a Arc<T>>) -> (Vec<Arc<T>>, bool) {
@@ -456,10 +501,19 @@ impl Component for CatalogState {
         let is_alive = |session: SessionId| ledger.is_session_alive(session, now);
         if let CatalogOp::Commit { id, steps, seed } = op {
             self.ensure_incarnation(*seed);
-            return Ok(self.commit((*id, steps), cx, &is_alive));
+            return self.commit((*id, steps), cx, &is_alive);
         }
         let requester = cx.requester.clone().ok_or(Rejection::NoSession)?;
+        // A `Close` can also add a row, which is a tombstone.
+        let session = requester.0;
+        let is_new = !matches!(op, CatalogOp::Report { .. }) && !self.hosts.contains_key(&session);
+        if is_new {
+            cx.charge(Item::CatalogHost(session), 1)?;
+        }
         let result = self.apply_host_op(op, requester, now);
+        if !self.hosts.contains_key(&session) {
+            cx.release_charge(&Item::CatalogHost(session));
+        }
         self.remove_converged(&is_alive);
         Ok(result.unwrap_or_else(|reason| CatalogOutcome::Rejected { step: 0, reason }))
     }
@@ -470,8 +524,9 @@ impl Component for CatalogState {
             CatalogQuery::Batches(after) => self.batches(*after),
             CatalogQuery::Objects(after) => {
                 let (objects, is_last) = page(self.table.after(*after));
+                let next = objects.last().filter(|_| !is_last).map(|object| object.id);
                 let version = self.head.version;
-                CatalogQueryResult::Objects(CatalogObjects { version, objects, is_last })
+                CatalogQueryResult::Objects(CatalogObjects { version, objects, next })
             }
             CatalogQuery::Kinds => {
                 CatalogQueryResult::Names(self.table.kinds().map(str::to_owned).collect())
@@ -574,11 +629,14 @@ impl Component for CatalogState {
 
     fn expire(&mut self, _limit: u32, cx: &mut ComponentContext<'_>) {
         let (now, ledger) = (cx.now, cx.ledger);
-        self.remove_dead_hosts(&|session| ledger.is_session_alive(session, now));
+        self.remove_dead_hosts(&|session| ledger.is_session_alive(session, now), cx);
     }
 
     fn remove_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
         let (now, ledger) = (cx.now, cx.ledger);
-        self.remove_dead_hosts(&|other| other != session && ledger.is_session_alive(other, now));
+        self.remove_dead_hosts(
+            &|other| other != session && ledger.is_session_alive(other, now),
+            cx,
+        );
     }
 }

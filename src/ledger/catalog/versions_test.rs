@@ -12,12 +12,13 @@ use std::sync::Mutex;
 use super::catalog_test::{alter, create};
 use super::*;
 use crate::base::{SessionId, Token};
+use crate::ledger::acl::Acl;
 use crate::ledger::component::{Component, ComponentContext, LedgerAccess};
 use crate::ledger::schedules::OrchestratorState;
 use crate::ledger::{ClientUsage, Params};
 
 /// Stub ledger that only knows which sessions are live.
-struct StubLedger(Params, [Option<SessionId>; 2], Mutex<OrchestratorState>);
+struct StubLedger(Params, [Option<SessionId>; 2], Mutex<OrchestratorState>, Mutex<Acl>);
 
 impl LedgerAccess for StubLedger {
     fn params(&self) -> &Params {
@@ -40,6 +41,9 @@ impl LedgerAccess for StubLedger {
     }
     fn schedules(&self) -> &Mutex<OrchestratorState> {
         &self.2
+    }
+    fn acl(&self) -> &Mutex<Acl> {
+        &self.3
     }
 }
 
@@ -80,12 +84,14 @@ struct ModelState {
 
 impl ModelState {
     fn apply(&mut self, host: usize, op: CatalogOp) -> CatalogOutcome {
-        let ledger = StubLedger(Params::default(), self.sessions, Mutex::default());
+        let ledger =
+            StubLedger(Params::default(), self.sessions, Mutex::default(), Mutex::default());
         let mut catalog = (*self.catalog).clone();
         let mut cx = ComponentContext {
             now: 0,
             session: self.sessions[host].unwrap_or_default(),
             requester: self.sessions[host].map(|session| (session, String::new())),
+            caller: None,
             lock_check: Ok(()),
             lock_holders: Vec::new(),
             ledger: &ledger,

@@ -6,7 +6,7 @@
 //! starts at most once, regardless of the number of callers or their clock skew.
 //!
 //! If the job table is full, jobs that have not been claimed for 30 days are evicted and lose their
-//! high-water marks.
+//! high-water marks. Until that age, a job counts against the quota of the client that added it.
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
@@ -16,3 +16,4 @@ mod state;
 
 pub use op::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimQuery};
 pub use state::Claims;
+pub(super) use state::JOBS_MAX;

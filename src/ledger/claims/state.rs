@@ -3,12 +3,13 @@
 //! A *tick* is one scheduled execution time of a periodic job. The caller that *claims* a tick
 //! executes it, and each tick can be claimed only once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::mutant::mutant;
 use crate::base::{Key, Result, Token};
 
+use super::super::acl::Item;
 use super::super::bounds::limit_to_usize;
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::key_range::KeyRange;
@@ -18,7 +19,7 @@ use super::super::rejection::{LimitKind, Rejection};
 use super::op::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimQuery};
 
 /// Maximum number of jobs in the ledger.
-pub(super) const JOBS_MAX: u64 = 16_384;
+pub(in crate::ledger) const JOBS_MAX: u64 = 16_384;
 /// How long a job is protected from eviction after its last claim: 30 days, in ms of ledger time.
 pub(super) const RETENTION_MS: u64 = 30 * 86_400_000;
 /// Number of claims retained per job to deduplicate retries. One is not enough, because a retry can
@@ -46,9 +47,14 @@ pub struct JobRecord {
     at: u64,
 }
 
-/// The recent claims of all jobs, by job name.
+/// The recent claims of all jobs.
 #[derive(Debug, Default)]
-pub struct Claims(BTreeMap<Key, JobRecord>);
+pub struct Claims {
+    jobs: BTreeMap<Key, JobRecord>,
+    /// The jobs that may count against a quota, by the time of their last claim. Derived from
+    /// `jobs`.
+    by_age: BTreeSet<(u64, Key)>,
+}
 
 impl Claims {
     /// Returns the last claims of up to `limit` jobs in `range`, sorted by job name.
@@ -60,24 +66,34 @@ impl Claims {
             node: record.node.clone(),
             age_ms: now.saturating_sub(record.at),
         };
-        range.scan(&self.0).take(limit).map(info).collect()
+        range.scan(&self.jobs).take(limit).map(info).collect()
     }
 
     /// Returns the number of jobs.
     pub(in crate::ledger) fn job_count(&self) -> usize {
-        self.0.len()
+        self.jobs.len()
     }
 
     /// If the table is full, evicts the jobs that have not been claimed for [`RETENTION_MS`].
     fn evict_if_full(&mut self, now: u64) -> std::result::Result<(), Rejection> {
         let is_full = |jobs: &BTreeMap<Key, JobRecord>| jobs.len() as u64 >= JOBS_MAX;
-        if is_full(&self.0) {
-            self.0.retain(|_, record| now.saturating_sub(record.at) < RETENTION_MS);
+        if is_full(&self.jobs) {
+            self.jobs.retain(|_, record| now.saturating_sub(record.at) < RETENTION_MS);
         }
-        if is_full(&self.0) {
+        if is_full(&self.jobs) {
             return Err(Rejection::Limit { kind: LimitKind::Jobs, max: JOBS_MAX });
         }
         Ok(())
+    }
+
+    /// Releases the charges for the jobs that have not been claimed for [`RETENTION_MS`].
+    fn release_old_jobs(&mut self, cx: &ComponentContext<'_>) {
+        let is_old = |(at, _): &(u64, Key)| cx.now.saturating_sub(*at) >= RETENTION_MS;
+        while self.by_age.first().is_some_and(is_old)
+            && let Some((_, job)) = self.by_age.pop_first()
+        {
+            cx.release_charge(&Item::Job(job));
+        }
     }
 }
 
@@ -112,8 +128,9 @@ impl Component for Claims {
         {
             return Ok(ClaimOutcome::BeforeRestore { restored_ms });
         }
+        self.release_old_jobs(cx);
         let mut earlier = Vec::new();
-        if let Some(record) = self.0.get_mut(job) {
+        if let Some(record) = self.jobs.get_mut(job) {
             let is_same_claim =
                 |claim: &&TickClaim| (claim.tick_ms, claim.nonce) == (*tick_ms, *nonce);
             let duplicate =
@@ -125,11 +142,15 @@ impl Component for Claims {
             if *tick_ms <= last_ms && !mutant!("tick-claimed-twice") {
                 return Ok(ClaimOutcome::Taken { tick_ms: last_ms, token });
             }
+            if !self.by_age.remove(&(record.at, job.clone())) {
+                cx.charge(Item::Job(job.clone()), 1)?;
+            }
             earlier = std::mem::take(&mut record.earlier);
             earlier.push(record.last);
             earlier.drain(..(earlier.len() + 1).saturating_sub(RETAINED_CLAIMS));
         } else {
             self.evict_if_full(cx.now)?;
+            cx.charge(Item::Job(job.clone()), 1)?;
         }
         let token = cx.ledger.next_token();
         debug_assert!(
@@ -138,7 +159,8 @@ impl Component for Claims {
         );
         let last = TickClaim { tick_ms: *tick_ms, token, nonce: *nonce };
         let node = cx.requester.as_ref().map_or_else(String::new, |(_, name)| name.clone());
-        self.0.insert(job.clone(), JobRecord { last, earlier, node, at: cx.now });
+        self.by_age.insert((cx.now, job.clone()));
+        self.jobs.insert(job.clone(), JobRecord { last, earlier, node, at: cx.now });
         Ok(ClaimOutcome::Claimed { token })
     }
 
@@ -150,10 +172,11 @@ impl Component for Claims {
     fn recover(&mut self, _: Recovery, _: &mut ComponentContext<'_>) {}
 
     fn write_snapshot(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {
-        split(self.0.iter().map(|(job, record)| (job.clone(), record.clone())), PART_ITEMS, out)
+        split(self.jobs.iter().map(|(job, record)| (job.clone(), record.clone())), PART_ITEMS, out)
     }
 
     fn load_snapshot_part(&mut self, image: Self::Image) {
-        self.0.extend(image);
+        self.by_age.extend(image.iter().map(|(job, record)| (record.at, job.clone())));
+        self.jobs.extend(image);
     }
 }

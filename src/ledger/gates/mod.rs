@@ -21,6 +21,7 @@ pub use op::{
     GateOp, GateOutcome, GateQuery, GateQueryResult, GateRejection, SwitchoverCommand,
     SwitchoverResult,
 };
+pub(super) use state::{CAMPAIGNS_MAX, RECORDS_MAX};
 pub use state::{GateCampaigns, HANDOVER_RECORD_MAX, SWITCHOVER_FAILURE_MAX};
 
 /// The watch key for changes to switchover commands. Watchers receive this component's revision in

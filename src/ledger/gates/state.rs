@@ -6,9 +6,11 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use super::super::acl::Item;
 use super::super::bounds::{check_bytes, check_node_name, limit_to_usize};
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::history::{HistoryEvent, HistoryKind};
+use super::super::key_range::KeyRange;
 use super::super::parts::split;
 use super::super::recovery::Recovery;
 use super::super::rejection::{LimitKind, Rejection};
@@ -22,9 +24,9 @@ use crate::base::ids::NODE_ID_MAX;
 use crate::base::{Key, Result, SessionId, Token};
 
 /// Maximum number of registered campaigns.
-const CAMPAIGNS_MAX: u64 = 16_384;
+pub(in crate::ledger) const CAMPAIGNS_MAX: u64 = 16_384;
 /// Maximum number of handover records.
-const RECORDS_MAX: u64 = 16_384;
+pub(in crate::ledger) const RECORDS_MAX: u64 = 16_384;
 /// Maximum length of a handover record, in bytes.
 pub const HANDOVER_RECORD_MAX: usize = 256;
 /// Maximum length of a switchover failure reason, in bytes.
@@ -100,6 +102,7 @@ impl GateCampaigns {
         if !self.campaigns.contains_key(&campaign) && self.campaigns.len() as u64 >= CAMPAIGNS_MAX {
             return Err(Rejection::Limit { kind: LimitKind::Leases, max: CAMPAIGNS_MAX });
         }
+        cx.charge(Item::Campaign(lease_key.clone(), *session), 1)?;
         self.campaigns.insert(campaign, gate.to_owned());
         Ok(GateOutcome::Done)
     }
@@ -122,13 +125,17 @@ impl GateCampaigns {
         }
         if record.is_empty() {
             self.records.remove(lease_key);
-        } else if self.records.contains_key(lease_key) || (self.records.len() as u64) < RECORDS_MAX
-        {
-            self.records
-                .insert(lease_key.clone(), StoredRecord { version, bytes: record.to_vec() });
-        } else {
-            return Err(Rejection::Limit { kind: LimitKind::Leases, max: RECORDS_MAX });
+            cx.release_charge(&Item::HandoverRecord(lease_key.clone()));
+            return Ok(GateOutcome::Done);
         }
+        // Only a new record is charged, so that a quota never keeps a successor from replacing one.
+        if !self.records.contains_key(lease_key) {
+            if self.records.len() as u64 >= RECORDS_MAX {
+                return Err(Rejection::Limit { kind: LimitKind::Leases, max: RECORDS_MAX });
+            }
+            cx.charge(Item::HandoverRecord(lease_key.clone()), 1)?;
+        }
+        self.records.insert(lease_key.clone(), StoredRecord { version, bytes: record.to_vec() });
         Ok(GateOutcome::Done)
     }
 
@@ -227,8 +234,18 @@ impl GateCampaigns {
     }
 
     /// Removes the campaigns of terminated sessions and fails their unfinished commands.
-    fn remove_dead_sessions(&mut self, is_alive: &dyn Fn(SessionId) -> bool) {
-        self.campaigns.retain(|(_, session), _| is_alive(*session));
+    fn remove_dead_sessions(
+        &mut self,
+        is_alive: &dyn Fn(SessionId) -> bool,
+        cx: &ComponentContext<'_>,
+    ) {
+        self.campaigns.retain(|(lease_key, session), _| {
+            let is_kept = is_alive(*session);
+            if !is_kept {
+                cx.release_charge(&Item::Campaign(lease_key.clone(), *session));
+            }
+            is_kept
+        });
         let campaigns = &self.campaigns;
         self.commands.retain(|lease_key, command| {
             command.result.is_none() || has_campaign(campaigns, lease_key)
@@ -244,7 +261,14 @@ impl GateCampaigns {
         }
     }
 
-    fn leases(&self, name: &[u8], after: Option<&Key>, limit: usize) -> Vec<(Key, String)> {
+    /// Executes [`GateQuery::Leases`] on the leases in `range`.
+    pub(in crate::ledger) fn leases(
+        &self,
+        range: &KeyRange<'_>,
+        name: &[u8],
+        after: Option<&Key>,
+        limit: usize,
+    ) -> Vec<(Key, String)> {
         let last = after.map(|key| (key.clone(), SessionId(u64::MAX)));
         let from = last.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut page: Vec<(Key, String)> = Vec::new();
@@ -252,7 +276,7 @@ impl GateCampaigns {
             let is_next = page.last().is_none_or(|(before, _)| before != lease_key);
             let is_named =
                 name.is_empty() || lease_key.as_bytes() == name || gate.as_bytes() == name;
-            if is_next && is_named {
+            if is_next && is_named && range.contains(lease_key) {
                 if page.len() == limit {
                     break;
                 }
@@ -362,6 +386,7 @@ impl Component for GateCampaigns {
             GateOp::Deregister { lease_key } => {
                 let (session, _) = cx.requester.as_ref().ok_or(Rejection::NoSession)?;
                 self.campaigns.remove(&(lease_key.clone(), *session));
+                cx.release_charge(&Item::Campaign(lease_key.clone(), *session));
                 GateOutcome::Done
             }
         })
@@ -370,7 +395,8 @@ impl Component for GateCampaigns {
     fn query(&self, query: &GateQuery, cx: &QueryContext<'_>) -> GateQueryResult {
         match query {
             GateQuery::Leases { name, after, limit } => {
-                GateQueryResult::Leases(self.leases(name, after.as_ref(), limit_to_usize(*limit)))
+                let (all, limit) = (KeyRange::prefix(b""), limit_to_usize(*limit));
+                GateQueryResult::Leases(self.leases(&all, name, after.as_ref(), limit))
             }
             GateQuery::Command(lease_key) => {
                 let command =
@@ -435,10 +461,10 @@ impl Component for GateCampaigns {
 
     fn expire(&mut self, _limit: u32, cx: &mut ComponentContext<'_>) {
         let (now, ledger) = (cx.now, cx.ledger);
-        self.remove_dead_sessions(&|session| ledger.is_session_alive(session, now));
+        self.remove_dead_sessions(&|session| ledger.is_session_alive(session, now), cx);
     }
 
-    fn remove_session(&mut self, session: SessionId, _cx: &mut ComponentContext<'_>) {
-        self.remove_dead_sessions(&|other| other != session);
+    fn remove_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
+        self.remove_dead_sessions(&|other| other != session, cx);
     }
 }

@@ -23,3 +23,4 @@ mod state;
 
 pub use op::{IssuedLeaseInfo, IssuedLeaseOp, IssuedLeaseOutcome, IssuedLeaseQuery, RequiredLock};
 pub use state::IssuedLeases;
+pub(super) use state::LEASES_MAX;

@@ -11,6 +11,7 @@ use crate::base::ids::NODE_ID_MAX;
 use crate::base::mutant::mutant;
 use crate::base::{Key, Result, Token};
 
+use super::super::acl::Item;
 use super::super::bounds::{check_node_name, limit_to_usize};
 use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::component::{Component, ComponentContext, QueryContext};
@@ -23,7 +24,7 @@ use super::op::{
 };
 
 /// Maximum number of granter-issued leases.
-const LEASES_MAX: u64 = 65_536;
+pub(in crate::ledger) const LEASES_MAX: u64 = 65_536;
 /// Maximum number of leases in one snapshot part.
 const PART_ITEMS: usize = 512;
 /// Exclusive upper bound on epochs and tokens.
@@ -113,6 +114,9 @@ impl IssuedLeases {
         let remaining_ms = previous.map_or(0, |record| record.remaining_ms(cx.now));
         if remaining_ms > 0 && !mutant!("promotion-too-early") {
             return Ok(IssuedLeaseOutcome::TooEarly { remaining_ms, epoch: last });
+        }
+        if previous.is_none() {
+            cx.charge(Item::IssuedLease(lease_key.clone()), 1)?;
         }
         // The new holder may not act until the first `Extend`.
         let holder = holder.to_owned();

@@ -71,7 +71,12 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
             Op::Tick => Outcome::Ticked,
             // A component request with a sequence number falls through to the last arm instead,
             // where its session deduplicates retries.
-            Op::Component(op) if request.seq == 0 => self.execute_component(request.session, op),
+            Op::Component(op) if request.seq == 0 => {
+                self.execute_component(request.session, None, op)
+            }
+            Op::Client(client) if request.seq == 0 => {
+                self.execute_component(request.session, Some(&client.caller), &client.op)
+            }
             Op::OpenSession { secret, name, ttl_ms } => self.open_session(*secret, name, *ttl_ms),
             Op::ForceRelease { key, token, delay_ms } => {
                 let (stripe_index, hashed) = self.locate(key);
@@ -194,7 +199,8 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
                     *ttl_ms,
                 )
             }
-            Op::Component(op) => self.execute_component(session, op),
+            Op::Component(op) => self.execute_component(session, None, op),
+            Op::Client(client) => self.execute_component(session, Some(&client.caller), &client.op),
             Op::Annotate { key, token, metadata } => {
                 let (stripe_index, hashed) = self.locate(key);
                 self.stripes.stripe(stripe_index).annotate(

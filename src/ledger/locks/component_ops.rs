@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use crate::base::sync::lock;
 use crate::base::{Key, SessionId, Token};
 
-use super::super::acl::ClientUsage;
+use super::super::acl::{Acl, Caller, ClientUsage};
 use super::super::component::{
     Component, ComponentContext, LedgerAccess, LockHolder, QueryContext,
 };
@@ -51,6 +51,10 @@ impl LedgerAccess for CommonState {
     fn schedules(&self) -> &Mutex<OrchestratorState> {
         &self.components.schedules
     }
+
+    fn acl(&self) -> &Mutex<Acl> {
+        &self.components.acl
+    }
 }
 
 impl OpContext<'_> {
@@ -60,6 +64,7 @@ impl OpContext<'_> {
         &mut self,
         component: &Mutex<C>,
         session: SessionId,
+        caller: Option<&Caller>,
         reads: LockReads,
         action: impl FnOnce(&mut C, &mut ComponentContext<'_>) -> R,
     ) -> R {
@@ -71,6 +76,7 @@ impl OpContext<'_> {
             now,
             session,
             requester,
+            caller,
             lock_check: reads.check,
             lock_holders: reads.holders,
             ledger: common,
@@ -140,7 +146,7 @@ impl OpContext<'_> {
     pub(super) fn remove_session_from_components(&mut self, session: SessionId) {
         for component in self.common.components.all() {
             if lock(component).references_dead_session(&|other| other != session) {
-                self.with_component(component, SessionId(0), LockReads::NONE, |state, cx| {
+                self.with_component(component, SessionId(0), None, LockReads::NONE, |state, cx| {
                     state.remove_session(session, cx);
                 });
             }
@@ -150,7 +156,7 @@ impl OpContext<'_> {
     /// Calls [`Component::recover`] on every component.
     pub(crate) fn recover_components(&mut self, recovery: Recovery) {
         for component in self.common.components.all() {
-            self.with_component(component, SessionId(0), LockReads::NONE, |state, cx| {
+            self.with_component(component, SessionId(0), None, LockReads::NONE, |state, cx| {
                 state.recover(recovery, cx);
             });
         }
@@ -173,7 +179,7 @@ impl OpContext<'_> {
             };
             if due {
                 let limit = common.params.expiry_batch_size.max(1);
-                self.with_component(component, SessionId(0), LockReads::NONE, |state, cx| {
+                self.with_component(component, SessionId(0), None, LockReads::NONE, |state, cx| {
                     state.expire(limit, cx);
                 });
             }
@@ -183,10 +189,15 @@ impl OpContext<'_> {
 
 impl<S: StripeSet> AllStripes<'_, '_, S> {
     /// Applies a component operation. `session` is 0 if the request has no session.
-    pub(super) fn execute_component(&mut self, session: SessionId, op: &ComponentOp) -> Outcome {
+    pub(super) fn execute_component(
+        &mut self,
+        session: SessionId,
+        caller: Option<&Caller>,
+        op: &ComponentOp,
+    ) -> Outcome {
         let components = &self.common().components;
         components
-            .run(op, &mut SessionRunner { stripes: self, session })
+            .run(op, &mut SessionRunner { stripes: self, session, caller })
             .map_or_else(Outcome::Rejected, Outcome::Component)
     }
 }
@@ -208,6 +219,7 @@ impl LockReads {
 struct SessionRunner<'r, 'a, 'h, S: StripeSet> {
     stripes: &'r mut AllStripes<'a, 'h, S>,
     session: SessionId,
+    caller: Option<&'r Caller>,
 }
 
 impl<S: StripeSet> ComponentRunner for SessionRunner<'_, '_, '_, S> {
@@ -235,7 +247,8 @@ impl<S: StripeSet> ComponentRunner for SessionRunner<'_, '_, '_, S> {
             all.stripes.stripe(stripe_index).first_holder(&mut all.cx, &hashed)
         });
         let reads = LockReads { check, holders: holders.collect() };
-        all.cx.with_component(component, session, reads, |state, cx| state.apply(op, cx))
+        all.cx
+            .with_component(component, session, self.caller, reads, |state, cx| state.apply(op, cx))
     }
 }
 

@@ -164,6 +164,22 @@ impl Stripe {
         (!info.holders.is_empty() || !info.waiters.is_empty() || info.delay_ms != 0).then_some(info)
     }
 
+    /// Counts a key's waiters whose session has the name with this index.
+    pub(crate) fn count_waiters(
+        &self,
+        cx: &OpContext<'_>,
+        hashed: &HashedKey<'_>,
+        name_index: u32,
+    ) -> u64 {
+        let details = self.find(hashed).and_then(|entry| self.key_details(entry));
+        let (mut count, mut at) = (0, details.map_or(NONE, |x| x.first_waiter));
+        while at != NONE {
+            count += u64::from(self.slot_of(cx, at).is_some_and(|s| s.name_index() == name_index));
+            at = self.records[at].next();
+        }
+        count
+    }
+
     /// Iterates over the keys in a range with their entries: in key order if the stripe has a key
     /// index, otherwise by a full scan in no particular order.
     pub(super) fn entries_in<'a>(

@@ -67,6 +67,11 @@ impl SessionNames {
         names.flat_map(|(_, sessions)| sessions).copied().collect()
     }
 
+    /// Returns the index of a name; `None` if no session has it.
+    pub(crate) fn index_of(&self, name: &str) -> Option<u32> {
+        self.by_name.get(name.as_bytes()).map(|(at, _)| *at)
+    }
+
     pub(crate) fn add_record(&mut self, at: u32) {
         if let Some(usage) = self.usages.get_mut(at as usize) {
             usage.locks += 1;

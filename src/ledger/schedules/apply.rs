@@ -12,6 +12,7 @@ use crate::base::mutant::mutant;
 use crate::base::text::truncated;
 use crate::base::{Key, SessionId, Token};
 
+use super::super::acl::Item;
 use super::super::bounds::KINDS_MAX;
 use super::super::clock::ROUNDING_MARGIN_MS;
 use super::super::component::ComponentContext;
@@ -19,8 +20,8 @@ use super::super::history::{HistoryEvent, HistoryKind};
 use super::op::{AttemptOutcome, MESSAGE_MAX, OrchInvalidReason, OrchOp, OrchOutcome};
 use super::schedule::{DEFINITION_BYTES_MAX, OverlapPolicy, Schedule, check_labels, is_name};
 use super::state::{
-    HistoryRecord, OrchestratorState, Pause, Run, RunBudget, RunState, SCHEDULES_MAX,
-    ScheduleEntry, Worker, encoded_size,
+    BUDGET_NAMES_MAX, HistoryRecord, OrchestratorState, Pause, Run, RunBudget, RunState,
+    SCHEDULES_MAX, ScheduleEntry, Worker, encoded_size,
 };
 use super::tasks::{TaskRecord, unsuccessful_tasks};
 
@@ -44,7 +45,7 @@ impl OrchestratorState {
         self.cluster_time_ms = self.time.at(cx.now);
         let outcome = match op {
             OrchOp::Define { schedule, expected, now_ms } => {
-                self.define(schedule, *expected, *now_ms)
+                self.define(schedule, *expected, *now_ms, cx)
             }
             OrchOp::Remove { schedule, expected } => self.remove(schedule, *expected, cx),
             OrchOp::Join { kinds, labels, version, capacity, now_ms } => {
@@ -97,7 +98,13 @@ impl OrchestratorState {
 
     // ---- schedules -----------------------------------------------------------------------------
 
-    fn define(&mut self, schedule: &Schedule, expected: Option<u64>, now_ms: i64) -> OrchOutcome {
+    fn define(
+        &mut self,
+        schedule: &Schedule,
+        expected: Option<u64>,
+        now_ms: i64,
+        cx: &ComponentContext<'_>,
+    ) -> OrchOutcome {
         if schedule.check().is_err() {
             return OrchOutcome::Invalid(OrchInvalidReason::Schedule);
         }
@@ -134,17 +141,20 @@ impl OrchestratorState {
                     entry.created_ms = now_ms;
                     entry.watermarks.clear();
                 }
-                // Runs that never started adopt the new definition if the size limit allows. An
-                // error in the old definition may be what kept them from starting.
+                // Runs that never started adopt the new definition if the size limit and the
+                // caller's quota allow. An error in the old definition may have kept them waiting.
                 for run in &entry.active {
                     let run = self.runs.get_mut(run);
                     let Some(run) = run.filter(|r| r.state == RunState::Due && r.attempt == 0)
                     else {
                         continue;
                     };
+                    let run_bytes = run.definition_bytes() - encoded_size(&run.definition) + after;
                     let definition_bytes =
-                        self.definition_bytes - encoded_size(&run.definition) + after;
-                    if definition_bytes <= DEFINITION_BYTES_MAX {
+                        self.definition_bytes - run.definition_bytes() + run_bytes;
+                    if definition_bytes <= DEFINITION_BYTES_MAX
+                        && cx.charge(Item::Run(run.id), run_bytes).is_ok()
+                    {
                         self.definition_bytes = definition_bytes;
                         run.tasks = vec![TaskRecord::default(); definition.tasks.len()];
                         run.definition = definition.clone();
@@ -229,6 +239,10 @@ impl OrchestratorState {
     fn set_budget(&mut self, name: &str, limit: u32) -> OrchOutcome {
         if !is_name(name) {
             return OrchOutcome::Invalid(OrchInvalidReason::Name);
+        }
+        let is_new = limit != 0 && !self.budgets.contains_key(name);
+        if is_new && self.budgets.len() as u64 >= BUDGET_NAMES_MAX {
+            return OrchOutcome::Limit { max: BUDGET_NAMES_MAX };
         }
         let budget = self.budgets.entry(name.to_owned()).or_insert(RunBudget { limit, used: 0 });
         budget.limit = limit;
@@ -453,6 +467,7 @@ impl OrchestratorState {
         self.detach(run);
         let Some(r) = self.runs.remove(&run) else { return };
         self.definition_bytes -= r.definition_bytes();
+        cx.release_charge(&Item::Run(run));
         cx.wake(r.worker);
         if state.is_failure()
             && let Ok(name) = Key::new(r.schedule.as_bytes())

@@ -384,16 +384,8 @@ impl OrchestratorState {
         }
         let now_ms = self.effective_time(*now_ms);
         let Some(entry) = self.schedules.get(schedule) else { return OrchOutcome::NotFound };
-        if !key.is_empty() {
-            let active = entry
-                .active
-                .iter()
-                .filter_map(|id| self.runs.get(id))
-                .find(|r| r.key == *key && r.target == *target);
-            let old = entry.history.iter().rev().find(|h| h.key == *key && h.target == *target);
-            if let Some(run) = active.map(|r| r.id).or(old.map(|h| h.run)) {
-                return OrchOutcome::Triggered { run, existed: true };
-            }
+        if let Some(run) = self.triggered_run(entry, target, key) {
+            return OrchOutcome::Triggered { run, existed: true };
         }
         if entry.active.len() as u64 >= ACTIVE_MAX {
             return OrchOutcome::Limit { max: ACTIVE_MAX };
@@ -410,5 +402,21 @@ impl OrchestratorState {
         }
         self.touch(schedule);
         OrchOutcome::Triggered { run, existed: false }
+    }
+
+    /// Returns the run that an earlier trigger with this idempotency key created.
+    pub(super) fn triggered_run(
+        &self,
+        entry: &ScheduleEntry,
+        target: &str,
+        key: &str,
+    ) -> Option<u64> {
+        if key.is_empty() {
+            return None;
+        }
+        let mut active = entry.active.iter().filter_map(|id| self.runs.get(id));
+        let active = active.find(|r| r.key == key && r.target == target);
+        let finished = entry.history.iter().rev().find(|h| h.key == key && h.target == target);
+        active.map(|r| r.id).or(finished.map(|h| h.run))
     }
 }

@@ -40,7 +40,13 @@ impl Component for OrchestratorState {
         if cx.session.0 != 0 && cx.requester.is_none() {
             return Err(Rejection::NoSession);
         }
-        Ok(self.execute(op, cx))
+        let amounts = self.amounts(op);
+        cx.check_quota(&amounts)?;
+        let outcome = self.execute(op, cx);
+        if outcome.took_effect() {
+            cx.record_charges(amounts);
+        }
+        Ok(outcome)
     }
 
     fn query(&self, query: &OrchQuery, cx: &QueryContext<'_>) -> OrchQueryResult {

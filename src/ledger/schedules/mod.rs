@@ -46,6 +46,7 @@ mod claim;
 mod component;
 mod op;
 mod query;
+mod quotas;
 mod recovery;
 mod schedule;
 mod snapshot;
@@ -66,6 +67,7 @@ pub use schedule::{
     TASKS_MAX, Task, TaskDependency, Throttle, ThrottleWindow, TimeWindow, WINDOWS_MAX,
     WindowClosePolicy, check_labels, is_name,
 };
+pub(super) use state::{BUDGET_NAMES_MAX, SCHEDULES_MAX};
 pub use state::{
     HISTORY_MAX, HistoryRecord, OrchCounts, OrchestratorState, Pause, Run, RunBudget, RunState,
     ScheduleEntry, SkipCounts, Worker,

@@ -23,6 +23,8 @@ use super::time::{ClusterTime, EarlyTicks};
 pub const HISTORY_MAX: usize = 100;
 /// Maximum number of schedules.
 pub const SCHEDULES_MAX: u64 = 100_000;
+/// Maximum number of budgets.
+pub const BUDGET_NAMES_MAX: u64 = 16_384;
 /// Maximum number of active runs per schedule.
 pub const ACTIVE_MAX: u64 = 10_000;
 /// Maximum number of per-target watermarks in a schedule.

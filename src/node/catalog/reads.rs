@@ -141,11 +141,9 @@ pub(super) fn read_catalog(ledger: &impl LedgerReader) -> Result<(CatalogTable, 
             other => return Err(unexpected_result(&other)),
         };
         first.get_or_insert(page.version);
-        after = page.objects.last().map_or(after, |object| object.id);
         page.objects.into_iter().for_each(|object| drop(table.put(object)));
-        if page.is_last {
-            break;
-        }
+        let Some(next) = page.next else { break };
+        after = next;
     }
     // The pages were read at different versions. Replaying all batches since the first page makes
     // the table consistent.
@@ -291,6 +289,13 @@ pub(super) fn rejection_error(
                 format!("{name}: {hosts} may still be using a previous object with this name");
             error(Status::NotConverged, message)
         }
+        CatalogRejection::Forbidden => {
+            let message = format!(
+                "cannot change {name}: this client lacks the `ddl` permission on its parent or on \
+                 one of its children; an admin can change the ACL with `tenure acl set FILE`"
+            );
+            error(Status::Forbidden, message)
+        }
         CatalogRejection::NameFreedInBatch => {
             let message = format!(
                 "cannot use the name of {name}: an earlier step frees it, and transactions may \
@@ -315,13 +320,13 @@ pub(super) fn rejection_error(
                 RejectedCall::Commit { step, .. } => child_names(engine, step.name()),
                 RejectedCall::Open(_) => Vec::new(),
             };
-            let more = match count.saturating_sub(names.len() as u64) {
-                0 => String::new(),
-                more => format!(" and {more} more"),
+            // A client sees only the children that it may read.
+            let listed = match count.saturating_sub(names.len() as u64) {
+                _ if names.is_empty() => String::new(),
+                0 => format!(": {}", names.join(", ")),
+                more => format!(": {} and {more} more", names.join(", ")),
             };
-            let names = names.join(", ");
-            let message =
-                format!("cannot drop {name} without CASCADE: it has children: {names}{more}");
+            let message = format!("cannot drop {name} without CASCADE: it has children{listed}");
             error(Status::Unsafe, message)
         }
         CatalogRejection::UnknownKind { host } => {

@@ -293,7 +293,9 @@ impl Model {
                 }
             }
             Op::HandOver { key, token, to } => self.hand_over(id, key, *token, to),
-            Op::Component(_) => unreachable!("the model does not support component operations"),
+            Op::Component(_) | Op::Client(_) => {
+                unreachable!("the model does not support component operations")
+            }
             Op::OpenSession { .. }
             | Op::TakeOver { .. }
             | Op::ForceRelease { .. }

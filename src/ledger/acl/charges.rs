@@ -1,0 +1,224 @@
+//! Per-client quotas for the tables of the ledger's components.
+//!
+//! # Problem
+//!
+//! Each table has a limit that all clients share. Most rows, such as catalog objects, outlive the
+//! session that created them, so the session table cannot tell how much a client uses.
+//!
+//! # Protocol
+//!
+//! The member that admits a client's operation attaches a [`Caller`] to it. Before a component adds
+//! or resizes an *item*, it *charges* the item to that caller, and rejects the operation if this
+//! would exceed the caller's quota. Removing the item releases the charge. The members' own
+//! operations have no caller, and their items are not charged.
+//!
+//! # Why it is safe
+//!
+//! The caller and its quota are part of the log entry, so all replicas reach the same decision,
+//! even if their `acl_file` settings differ. The check uses the state to which the operation is
+//! applied. Pipelining requests, or spreading them over several members, thus gains nothing.
+
+use std::collections::BTreeMap;
+
+use super::super::catalog::{CATALOG_MAX, HOST_KINDS_MAX, HOSTS_MAX};
+use super::super::claims::JOBS_MAX;
+use super::super::component::ComponentContext;
+use super::super::gates::{CAMPAIGNS_MAX, RECORDS_MAX};
+use super::super::issued_leases::LEASES_MAX;
+use super::super::rejection::Rejection;
+use super::super::schedules::{BUDGET_NAMES_MAX, DEFINITION_BYTES_MAX, SCHEDULES_MAX};
+use super::op::Caller;
+use super::quotas::quota_of;
+use crate::base::codec::{Decode, Encode};
+use crate::base::mutant::mutant;
+use crate::base::sync::lock;
+use crate::base::{Key, SessionId};
+
+/// A limit that all clients share, and of which each client may use its quota.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub enum Resource {
+    /// The number of jobs with a recently claimed tick.
+    Jobs,
+    /// The number of granter-issued leases.
+    IssuedLeases,
+    /// The number of gate campaigns.
+    Campaigns,
+    /// The number of handover records.
+    HandoverRecords,
+    /// The number of schedules.
+    Schedules,
+    /// The total size of schedules and their runs.
+    ScheduleBytes,
+    /// The number of run budgets.
+    Budgets,
+    /// The total size of the catalog's objects.
+    CatalogBytes,
+    /// The number of object kinds in the catalog.
+    CatalogKinds,
+    /// The number of catalog hosts.
+    CatalogHosts,
+}
+
+impl Resource {
+    /// Returns the resource's name in error messages.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Resource::Jobs => "jobs",
+            Resource::IssuedLeases => "issued leases",
+            Resource::Campaigns => "gate campaigns",
+            Resource::HandoverRecords => "handover records",
+            Resource::Schedules => "schedules",
+            Resource::ScheduleBytes => "bytes in schedules and runs",
+            Resource::Budgets => "budgets",
+            Resource::CatalogBytes => "bytes in the catalog",
+            Resource::CatalogKinds => "catalog kinds",
+            Resource::CatalogHosts => "catalog hosts",
+        }
+    }
+
+    /// Returns the limit for all clients together.
+    pub(super) fn limit(self) -> u64 {
+        match self {
+            Resource::Jobs => JOBS_MAX,
+            Resource::IssuedLeases => LEASES_MAX,
+            Resource::Campaigns => CAMPAIGNS_MAX,
+            Resource::HandoverRecords => RECORDS_MAX,
+            Resource::Schedules => SCHEDULES_MAX,
+            Resource::ScheduleBytes => DEFINITION_BYTES_MAX,
+            Resource::Budgets => BUDGET_NAMES_MAX,
+            Resource::CatalogBytes => CATALOG_MAX,
+            Resource::CatalogKinds => HOST_KINDS_MAX as u64,
+            Resource::CatalogHosts => HOSTS_MAX as u64,
+        }
+    }
+}
+
+/// Something in a component's state that uses a [`Resource`].
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub enum Item {
+    Job(Key),
+    IssuedLease(Key),
+    Campaign(Key, SessionId),
+    HandoverRecord(Key),
+    Schedule(String),
+    ScheduleDefinition(String),
+    Run(u64),
+    Budget(String),
+    CatalogObject(u64),
+    CatalogKind(Box<str>),
+    CatalogHost(SessionId),
+}
+
+impl Item {
+    fn resource(&self) -> Resource {
+        match self {
+            Item::Job(_) => Resource::Jobs,
+            Item::IssuedLease(_) => Resource::IssuedLeases,
+            Item::Campaign(..) => Resource::Campaigns,
+            Item::HandoverRecord(_) => Resource::HandoverRecords,
+            Item::Schedule(_) => Resource::Schedules,
+            Item::ScheduleDefinition(_) | Item::Run(_) => Resource::ScheduleBytes,
+            Item::Budget(_) => Resource::Budgets,
+            Item::CatalogObject(_) => Resource::CatalogBytes,
+            Item::CatalogKind(_) => Resource::CatalogKinds,
+            Item::CatalogHost(_) => Resource::CatalogHosts,
+        }
+    }
+}
+
+/// The amount of its resource that each item uses after an operation; 0 for a removed item.
+pub(in crate::ledger) type Amounts = BTreeMap<Item, u64>;
+
+/// The client that an item is charged to, and the amount.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct Charge {
+    client: String,
+    amount: u64,
+}
+
+/// The charged items, and each client's totals.
+#[derive(Debug, Default)]
+pub(super) struct Charges {
+    pub(super) by_item: BTreeMap<Item, Charge>,
+    /// Derived from `by_item`.
+    totals: BTreeMap<(String, Resource), u64>,
+}
+
+impl Charges {
+    pub(super) fn insert(&mut self, item: Item, charge: Charge) {
+        self.remove(&item);
+        *self.totals.entry((charge.client.clone(), item.resource())).or_default() += charge.amount;
+        self.by_item.insert(item, charge);
+    }
+
+    fn remove(&mut self, item: &Item) {
+        let Some(Charge { client, amount }) = self.by_item.remove(item) else { return };
+        let account = (client, item.resource());
+        match self.totals.get_mut(&account) {
+            Some(total) if *total > amount => *total -= amount,
+            _ => _ = self.totals.remove(&account),
+        }
+    }
+
+    fn check(&self, client: &str, percent: u32, amounts: &Amounts) -> Result<(), Rejection> {
+        // For each resource, what the client is charged for these items before and after.
+        let mut changes: BTreeMap<Resource, (u64, u64)> = BTreeMap::new();
+        for (item, amount) in amounts {
+            let own = self.by_item.get(item).filter(|charge| charge.client == client);
+            let (before, after) = changes.entry(item.resource()).or_default();
+            *before += own.map_or(0, |charge| charge.amount);
+            *after += amount;
+        }
+        // Only growth is checked, so a client whose quota was lowered can still shrink its usage.
+        for (resource, (before, after)) in changes {
+            let used = self.totals.get(&(client.to_owned(), resource)).copied().unwrap_or(0);
+            let quota = quota_of(resource.limit(), percent);
+            if after > before && used + (after - before) > quota && !mutant!("quota-not-enforced") {
+                return Err(Rejection::Quota { resource, used });
+            }
+        }
+        Ok(())
+    }
+}
+
+impl ComponentContext<'_> {
+    /// Checks that the caller's quota allows these amounts.
+    ///
+    /// # Errors
+    /// [`Rejection::Quota`].
+    pub(in crate::ledger) fn check_quota(&self, amounts: &Amounts) -> Result<(), Rejection> {
+        let Some(Caller { name: Some(client), quota_percent, .. }) = self.caller else {
+            return Ok(());
+        };
+        lock(self.ledger.acl()).charges.check(client, *quota_percent, amounts)
+    }
+
+    /// Charges amounts that have passed [`ComponentContext::check_quota`]. An item that was charged
+    /// to another client is now charged to the caller.
+    pub(in crate::ledger) fn record_charges(&self, amounts: Amounts) {
+        let client = self.caller.and_then(|caller| caller.name.as_ref());
+        let charges = &mut lock(self.ledger.acl()).charges;
+        for (item, amount) in amounts {
+            match client.filter(|_| amount != 0) {
+                Some(client) => charges.insert(item, Charge { client: client.clone(), amount }),
+                None => charges.remove(&item),
+            }
+        }
+    }
+
+    /// Charges one item to the caller, if its quota allows.
+    ///
+    /// # Errors
+    /// [`Rejection::Quota`].
+    pub(in crate::ledger) fn charge(&self, item: Item, amount: u64) -> Result<(), Rejection> {
+        let amounts = Amounts::from([(item, amount)]);
+        self.check_quota(&amounts)?;
+        self.record_charges(amounts);
+        Ok(())
+    }
+
+    /// Releases the charge for an item, if there is one.
+    pub(in crate::ledger) fn release_charge(&self, item: &Item) {
+        lock(self.ledger.acl()).charges.remove(item);
+    }
+}

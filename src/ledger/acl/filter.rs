@@ -1,0 +1,146 @@
+//! Removes from query results what a client may not read.
+//!
+//! Wildcard match arms are denied, so a new query does not compile until it is handled here.
+#![deny(clippy::wildcard_enum_match_arm)]
+
+use std::sync::Arc;
+
+use crate::base::sync::lock;
+
+use super::super::bounds::limit_to_usize;
+use super::super::catalog::{CATALOG_WATCH_KEY, CatalogEffect, CatalogQueryResult, CatalogRecord};
+use super::super::claims::ClaimQuery;
+use super::super::components::{ComponentQuery, ComponentResult};
+use super::super::gates::{GateQuery, GateQueryResult};
+use super::super::issued_leases::IssuedLeaseQuery;
+use super::super::reads::{Query, QueryResult};
+use super::super::state::Ledger;
+use super::check::ALL;
+use super::table::{AclTable, Permission};
+
+impl Ledger {
+    /// Executes a query that has passed [`AclTable::check_query`]. Lists contain only the items
+    /// that the client may read, plus its own sessions.
+    pub(crate) fn query_as(
+        &self,
+        acl: &AclTable,
+        client: Option<&str>,
+        query: &Query,
+    ) -> QueryResult {
+        let mut result =
+            self.query_readable(acl, client, query).unwrap_or_else(|| self.query(query));
+        if !acl.allows(client, Permission::Read, ALL) {
+            remove_unreadable(acl, client, &mut result);
+        }
+        result
+    }
+
+    /// Executes a query that must skip unreadable items while it scans, because they would
+    /// otherwise count against its limit. Returns `None` for other queries.
+    fn query_readable(
+        &self,
+        acl: &AclTable,
+        client: Option<&str>,
+        query: &Query,
+    ) -> Option<QueryResult> {
+        let (components, now) = (&self.common.components, self.clock_ms());
+        Some(match query {
+            Query::Locks { prefix, after, limit } => {
+                let readable = acl.readable(client, prefix).after(after.as_ref());
+                QueryResult::Locks(self.locks_in(&readable, limit_to_usize(*limit)))
+            }
+            Query::Sessions => {
+                let sessions = &self.common.sessions;
+                let visible = sessions.names().sessions(&acl.readable(client, ALL), client);
+                QueryResult::Sessions(sessions.infos_of(visible, now))
+            }
+            Query::Component(ComponentQuery::IssuedLeases(IssuedLeaseQuery { prefix, limit })) => {
+                let (readable, limit) = (acl.readable(client, prefix), limit_to_usize(*limit));
+                let infos = lock(&components.issued_leases).infos(&readable, limit, now);
+                QueryResult::Component(ComponentResult::IssuedLeases(infos))
+            }
+            Query::Component(ComponentQuery::Claims(ClaimQuery { prefix, limit })) => {
+                let (readable, limit) = (acl.readable(client, prefix), limit_to_usize(*limit));
+                let infos = lock(&components.claims).infos(&readable, limit, now);
+                QueryResult::Component(ComponentResult::Claims(infos))
+            }
+            Query::Component(ComponentQuery::Gates(GateQuery::Leases { name, after, limit })) => {
+                let (readable, limit) = (acl.readable(client, ALL), limit_to_usize(*limit));
+                let leases = lock(&components.gates).leases(&readable, name, after.as_ref(), limit);
+                QueryResult::Component(ComponentResult::Gates(GateQueryResult::Leases(leases)))
+            }
+            Query::Lock(_)
+            | Query::Counts
+            | Query::Held { .. }
+            | Query::Component(_)
+            | Query::Busiest { .. }
+            | Query::Grants(_) => return None,
+        })
+    }
+}
+
+fn remove_unreadable(acl: &AclTable, client: Option<&str>, result: &mut QueryResult) {
+    let can_read = |name: &[u8]| acl.allows(client, Permission::Read, name);
+    match result {
+        QueryResult::Held(grants) => grants.retain(|grant| can_read(grant.key.as_bytes())),
+        QueryResult::Component(ComponentResult::History(page)) => {
+            page.entries.retain(|entry| can_read(entry.event.name.as_bytes()));
+        }
+        QueryResult::Component(ComponentResult::Gates(GateQueryResult::Commands(commands))) => {
+            commands.retain(|command| can_read(command.lease_key.as_bytes()));
+        }
+        QueryResult::Component(ComponentResult::Catalog(result)) => {
+            // A catalog host must apply every change, so it reads all objects.
+            if !acl.allows(client, Permission::Lock, CATALOG_WATCH_KEY) {
+                remove_unreadable_objects(result, &|name| can_read(name.as_bytes()));
+            }
+        }
+        // Filtered by `query_readable`.
+        QueryResult::Locks(_)
+        | QueryResult::Sessions(_)
+        | QueryResult::Component(
+            ComponentResult::IssuedLeases(_)
+            | ComponentResult::Claims(_)
+            | ComponentResult::Gates(GateQueryResult::Leases(_)),
+        )
+        // Authorized as a whole by `check_query`.
+        | QueryResult::Lock(_)
+        | QueryResult::Busiest(_)
+        | QueryResult::Grants(_)
+        | QueryResult::Component(
+            ComponentResult::Schedules(_)
+            | ComponentResult::Acl(_)
+            | ComponentResult::Routes(_)
+            | ComponentResult::Gossip(_)
+            | ComponentResult::Gates(GateQueryResult::Record(_)),
+        )
+        // Contains no names.
+        | QueryResult::Counts(_) => {}
+    }
+}
+
+fn remove_unreadable_objects(result: &mut CatalogQueryResult, can_read: &dyn Fn(&str) -> bool) {
+    match result {
+        CatalogQueryResult::Objects(page) => page.objects.retain(|o| can_read(&o.name.name)),
+        CatalogQueryResult::Batches(page) => {
+            for record in &mut page.records {
+                remove_unreadable_effects(Arc::make_mut(record), can_read);
+            }
+        }
+        // These describe the catalog and its hosts, and name no objects.
+        CatalogQueryResult::Compacted
+        | CatalogQueryResult::Names(_)
+        | CatalogQueryResult::Hosts(_)
+        | CatalogQueryResult::Changes(_)
+        | CatalogQueryResult::Position(_) => {}
+    }
+}
+
+fn remove_unreadable_effects(record: &mut CatalogRecord, can_read: &dyn Fn(&str) -> bool) {
+    record.effects.retain(|effect| can_read(&effect.name().name));
+    for effect in &mut record.effects {
+        if let CatalogEffect::Alter { former_name, .. } = effect {
+            former_name.take_if(|name| !can_read(name));
+        }
+    }
+}

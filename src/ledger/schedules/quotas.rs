@@ -1,0 +1,56 @@
+//! What orchestrator operations charge against the caller's quota.
+
+use super::super::acl::{Amounts, Item};
+use super::op::{OrchOp, OrchOutcome};
+use super::state::{OrchestratorState, encoded_size};
+
+impl OrchestratorState {
+    /// Returns the amounts that an operation charges or releases if it takes effect.
+    pub(in crate::ledger) fn amounts(&self, op: &OrchOp) -> Amounts {
+        let definition = |id: &String, count, bytes| {
+            let (schedule, text) =
+                (Item::Schedule(id.clone()), Item::ScheduleDefinition(id.clone()));
+            Amounts::from([(schedule, count), (text, bytes)])
+        };
+        match op {
+            OrchOp::Define { schedule, .. } => definition(&schedule.id, 1, encoded_size(schedule)),
+            OrchOp::Remove { schedule, .. } => definition(schedule, 0, 0),
+            OrchOp::Trigger { schedule, target, key, params, .. } => {
+                let entry = self.schedules.get(schedule);
+                let entry = entry.filter(|entry| self.triggered_run(entry, target, key).is_none());
+                let params_bytes = params.as_ref().map_or(0, |params| params.len() as u64);
+                let bytes = entry.map(|entry| encoded_size(&entry.definition) + params_bytes);
+                bytes.map(|bytes| (Item::Run(self.last_run + 1), bytes)).into_iter().collect()
+            }
+            OrchOp::Budget { name, limit } => {
+                Amounts::from([(Item::Budget(name.clone()), u64::from(*limit != 0))])
+            }
+            // Workers and clock reports belong to sessions, which have their own quota. The driver
+            // claims ticks for all schedules, so their runs are not charged to it.
+            OrchOp::Join { .. }
+            | OrchOp::Leave
+            | OrchOp::Claim(_)
+            | OrchOp::Skip { .. }
+            | OrchOp::Assign { .. }
+            | OrchOp::Renew { .. }
+            | OrchOp::FinishTask { .. }
+            | OrchOp::Checkpoint { .. }
+            | OrchOp::Finish { .. }
+            | OrchOp::Cancel { .. }
+            | OrchOp::Pause { .. }
+            | OrchOp::Unpause { .. }
+            | OrchOp::Time { .. }
+            | OrchOp::Reset { .. } => Amounts::new(),
+        }
+    }
+}
+
+impl OrchOutcome {
+    /// Returns whether an operation that has [`OrchestratorState::amounts`] took effect.
+    pub(super) fn took_effect(self) -> bool {
+        matches!(
+            self,
+            OrchOutcome::Written { .. } | OrchOutcome::Triggered { .. } | OrchOutcome::Done
+        )
+    }
+}
