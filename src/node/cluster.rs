@@ -123,6 +123,17 @@ impl Node {
         self.cluster_engine()?.snapshot(self.0.context.clock.realtime_ns() / 1_000)
     }
 
+    /// Returns whether the cluster is closed to arbitrary local users, because this node uses TLS
+    /// or a shared secret, or is a member that enforces an ACL. A service that exposes this node's
+    /// data must then authenticate its own users. Never fails and contacts no other node.
+    pub fn restricts_access(&self) -> bool {
+        let context = &self.0.context;
+        let is_set = |name| context.config.get(name).is_ok_and(|value| !value.is_empty());
+        let engine = context.engine.as_cluster().filter(|_| !context.is_forked());
+        let has_acl = || engine?.member().map(|member| !member.client_acl().allows_all());
+        is_set("tls_cert") || is_set("secret_file") || has_acl().unwrap_or(false)
+    }
+
     /// Returns the client ACL exactly as it was passed to [`Node::set_acl`], or an empty string
     /// if none is set.
     ///

@@ -330,6 +330,26 @@ def test_ddl_in_one_query_string_is_atomic(cluster, tmp_path):
         assert ada.execute(names).fetchall() == []
 
 
+def test_cluster_with_a_secret_requires_a_user_file(cluster, tmp_path):
+    secret = tmp_path / "secret"
+    secret.write_text("0123456789abcdef")
+    secret.chmod(0o600)
+    with pytest.raises(AssertionError, match="exited without another line"):
+        SqlServer(cluster, f"--set=secret_file={secret}")
+
+
+def test_one_user_cannot_take_all_connections(cluster, tmp_path):
+    users = tmp_path / "users"
+    users.write_text(user("ada", "viewer") + user("bob", "viewer"))
+    users.chmod(0o600)
+    with SqlServer(cluster, "--users", users) as server, contextlib.ExitStack() as stack:
+        for _ in range(16):
+            stack.enter_context(server.connect(user="ada"))
+        with pytest.raises(psycopg.OperationalError, match="quota of 16 connections"):
+            server.connect(user="ada")
+        server.connect(user="bob").close()
+
+
 def test_scram_and_tls(cluster, tmp_path):
     ca = CertificateAuthority(tmp_path / "certs")
     files = ca.issue("server")

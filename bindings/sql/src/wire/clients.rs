@@ -12,7 +12,9 @@ use crate::engine::{CancelToken, Interrupt};
 use crate::error::SqlError;
 
 /// Maximum number of authenticated connections.
-pub const MAX_CONNECTIONS: usize = 32;
+const MAX_CONNECTIONS: usize = 32;
+/// Maximum number of connections of one user in the user file.
+const MAX_CONNECTIONS_PER_USER: usize = MAX_CONNECTIONS / 2;
 /// Maximum number of connections that have not authenticated yet.
 const MAX_UNAUTHENTICATED: usize = 64;
 /// Maximum number of concurrent queries.
@@ -26,6 +28,8 @@ struct Client {
     socket: TcpStream,
     /// The key that a cancel request must present; `None` until authentication.
     secret: Option<Vec<u8>>,
+    /// The user whose password the client has presented, if any.
+    user: Option<String>,
     running: CancelToken,
 }
 
@@ -61,7 +65,7 @@ impl Clients {
         }
         let id = state.last_id.checked_add(1).unwrap_or(1);
         state.last_id = id;
-        let client = Client { socket, secret: None, running: CancelToken::default() };
+        let client = Client { socket, secret: None, user: None, running: CancelToken::default() };
         state.clients.insert(id, client);
         Ok(Some(ClientEntry { clients: Arc::clone(self), id }))
     }
@@ -118,12 +122,25 @@ impl ClientEntry {
         self.id
     }
 
-    /// Marks the connection as authenticated. Returns false if [`MAX_CONNECTIONS`] is reached.
-    pub fn log_in(&self, secret: Vec<u8>) -> bool {
+    /// Marks the connection as authenticated. `user` is `None` if the server has no user file.
+    ///
+    /// # Errors
+    /// Fails at [`MAX_CONNECTIONS`] or [`MAX_CONNECTIONS_PER_USER`].
+    pub fn log_in(&self, secret: Vec<u8>, user: Option<&str>) -> Result<(), SqlError> {
         let mut state = lock(&self.clients.state);
-        let authenticated = state.clients.values().filter(|client| client.secret.is_some()).count();
-        let client = state.clients.get_mut(&self.id).filter(|_| authenticated < MAX_CONNECTIONS);
-        client.map(|client| client.secret = Some(secret)).is_some()
+        let authenticated = || state.clients.values().filter(|client| client.secret.is_some());
+        let reject = |cause| Err(SqlError::new("53300", format!("cannot log in: {cause}")));
+        if authenticated().count() >= MAX_CONNECTIONS {
+            return reject(format!("there are {MAX_CONNECTIONS} connections already"));
+        }
+        let own = authenticated().filter(|client| client.user.as_deref() == user).count();
+        if let Some(user) = user.filter(|_| own >= MAX_CONNECTIONS_PER_USER) {
+            return reject(format!("user {user:?} has reached its quota of {own} connections"));
+        }
+        if let Some(client) = state.clients.get_mut(&self.id) {
+            (client.secret, client.user) = (Some(secret), user.map(str::to_owned));
+        }
+        Ok(())
     }
 
     /// Starts a statement and returns its cancellation token.

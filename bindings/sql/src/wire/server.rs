@@ -45,8 +45,8 @@ impl Listener {
     /// Listens on `address` and serves the tables of `node`'s cluster.
     ///
     /// # Errors
-    /// Fails if the address cannot be bound, a file is invalid, or a non-loopback address is used
-    /// without a user file.
+    /// Fails if the address cannot be bound, or a file is invalid. Without a user file, also fails
+    /// if the address is not on loopback or the cluster requires authentication.
     pub fn open(node: Node, address: &str, options: ServerOptions) -> Result<Listener, String> {
         let users = options.users.map(Users::open).transpose()?;
         let files = options.certificate;
@@ -59,6 +59,12 @@ impl Listener {
             return Err(format!(
                 "cannot listen on {address}: remote access requires authentication; \
                  pass --users FILE"
+            ));
+        }
+        if users.is_none() && node.restricts_access() {
+            return Err(format!(
+                "cannot listen on {address}: every local user would get this client's access to a \
+                 cluster that requires authentication; pass --users FILE"
             ));
         }
         if certificate.is_none() && !address.ip().is_loopback() {

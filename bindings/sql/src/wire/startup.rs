@@ -19,7 +19,7 @@ use tenure::admin::UserClass;
 use tenure::base::{Rng, SystemRng};
 
 use super::channel::{Channel, block_on, protocol_violation};
-use super::clients::{ClientEntry, MAX_CONNECTIONS};
+use super::clients::ClientEntry;
 use super::server::Server;
 use super::users::{Users, Verifier};
 use crate::error::{Result, SqlError, unsupported};
@@ -88,17 +88,17 @@ pub fn handshake(
             authenticate(&mut channel, &scram, verifier, deadline).is_ok()
         })
     };
+    let login = login.and_then(|login| {
+        let user = server.users.is_some().then_some(login.user.as_str());
+        entry.log_in(secret.clone(), user).map(|()| login)
+    });
     let error = match login {
-        Ok(login) if entry.log_in(secret.clone()) => {
+        Ok(login) => {
             let key = BackendKeyData::new(entry.id(), SecretKey::Bytes(secret.into()));
             channel.send(PgWireBackendMessage::Authentication(Authentication::Ok))?;
             channel.send(PgWireBackendMessage::BackendKeyData(key))?;
             return Ok(Some((channel, login)));
         }
-        Ok(_) => SqlError::new(
-            "53300",
-            format!("cannot log in: there are {MAX_CONNECTIONS} connections already"),
-        ),
         Err(error) => error,
     };
     channel.close(&error);
