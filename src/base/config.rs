@@ -448,8 +448,8 @@ pub const SETTINGS: &[Setting] = &[
         default: "",
         description: "File that contains the bearer token for `ops_listen`: at least 16 bytes, \
                       inaccessible to other users. The token is required for /health/drain, and \
-                      for remote access to anything but health checks and metrics. The file is \
-                      read on each such request.",
+                      for /status except on loopback in a cluster without TLS, a secret or an \
+                      ACL; see `docs/probes.md`. The file is read on each such request.",
     },
     Setting {
         name: "peers",

@@ -8,27 +8,53 @@ use ring::digest::{SHA256, digest};
 use super::{OpsRequest, OpsResponse, page};
 use crate::base::{Config, secret_file};
 
-/// Authorizes a request from the built-in listener. Returns the error response if access is denied.
+/// Who receives a response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Audience {
+    /// Someone who may read everything that the node can.
+    Operator,
+    /// Someone without access to the cluster, who must not learn the names in its ledger.
+    Public,
+}
+
+/// Authorizes a request from the built-in listener. `is_restricted` tells whether the cluster
+/// restricts access; see [`crate::node::Node::restricts_access`].
 ///
-/// A loopback listener serves any local user, but checks the `Host` header to block DNS rebinding
-/// attacks from web pages. Any other listener serves health checks, metrics and the status page's
-/// static files to everyone, and requires the bearer token for all other routes.
+/// HTTP must not bypass the cluster's own access control. Every route therefore requires the bearer
+/// token, unless it is listed here as public, or the listener is on loopback and the cluster is
+/// open to local users anyway.
+///
+/// # Errors
+/// The response to send if access is denied.
 pub(super) fn check(
     settings: &Config,
     request: &OpsRequest<'_>,
     is_loopback: bool,
-) -> Option<OpsResponse> {
-    let path = request.path();
-    // The page's files contain no cluster data. The page prompts for the token to fetch the status.
-    let is_public = path.starts_with("/health") || path == "/metrics" || page::file(path).is_some();
-    match (is_loopback, is_public) {
-        (false, true) => None,
-        (false, false) => check_token(settings, request),
-        (true, _) if request.host.is_none_or(is_localhost_or_ip) => None,
-        (true, _) => {
-            Some(OpsResponse::text(421, "invalid Host header; use localhost or an IP address"))
-        }
+    is_restricted: impl FnOnce() -> bool,
+) -> Result<Audience, OpsResponse> {
+    // A web page could otherwise reach a loopback listener by DNS rebinding.
+    if is_loopback && !request.host.is_none_or(is_localhost_or_ip) {
+        return Err(OpsResponse::text(421, "invalid Host header; use localhost or an IP address"));
     }
+    let path = request.path();
+    // A drain checks the token itself. The page's files contain no cluster data.
+    if path.starts_with("/health") || page::file(path).is_some() {
+        return Ok(Audience::Public);
+    }
+    if path == "/metrics" {
+        // A wrong token is not an error, because some scrapers send their own to every target.
+        let has_token =
+            || request.authorization.is_some() && check_token(settings, request).is_none();
+        return Ok(if !is_restricted() || has_token() {
+            Audience::Operator
+        } else {
+            Audience::Public
+        });
+    }
+    if is_loopback && !is_restricted() {
+        return Ok(Audience::Operator);
+    }
+    check_token(settings, request).map_or(Ok(Audience::Operator), Err)
 }
 
 /// Returns whether `Host` is `localhost` or an IP address, which an attacker's DNS cannot rebind.
@@ -44,7 +70,7 @@ fn is_localhost_or_ip(host: &str) -> bool {
 pub(super) fn check_token(settings: &Config, request: &OpsRequest<'_>) -> Option<OpsResponse> {
     let path = settings.get("ops_token_file").unwrap_or_default();
     if path.is_empty() {
-        let text = "forbidden: ops_token_file is not set";
+        let text = "forbidden: this request requires a token, but ops_token_file is not set";
         return Some(OpsResponse::text(403, text));
     }
     let token = match secret_file::read(Path::new(path)) {
@@ -76,7 +102,8 @@ mod tests {
 
     fn status(settings: &Config, lines: &str, target: &str, is_loopback: bool) -> u16 {
         let request = OpsRequest::from_header_lines("GET", target, lines);
-        check(settings, &request, is_loopback).map_or(200, |rejection| rejection.status)
+        check(settings, &request, is_loopback, || false)
+            .map_or_else(|denial| denial.status, |_| 200)
     }
 
     // F60.
@@ -112,6 +139,26 @@ mod tests {
             ("authorization: bearer 0123456789abcdef", 200),
         ] {
             assert_eq!(status(&settings, lines, "/status", false), expected, "{lines}");
+        }
+    }
+
+    #[test]
+    fn restricted_cluster_serves_only_public_routes_without_a_token() {
+        let routes = [
+            ("/health/ready", true),
+            ("/health/gate/g", true),
+            ("/metrics", true),
+            ("/", true),
+            ("/status", false),
+            ("/status/locks", false),
+            ("/a-future-route", false),
+        ];
+        for (target, is_public) in routes {
+            for is_loopback in [false, true] {
+                let request = OpsRequest::from_header_lines("GET", target, "");
+                let audience = check(&Config::new(), &request, is_loopback, || true).ok();
+                assert_eq!(audience, is_public.then_some(Audience::Public), "{target}");
+            }
         }
     }
 }

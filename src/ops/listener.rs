@@ -281,10 +281,12 @@ impl ServedNode {
             authorization: header(AUTHORIZATION),
             accept: header(ACCEPT),
         };
-        access::check(&self.settings, &request, self.is_loopback).unwrap_or_else(|| {
-            let node = self.node.get().and_then(WeakNode::upgrade);
-            dispatch(node.as_ref(), &request)
-        })
+        let node = self.node.get().and_then(WeakNode::upgrade);
+        let is_restricted = || node.as_ref().is_some_and(Node::restricts_access);
+        match access::check(&self.settings, &request, self.is_loopback, is_restricted) {
+            Ok(audience) => dispatch(node.as_ref(), &request, audience),
+            Err(denial) => denial,
+        }
     }
 }
 

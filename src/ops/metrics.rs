@@ -9,6 +9,7 @@ use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, 
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
+use super::access::Audience;
 use super::alerts::RULES;
 use super::reported::{ReportedNode, ReportedStatus};
 use super::status;
@@ -19,6 +20,20 @@ use crate::node::{Node, NodeCallbackError, NodeMetrics, RaftMetrics};
 
 /// The samples of one metric, each with its labels.
 type Series<T> = Vec<(Vec<(&'static str, String)>, T)>;
+
+/// The labels that [`Audience::Public`] may see. They name processes, this process's own gates, or
+/// one of a fixed set of values. Any other label is assumed to reveal the ledger's contents.
+const PUBLIC_LABELS: [&str; 10] =
+    ["gate", "id", "member", "name", "node", "peer", "reason", "state", "subject", "version"];
+
+/// Removes the samples that have a private label.
+fn redact<T>(series: &mut Series<T>) {
+    series.retain(|(labels, _)| labels.iter().all(|(name, _)| PUBLIC_LABELS.contains(name)));
+    // An alert must still fire, so only the name of its subject is removed.
+    let labels = series.iter_mut().flat_map(|(labels, _)| labels);
+    labels.filter(|(name, _)| *name == "subject").for_each(|(_, value)| value.clear());
+    series.dedup_by(|(labels, _), (previous, _)| labels == previous);
+}
 
 #[derive(Debug)]
 enum MetricValues {
@@ -32,6 +47,17 @@ enum MetricValues {
 struct MetricTable(Vec<(&'static str, &'static str, MetricValues)>);
 
 impl MetricTable {
+    /// Removes what [`Audience::Public`] may not see.
+    fn redact(&mut self) {
+        for (_, _, values) in &mut self.0 {
+            match values {
+                MetricValues::Gauge(series) => redact(series),
+                MetricValues::Counter(series) => redact(series),
+                MetricValues::Histogram(series) => redact(series),
+            }
+        }
+    }
+
     fn gauges(&mut self, name: &'static str, help: &'static str, series: Series<f64>) {
         self.0.push((name, help, MetricValues::Gauge(series)));
     }
@@ -127,8 +153,16 @@ fn histogram(encoder: &mut MetricEncoder<'_>, times: &DurationSummary) -> fmt::R
 ///
 /// Alert metrics cover the whole cluster, so the call waits up to 500 ms for members to respond.
 pub fn metrics(node: &Node, open_metrics: bool) -> String {
+    metrics_for(node, open_metrics, Audience::Operator)
+}
+
+/// Like [`metrics`], but omits what `audience` may not see.
+pub(super) fn metrics_for(node: &Node, open_metrics: bool, audience: Audience) -> String {
     let report = ReportedNode::parse(serde_json::to_value(node.report()).unwrap_or_default());
-    let table = table(&report, &status::view(node, true), node.metrics());
+    let mut table = table(&report, &status::view(node, true), node.metrics());
+    if audience == Audience::Public {
+        table.redact();
+    }
     let text = encode(table);
     if open_metrics { text } else { to_text_format(&text) }
 }

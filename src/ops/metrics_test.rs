@@ -58,6 +58,16 @@ fn unknown_position_and_lag_have_no_sample() {
 }
 
 #[test]
+fn public_metrics_do_not_name_groups() {
+    let group = GroupStatus { name: "payroll".to_owned(), ..GroupStatus::default() };
+    let cluster = StatusView { groups: Some(vec![group]), ..StatusView::default() };
+    let mut public = table(&ReportedNode::default(), &cluster, NodeMetrics::default());
+    public.redact();
+    let text = encode(public);
+    assert!(text.contains("tenure_alerts{") && !text.contains("payroll"), "{text}");
+}
+
+#[test]
 fn unsafe_option_labels_have_low_cardinality() {
     let names = [
         ("orders: gate.mode=log-only", "gate.mode=log-only"),

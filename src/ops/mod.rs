@@ -38,6 +38,7 @@ use std::borrow::Cow;
 
 use percent_encoding::percent_decode_str;
 
+use self::access::Audience;
 use crate::node::Node;
 
 /// Default `limit` for a lock search.
@@ -161,11 +162,11 @@ impl OpsResponse {
 /// The caller is responsible for access control, except that a drain always requires the token from
 /// `ops_token_file`.
 pub fn handle(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
-    dispatch(Some(node), request)
+    dispatch(Some(node), request, Audience::Operator)
 }
 
 /// Like [`handle`], but `node` is `None` while the node is still opening.
-fn dispatch(node: Option<&Node>, request: &OpsRequest<'_>) -> OpsResponse {
+fn dispatch(node: Option<&Node>, request: &OpsRequest<'_>, audience: Audience) -> OpsResponse {
     let path = request.path();
     let methods: &[&str] =
         if path == "/health/drain" { &["POST", "DELETE"] } else { &["GET", "HEAD"] };
@@ -190,7 +191,7 @@ fn dispatch(node: Option<&Node>, request: &OpsRequest<'_>) -> OpsResponse {
     match path {
         "/health/ready" | "/healthz" | "/health" => health::ready(node, request),
         "/health/drain" => drain::handle(node, request),
-        "/metrics" => metrics_page(node, request),
+        "/metrics" => metrics_page(node, request, audience),
         "/status" => json(&status::status(node, request.parameter("cluster").is_some())),
         "/status/locks" => locks(node, request),
         _ => match path.strip_prefix("/health/gate/") {
@@ -206,7 +207,7 @@ fn json(value: &serde_json::Value) -> OpsResponse {
 
 /// Serves metrics as OpenMetrics if the request accepts it, and in Prometheus text format
 /// otherwise.
-fn metrics_page(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
+fn metrics_page(node: &Node, request: &OpsRequest<'_>, audience: Audience) -> OpsResponse {
     let open_metrics =
         request.accept.is_some_and(|types| types.contains("application/openmetrics-text"));
     let content_type = if open_metrics {
@@ -214,7 +215,7 @@ fn metrics_page(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
     } else {
         "text/plain; version=0.0.4; charset=utf-8"
     };
-    OpsResponse::new(200, content_type, metrics::metrics(node, open_metrics))
+    OpsResponse::new(200, content_type, metrics::metrics_for(node, open_metrics, audience))
 }
 
 /// Serves up to `limit` locks whose names start with the `prefix` parameter.
@@ -246,8 +247,10 @@ mod tests {
 
     #[test]
     fn starting_node_is_live_but_not_ready() {
-        let get =
-            |target| dispatch(None, &OpsRequest { method: "GET", target, ..OpsRequest::default() });
+        let get = |target| {
+            let request = OpsRequest { method: "GET", target, ..OpsRequest::default() };
+            dispatch(None, &request, Audience::Public)
+        };
         assert_eq!(get("/health/live").status, 200);
         for path in ["/health/ready", "/healthz", "/health", "/health/gate/a", "/metrics"] {
             let starting = get(path);
