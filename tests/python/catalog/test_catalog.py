@@ -148,6 +148,20 @@ def test_lease_pins_its_version_and_reports_replacement(catalog):
     assert change.result.converged
 
 
+def test_one_change_cannot_skip_the_wait_for_old_transactions(catalog, store):
+    with catalog.change() as change:
+        change.create("collection", "t", b"old")
+    with catalog.lease() as lease:
+        assert lease["collection", "t"].payload == b"old"
+        with pytest.raises(tenure.errors.UnsafeError, match="step 2"), catalog.change() as change:
+            change.drop("collection", "t")
+            change.create("collection", "t", b"new")
+        with pytest.raises(tenure.errors.UnsafeError, match="step 2"), catalog.change() as change:
+            change.create("index", "i", b"delete_only", on="t")
+            change.alter("index", "i", b"public")
+    assert list(store.objects.values()) == [("t", b"old")]
+
+
 def test_unknown_kinds_are_rejected(node, catalog):
     with (
         pytest.raises(tenure.errors.UnsupportedError, match="n1 does not support"),
