@@ -69,7 +69,7 @@ def test_gate_and_node_names_can_be_pasted_back(address):
             assert same.stdout.startswith(rf"db\\1 holds lease\xff, epoch {row['epoch']};")
 
 
-def test_degraded_cluster_looks_the_same_in_every_view(tmp_path):
+def test_degraded_cluster_looks_the_same_in_every_view_and_keeps_its_members(tmp_path):
     with Cluster(tmp_path, **TIMEOUTS) as cluster:
         at = ["--connect", ",".join(cluster.addresses), *LONG_TIMEOUTS]
         leader = cluster.leader()
@@ -96,3 +96,8 @@ def test_degraded_cluster_looks_the_same_in_every_view(tmp_path):
         )
         assert text.returncode == 1
         assert re.search(rf"n{killed} is unreachable: .*refused", text.stderr)
+
+        rejected = tenure_command("member", "remove", f"n{live}", *at)
+        assert (rejected.returncode, f"n{killed}" in rejected.stderr) == (1, True), rejected.stderr
+        removed = tenure_command("member", "remove", f"n{killed}", "--force", "--json", *at)
+        assert values(removed.stdout) == [{"removed": f"n{killed}"}], removed.stderr
