@@ -17,6 +17,39 @@
 #define TENURE_REMOVE_FORCE 1
 
 /**
+ * Whether a member replicates the log.
+ */
+enum tenure_member_health
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * Only the leader knows the members' health.
+   */
+  TENURE_MEMBER_HEALTH_UNKNOWN = 0,
+  /**
+   * The member persists new log entries promptly.
+   */
+  TENURE_MEMBER_HEALTH_HEALTHY = 1,
+  /**
+   * The member responds, but does not persist new log entries promptly.
+   */
+  TENURE_MEMBER_HEALTH_LAGGING = 2,
+  /**
+   * The member does not respond.
+   */
+  TENURE_MEMBER_HEALTH_UNREACHABLE = 3,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_member_health tenure_member_health;
+#else
+typedef int32_t tenure_member_health;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+/**
  * State of a gossip peer.
  */
 enum tenure_peer_state
@@ -111,6 +144,9 @@ typedef struct tenure_member {
    * Whether the member is the Raft leader.
    */
   bool leader;
+  /**
+   * A #tenure_member_health.
+   */
   int32_t health;
 } tenure_member;
 
@@ -223,12 +259,17 @@ int32_t tenure_node_transfer_leader(tenure_node node, tenure_bytes to, tenure_er
  *
  * @param node Node handle.
  * @param name Node ID of the member.
+ * @param flags 0 or TENURE_REMOVE_FORCE.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_INVALID_ARGUMENT if there is no such member; #TENURE_ERR_MISUSE for the last
- *   voter. Otherwise #TENURE_OK or a common error.
+ *   voter; #TENURE_ERR_UNSAFE for a healthy voter while another voter is unhealthy, unless forced.
+ *   Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
-int32_t tenure_node_remove_member(tenure_node node, tenure_bytes name, uint32_t flags, tenure_error *err);
+int32_t tenure_node_remove_member(tenure_node node,
+                                  tenure_bytes name,
+                                  uint32_t flags,
+                                  tenure_error *err);
 
 /**
  * Creates a single-use token for a new node's `join_token` setting. The cluster stores only its

@@ -164,8 +164,15 @@ enum class HeartbeatRejection : int32_t {
   WatchdogExpired = 5,
 };
 
+/// See #tenure_member_health in tenure/cluster.h.
+enum class MemberHealth : int32_t {
+  Unknown = 0,
+  Healthy = 1,
+  Lagging = 2,
+  Unreachable = 3,
+};
+
 /// See #tenure_peer_state in tenure/cluster.h.
-enum class MemberHealth : int32_t { Unknown, Healthy, Lagging, Unreachable };
 enum class PeerState : int32_t {
   None = 0,
   Alive = 1,

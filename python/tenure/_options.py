@@ -34,8 +34,8 @@ class NodeOptions(TypedDict, total=False):
     """
     bootstrap_expect: int | None
     """Number of initial members to wait for before bootstrapping a cluster from `seeds`, which
-    may then be one DNS name for all nodes. Use the same value on all nodes. It has no effect on
-    a node that belongs to a cluster or finds one.
+    may then be one DNS name for all nodes. Use the same value on all nodes. It has no effect
+    on a node that belongs to a cluster or finds one.
     """
     breaker_cooldown: Duration | None
     """How long an open circuit breaker blocks requests to a member before it allows one trial
@@ -109,8 +109,8 @@ class NodeOptions(TypedDict, total=False):
     gate_drain_budget_ms: int | None
     gate_epoch_jump_max: int | None
     """Maximum epoch increase in one heartbeat. A larger increase is rejected with an error. Keep
-    it above 549755813888, because `tenure recover` can raise epochs by that much. Epochs from 2^50
-    to 2^53, which follow `tenure snapshot restore`, are exempt.
+    it above 549755813888, because `tenure recover` can raise epochs by that much. Epochs from
+    2^50 to 2^53, which follow `tenure snapshot restore`, are exempt.
     """
     gate_mode: Literal["disabled", "log-only", "block-write"] | None
     """How a closed gate treats writes. `block-write` rejects them. `disabled` and `log-only` are
@@ -236,8 +236,9 @@ class NodeOptions(TypedDict, total=False):
     """
     ops_token_file: Path | None
     """File that contains the bearer token for `ops_listen`: at least 16 bytes, inaccessible to
-    other users. The token is required for /health/drain, and for remote access to anything
-    but health checks and metrics. The file is read on each such request.
+    other users. The token is required for /health/drain, and for /status except on loopback
+    in a cluster without TLS, a secret or an ACL; see `docs/probes.md`. The file is read on
+    each such request.
     """
     peers: Addresses | None
     """Initial members of the cluster, including this node. The list must be the same on all of
@@ -255,8 +256,9 @@ class NodeOptions(TypedDict, total=False):
     connecting.
     """
     seeds: Addresses | None
-    """Addresses of members to join through. Nodes that start at the same time with the same
-    seeds, including their own addresses, form one cluster.
+    """Addresses of members to join through. A DNS name stands for all its records. Nodes with
+    the same seeds bootstrap one cluster if the seeds include their own addresses, or if
+    `bootstrap_expect` is set.
     """
     service_poll: Duration | None
     """Interval between acquisition attempts, with 25% jitter, for an external lock service that
@@ -321,8 +323,8 @@ class GateOptions(TypedDict, total=False):
     drain_budget_ms: int | None
     epoch_jump_max: int | None
     """Maximum epoch increase in one heartbeat. A larger increase is rejected with an error. Keep
-    it above 549755813888, because `tenure recover` can raise epochs by that much. Epochs from 2^50
-    to 2^53, which follow `tenure snapshot restore`, are exempt.
+    it above 549755813888, because `tenure recover` can raise epochs by that much. Epochs from
+    2^50 to 2^53, which follow `tenure snapshot restore`, are exempt.
     """
     on_expiry: Literal["none", "abort", "abort-always"] | None
     """Action when a lease expires without a switchover. `abort` terminates the process with
