@@ -128,6 +128,8 @@ class ClusterStatus(TypedDict):
     rejected_by: dict[str, str]
     """The members that reject this member, each with its reason. Normally empty."""
     persisted_log_ends: dict[str, int]
+    waiting_reason: str | None
+    """Why this node has not yet bootstrapped or joined a cluster."""
     connected_to: str | None
     net: dict[str, Any] | None
 

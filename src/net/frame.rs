@@ -176,7 +176,7 @@ mod tests {
         );
         assert_eq!(bytes[12..], [2, 1, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, b'x', b'y']);
         let error = encode_error(&Error::new(Status::Busy, "no").with_token(3));
-        assert_eq!(error[12..], [2, 3, 2, b'n', b'o'], "zigzag 1, token 3, the message");
+        assert_eq!(error[12..], [2, 3, 2, b'n', b'o', 0], "status, token, message, retry delay");
     }
 
     #[test]

@@ -90,7 +90,7 @@ def test_member_that_is_down_is_logged_once_and_blocks_other_removals(tmp_path):
         down, healthy = cluster.others(cluster.leader())
         cluster.kill(down)
         for admin in (client.admin, cluster[healthy].admin):
-            with pytest.raises(tenure.UnsafeError, match=f"n{down} is not healthy"):
+            with pytest.raises(tenure.errors.UnsafeError, match=f"n{down} is not healthy"):
                 admin.remove_member(f"n{healthy}")
         client.acquire("k", timeout=LIMIT).release()
         leader = cluster[cluster.leader()]

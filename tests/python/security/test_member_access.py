@@ -85,7 +85,7 @@ def test_non_member_may_only_request_to_join(tmp_path: Path) -> None:
         before = cluster[0].view()
         ballot = wire.number(1 << 60) + wire.number(9) + b"\0"
         requests = {
-            "remove a member": wire.number(10) + wire.number(1) + wire.text("n0"),
+            "remove a member": wire.number(10) + wire.number(1) + wire.text("n0") + b"\0",
             "create a join token": wire.number(10)
             + wire.number(2)
             + b"x" * 32
