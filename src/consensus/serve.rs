@@ -115,7 +115,8 @@ async fn authorize_and_handle(core: Arc<MemberCore>, origin: Origin, body: Bytes
             "the message's sender does not match the connection's peer",
         ));
     }
-    // A stopped member must not validate other nodes, because its roster may be stale.
+    // A stopped member must not accept or reject other nodes, because its list of known nodes may
+    // be stale.
     core.check_running().map_err(error_for_peers)?;
     let response = match core
         .admit(&sender)
@@ -190,8 +191,8 @@ async fn handle_request(
         PeerRequest::Vote { ballot, last, transfer, pre: false } => {
             let mut rpc = VoteRequest::new(Vote::from(ballot), last.map(RaftEntryId::from));
             // openraft rejects vote requests during its leader lease, which outlasts the election
-            // timeout (see `election`). It makes an exception for leadership transfers, so mark the
-            // request as one if this member no longer has a live leader.
+            // timeout (see `election`). openraft exempts leadership transfers, so mark the request
+            // as a transfer if this member no longer has a live leader.
             rpc.leadership_transfer = transfer || !core.has_live_leader();
             let _in_progress = core.begin_vote();
             let voted = raft.vote(rpc).await;

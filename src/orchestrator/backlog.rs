@@ -29,7 +29,8 @@ const STARVATION_MS: i64 = 256_000;
 enum MissingResource {
     /// An eligible worker with free capacity.
     Worker,
-    /// Start quota: a newly elected driver limits its start rate during ramp-up.
+    /// Start quota: a newly elected driver (the node that assigns runs) at first limits how many
+    /// runs it starts per second.
     Start,
     /// Enough free units of the named budget.
     Budget(String),

@@ -41,7 +41,8 @@ pub enum RouteOp {
     },
     /// Clears the registration of the process with this ID.
     Leave(u64),
-    /// Records that the calling node has deleted the data of this former group.
+    /// Records that the calling node has deleted its data for this group, to which it no longer
+    /// belongs.
     Dropped(String),
     /// Records the calling node's log positions.
     Report {
@@ -212,7 +213,8 @@ pub enum PrimaryOp {
         /// Cutover attempt number.
         attempt: u32,
     },
-    /// Records that the target group's primary has seen a fence. From then on, that primary does
+    /// Records that the target group's primary has seen that the source paused writes to the
+    /// shards. From then on, that primary does
     /// not redirect requests for the migrating shards to the source.
     AcknowledgeFence {
         /// Migration ID.
@@ -264,7 +266,7 @@ pub enum PrimaryOp {
         /// Human-readable explanation.
         note: String,
     },
-    /// Adds a replica that has caught up to the in-sync set, and marks it as proven (see
+    /// Adds a caught-up replica to the in-sync set, and marks it as proven (see
     /// [`super::GroupReplica::is_proven`]).
     Admit {
         /// Node of the replica.
@@ -278,8 +280,8 @@ pub enum PrimaryOp {
         /// Node of the replica.
         node: String,
     },
-    /// Removes the replica that the migration with this ID replaces or, if the migration was
-    /// aborted, the replica that it added.
+    /// Removes a replica for the migration with this ID: the old replica, or the new one if the
+    /// migration was aborted.
     RemoveReplica(u64),
     /// Completes a membership change in `async` mode.
     ConfirmMembership {

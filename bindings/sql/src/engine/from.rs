@@ -16,7 +16,7 @@ pub(super) type Field = (Column, String);
 
 /// A `FROM` item.
 pub(super) struct Source {
-    /// The schema, unless the item has an alias, and the name.
+    /// The item's qualified name: `[schema, name]`, or `[alias]` if it has an alias.
     path: Vec<String>,
     fields: Vec<Field>,
     pub sql: String,
@@ -39,7 +39,8 @@ impl<'a> Scope<'a> {
     pub(super) fn column(self, path: &[String]) -> Result<Operand> {
         let (qualifier, name) = path.split_at(path.len().saturating_sub(1));
         let mut matches = self.fields(qualifier).filter(|(column, _)| name.contains(&column.name));
-        // A qualifier hides outer items of the same name even if it lacks the column.
+        // An item that matches the qualifier hides outer items of the same name, even if that item
+        // lacks the column.
         let is_hidden = !qualifier.is_empty() && self.fields(qualifier).next().is_some();
         match (matches.next(), matches.next(), self.outer) {
             (Some((column, sql)), None, _) => Ok(Operand::Typed(sql.clone(), column.ty.clone())),

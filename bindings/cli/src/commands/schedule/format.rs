@@ -3,8 +3,8 @@
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::{Map, Value};
+use tenure::ledger::schedules::calendar::Calendar;
 use tenure::ledger::schedules::{RunScope, ScheduleInfo};
-use tenure::orchestrator::calendar::Calendar;
 
 use crate::error::Result;
 use crate::name::{Name, escaped_json};
