@@ -57,13 +57,12 @@ check: verify python ## format, lints, unit, virtual-time and in-process Python 
 	@$(PYTEST) --suite unit
 	@echo "make check: passed"
 
-test: verify server redis-module ## `check`, plus C, C++, the simulator and real processes
-	@echo "test: linting the feature sets that make install ships"
-	@$(CARGO) clippy --features capi -- -D warnings
-	@$(CARGO) clippy -p tenure --no-default-features --features capi -- -D warnings
+# The Python tests leave about half of the CPU idle, so the lints and the build of the Rust tests
+# run at the same time.
+test: server redis-module ## `check`, plus C, C++, the simulator and real processes
 	@$(SETUP) etcd
+	@scripts/alongside.sh "verify rust-test-programs" $(PYTEST) --suite unit,integration
 	@scripts/rust-tests.sh test
-	@$(PYTEST) --suite unit,integration
 	@echo "make test: passed"
 
 PARTS ?= test test-slow test-faults test-etcd test-sql test-browser test-valgrind test-asan \
@@ -121,8 +120,10 @@ test-tsan: ## C and C++ under ThreadSanitizer (needs rustup)
 	@$(SETUP) native
 	@tests/c/tsan.sh $(CARGO_TARGET_DIR)/tsan
 
-test-dist: python ## the published library: symbols, link flags and instruction counts
+test-dist: python ## the published library: lints, symbols, link flags and instruction counts
 	@$(SETUP) native etcd valgrind
+	@$(CARGO) clippy --features capi -- -D warnings
+	@$(CARGO) clippy -p tenure --no-default-features --features capi -- -D warnings
 	@scripts/dist-library.sh
 	@scripts/dist-library.sh minimal
 	@$(PYTEST) --suite dist
@@ -179,7 +180,7 @@ bench: ## print one JSON line per result; SUITE=gate,lock (docs/performance.md l
 
 ##@ Development
 
-.PHONY: python lib server postgres-extension redis-module verify fix screenshots
+.PHONY: python lib server postgres-extension redis-module rust-test-programs verify fix screenshots
 python: ## development build; puts the package and the tenure command into .venv
 	@$(SETUP)
 	@scripts/build.sh $(VENV)
@@ -197,6 +198,9 @@ postgres-extension: lib ## `lib`, and the PostgreSQL extension
 
 redis-module: lib ## `lib`, and the Redis module
 	@scripts/redis-module.sh debug
+
+rust-test-programs: ## build the Rust tests without running them
+	@$(CARGO) test --no-run --tests
 
 verify: ## read-only checks: format, lints, types and licenses
 	@$(SETUP)

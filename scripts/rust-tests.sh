@@ -25,6 +25,10 @@ sweeps=(
 # `make test` leaves these to `make test-slow`.
 slow=(
   sim::runs::three_members
+  sim::runs::unbounded_clock_drift
+  sim::shards::migrations_complete_or_roll_back_at_every_crash_point
+  sim::shards::three_hour_copy_is_not_aborted
+  ledger::model_check::replicas_agree_with_small_slices
   million_missed_ticks_produce_one_history_entry
   minutely_schedule_matches_the_golden_journal
   consensus::tests::installing
