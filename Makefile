@@ -174,7 +174,7 @@ test-orchestrator: python ## the scheduler under faults; SEEDS=10000, KILLS=50
 	@TENURE_KILLS=$(or $(KILLS),50) $(PY) -m pytest -q -s --timeout 0 \
 	  tests/python/orchestrator/test_orchestrator_kills.py
 
-bench: ## print one JSON line per result; SUITE=gate,lock (docs/performance.md lists the suites)
+bench: ## print one JSON line per result; SUITE=gate,lock (see docs/reference/performance.md)
 	@$(SETUP) native >&2
 	@$(PY) bench/run.py --profile $(or $(PROFILE),dist) --suite $(SUITE)
 
@@ -216,7 +216,7 @@ fix: ## format the sources and regenerate the generated files
 
 screenshots: python ## regenerate the status page screenshots in docs/
 	@$(SETUP) browser
-	@$(PY) tests/python/support/screenshots.py docs/status-page
+	@$(PY) tests/python/support/screenshots.py docs/images/status-page
 
 ##@ Installation (PROFILE=dist builds slowly, with link-time optimization)
 

@@ -1,4 +1,4 @@
-"""Builds and runs the benchmarks. docs/performance.md describes the suites and the output.
+"""Builds and runs the benchmarks. See docs/reference/performance.md for the suites and output.
 
 Standard output carries one JSON line per result; everything else goes to standard error.
 """

@@ -1,7 +1,7 @@
 # Prometheus alerting rules: one for a target that is down, and one per Tenure alert.
 #
-# Before you install this file, replace `docs/operations.md` in the first rule with the URL at which
-# you publish that page. All other rules refer to the same `runbook_url`.
+# Before you install this file, replace `docs/operations/monitoring.md` in the first rule with the
+# URL at which you publish that page. All other rules refer to the same `runbook_url`.
 #
 # Every member reports on the whole cluster, so the rules drop the `instance` label to merge the
 # duplicates. `node` is the affected member or server, and `subject` is the affected gate, group,
@@ -22,7 +22,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}"
-          runbook_url: &runbook_url "docs/operations.md#{{ $labels.id }}"
+          runbook_url: &runbook_url "docs/operations/monitoring.md#{{ $labels.id }}"
       # This rule keeps `instance`: a member that is partitioned reports it alone.
       - alert: TenureNoQuorum
         expr: tenure_alert_active{id="no_quorum"}

@@ -18,7 +18,7 @@ tests:
               {id: no_quorum, job: orders, instance: a, severity: critical}
             exp_annotations:
               summary: a sees no leader or no quorum
-              runbook_url: docs/operations.md#no_quorum
+              runbook_url: docs/operations/monitoring.md#no_quorum
       - eval_time: 90s
         alertname: TenureNoQuorum
         exp_alerts: []
@@ -45,7 +45,7 @@ tests:
               {id: member_unreachable, job: orders, node: c, severity: critical}
             exp_annotations:
               summary: c is unreachable
-              runbook_url: docs/operations.md#member_unreachable
+              runbook_url: docs/operations/monitoring.md#member_unreachable
       - eval_time: 30s
         alertname: TenureNodePoisoned
         exp_alerts:
@@ -53,7 +53,7 @@ tests:
               {id: node_poisoned, job: orders, node: b, severity: critical}
             exp_annotations:
               summary: b is poisoned and rejects all calls
-              runbook_url: docs/operations.md#node_poisoned
+              runbook_url: docs/operations/monitoring.md#node_poisoned
       - eval_time: 4m
         alertname: TenureGroupUnderReplicated
         exp_alerts: []
@@ -64,7 +64,7 @@ tests:
               {id: group_under_replicated, job: orders, subject: carts, severity: warning}
             exp_annotations:
               summary: Group carts is under-replicated
-              runbook_url: docs/operations.md#group_under_replicated
+              runbook_url: docs/operations/monitoring.md#group_under_replicated
 
   - name: a target that is down raises an alert, unless it belongs to another service
     interval: 15s
@@ -88,7 +88,7 @@ tests:
               {id: target_down, job: orders, instance: a, severity: critical}
             exp_annotations:
               summary: Prometheus cannot scrape a
-              runbook_url: docs/operations.md#target_down
+              runbook_url: docs/operations/monitoring.md#target_down
       - eval_time: 14m
         alertname: TenureTargetDown
         exp_alerts:
@@ -96,9 +96,9 @@ tests:
               {id: target_down, job: orders, instance: a, severity: critical}
             exp_annotations:
               summary: Prometheus cannot scrape a
-              runbook_url: docs/operations.md#target_down
+              runbook_url: docs/operations/monitoring.md#target_down
           - exp_labels:
               {id: target_down, job: tenure, instance: new, severity: critical}
             exp_annotations:
               summary: Prometheus cannot scrape new
-              runbook_url: docs/operations.md#target_down
+              runbook_url: docs/operations/monitoring.md#target_down

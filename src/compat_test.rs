@@ -200,7 +200,8 @@ fn samples_from_earlier_releases_are_readable() {
             let kind = KINDS.iter().find(|kind| kind.name == name).unwrap();
             assert!(
                 (kind.reads)(&bytes),
-                "{}:{number}: cannot read this sample from an earlier release; see docs/upgrade.md",
+                "{}:{number}: cannot read this sample from an earlier release; see \
+                 docs/operations/upgrade.md",
                 path.display()
             );
             seen.insert(name.to_owned());

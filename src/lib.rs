@@ -3,10 +3,11 @@
 //!
 //! A *lease* is a right that expires unless it is renewed. A *gate* admits writes only while its
 //! lease is valid. A *fencing token* is a number that increases with each grant of a lock, so that
-//! storage can reject the writes of an earlier holder. `docs/concepts.md` defines the other terms.
+//! storage can reject the writes of an earlier holder. `docs/concepts/index.md` defines the other
+//! terms.
 //!
-//! Start with [`node::Node`]. `docs/architecture.md` describes the crate's layers and their
-//! dependencies.
+//! Start with [`node::Node`]. `docs/internals/architecture.md` describes the crate's layers and
+//! their dependencies.
 #![deny(unsafe_code)]
 #![cfg_attr(any(test, tenure_fuzz), allow(clippy::disallowed_methods, clippy::disallowed_types))]
 // Without the `cluster` feature, many shared items are unused because their callers are not

@@ -1,4 +1,5 @@
-# Three cluster members. docs/kubernetes.md shows how to build the image and create the Secret.
+# Three cluster members. docs/operations/kubernetes.md shows how to build the image and create the
+# Secret.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -1,4 +1,4 @@
-r"""Builds secondary indexes while clients write. ``docs/catalog.md`` explains why it is safe.
+r"""Builds secondary indexes while clients write. See ``docs/guides/catalog.md``.
 
 The data is stored in ``examples/kvgate`` servers. This program is their Tenure node::
 

@@ -1,7 +1,8 @@
 /* Generated from src/ffi by `make fix`. Do not edit. */
 /**
  * @file
- * The schema catalog: definitions that all hosts apply in the same order. See docs/catalog.md.
+ * The schema catalog: definitions that all hosts apply in the same order. See
+ * docs/guides/catalog.md.
  *
  * A change is a list of steps, such as create or drop, that commit atomically. A host's position
  * records how far it has applied the changes. A transaction holds a catalog lease on the objects

@@ -1,5 +1,5 @@
 /// @file
-/// The schema catalog: hosts, changes and transaction leases. See docs/catalog.md.
+/// The schema catalog: hosts, changes and transaction leases. See docs/guides/catalog.md.
 ///
 /// @warning Experimental: this API may change in any release.
 #ifndef TENURE_CATALOG_HPP

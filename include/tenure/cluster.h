@@ -306,8 +306,8 @@ int32_t tenure_node_join_token_create(tenure_node node,
 int32_t tenure_node_acl(tenure_node node, char **out_text, size_t *out_len, tenure_error *err);
 
 /**
- * Replaces the ACL on all members. docs/security.md describes permissions and quotas. Safe to
- * retry.
+ * Replaces the ACL on all members. docs/operations/security.md describes permissions and quotas.
+ * Safe to retry.
  *
  * @param node Node handle.
  * @param acl The whole document, at most 65536 bytes. Empty removes all permissions and quotas.
@@ -437,8 +437,8 @@ int32_t tenure_node_gossip_key(tenure_node node,
 
 /**
  * Handles a probe or operator request as the `ops_listen` endpoint does, on any node.
- * docs/probes.md lists the paths. The host is responsible for access control, but a drain always
- * requires the token in `ops_token_file`.
+ * docs/operations/probes.md lists the paths. The host is responsible for access control, but a
+ * drain always requires the token in `ops_token_file`.
  *
  * @param node Node handle.
  * @param method `GET`, `HEAD`, `POST` or `DELETE`.
@@ -460,7 +460,7 @@ int32_t tenure_node_ops(tenure_node node,
                         tenure_error *err);
 
 /**
- * Opens a SQL session on any node. docs/statements.md lists the statements.
+ * Opens a SQL session on any node. docs/reference/statements.md lists the statements.
  *
  * @param node Node handle.
  * @param out_statements Receives the handle, which does not keep the node open. Free it with

@@ -1,7 +1,7 @@
 /* Generated from src/ffi by `make fix`. Do not edit. */
 /**
  * @file
- * Runs a node on an external lock service that the host provides. See docs/plug-ins.md.
+ * Runs a node on an external lock service that the host provides. See docs/guides/plug-ins.md.
  */
 #ifndef TENURE_LOCK_SERVICE_H
 #define TENURE_LOCK_SERVICE_H

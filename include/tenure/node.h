@@ -166,7 +166,7 @@ typedef int32_t tenure_loss_reason;
 #endif // __cplusplus
 
 /**
- * Options of a node. docs/configuration.md lists the settings.
+ * Options of a node. docs/reference/configuration.md lists the settings.
  */
 typedef struct tenure_node_opts {
   /**

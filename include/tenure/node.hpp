@@ -11,7 +11,7 @@
 
 namespace tenure {
 
-/// Settings as name-value pairs. docs/configuration.md lists them.
+/// Settings as name-value pairs. docs/reference/configuration.md lists them.
 using Settings = std::vector<std::pair<std::string, std::string>>;
 
 /// See #tenure_event. The views are valid only during the callback.

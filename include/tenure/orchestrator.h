@@ -1,7 +1,8 @@
 /* Generated from src/ffi by `make fix`. Do not edit. */
 /**
  * @file
- * The maintenance orchestrator: schedules, runs and task handlers. See docs/orchestrator.md.
+ * The maintenance orchestrator: schedules, runs and task handlers. See
+ * docs/guides/orchestrator.md.
  *
  * A tick is a scheduled time. A run executes a schedule's tasks for one tick and one target: the
  * whole cluster (a singleton), one node, or a named unit such as a shard group. A worker is a node

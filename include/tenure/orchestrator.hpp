@@ -1,5 +1,5 @@
 /// @file
-/// The maintenance orchestrator. See docs/orchestrator.md.
+/// The maintenance orchestrator. See docs/guides/orchestrator.md.
 ///
 /// A tick is a scheduled time, and a run executes a schedule's tasks for one tick. An attempt is
 /// one node's execution of a run, and a try is one call of a task's handler within an attempt.

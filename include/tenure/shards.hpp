@@ -1,6 +1,6 @@
 /// @file
-/// Shards that migrate between replica groups. See docs/shards.md, and tenure/replica.hpp for
-/// failover without shards.
+/// Shards that migrate between replica groups. See docs/guides/shards.md, and tenure/replica.hpp
+/// for failover without shards.
 ///
 /// A migration copies shards to another group, and ends with a cutover: a short write pause during
 /// which ownership changes.

@@ -10,7 +10,7 @@ A :class:`Node` keeps its locks in memory, or durably in a directory (``Node(dat
 To share locks between processes, run a cluster and call :func:`connect` in each process.
 :mod:`tenure.aio` provides the same API for asyncio. Durations are seconds or a ``timedelta``.
 Keys are ``str`` or ``bytes``. All of Tenure's exceptions derive from :class:`Error`.
-``docs/guarantees.md`` describes the guarantees and their limits.
+``docs/concepts/guarantees.md`` describes the guarantees and their limits.
 
 Less common names are in submodules such as :mod:`tenure.errors`, :mod:`tenure.replica` and
 :mod:`tenure.shards`. All modules are loaded on first use.

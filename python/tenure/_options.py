@@ -165,7 +165,8 @@ class NodeOptions(TypedDict, total=False):
     gossip_interval_ms: int | None
     gossip_listen: str | None
     """UDP address for gossip failure detection. Gossip results are only hints; see
-    `docs/membership.md`. Requires `listen` or `connect`. If unset, gossip is disabled.
+    `docs/operations/membership.md`. Requires `listen` or `connect`. If unset, gossip is
+    disabled.
     """
     gossip_suspicion: int | None
     """Suspicion timeout, in probe intervals. A suspected process that does not refute the
@@ -230,15 +231,15 @@ class NodeOptions(TypedDict, total=False):
     the data directory if there is one.
     """
     ops_listen: str | None
-    """HTTP address for health probes, load balancers and monitoring; see `docs/probes.md`. If
-    the address is in use, the node starts anyway, logs a warning and retries every second.
-    For `tenure node`, the default is 127.0.0.1:7080.
+    """HTTP address for health probes, load balancers and monitoring; see
+    `docs/operations/probes.md`. If the address is in use, the node starts anyway, logs a
+    warning and retries every second. For `tenure node`, the default is 127.0.0.1:7080.
     """
     ops_token_file: Path | None
     """File that contains the bearer token for `ops_listen`: at least 16 bytes, inaccessible to
     other users. The token is required for /health/drain, and for /status except on loopback
-    in a cluster without TLS, a secret or an ACL; see `docs/probes.md`. The file is read on
-    each such request.
+    in a cluster without TLS, a secret or an ACL; see `docs/operations/probes.md`. The file is
+    read on each such request.
     """
     peers: Addresses | None
     """Initial members of the cluster, including this node. The list must be the same on all of

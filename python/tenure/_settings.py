@@ -1,4 +1,4 @@
-"""Converts keyword arguments to the settings of ``docs/configuration.md``."""
+"""Converts keyword arguments to the settings of ``docs/reference/configuration.md``."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tenure._options import GateOptions, NodeOptions
 from tenure.errors import InvalidArgumentError, UnknownOptionError
 
 NAMES = frozenset(name for name, _, _ in _core.settings())
-"""Names of all settings of ``docs/configuration.md``."""
+"""Names of all settings of ``docs/reference/configuration.md``."""
 
 
 def milliseconds(argument: str, value: Any) -> int:

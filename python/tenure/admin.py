@@ -108,7 +108,7 @@ class Admin(NonCopyable):
         """Replaces the ACL, which defines client permissions and quotas.
 
         Each line is ``CLIENT PREFIX PERMISSION...`` or ``CLIENT quota PERCENT%``; see
-        ``docs/security.md``. An empty string removes the ACL.
+        ``docs/operations/security.md``. An empty string removes the ACL.
 
         Raises ``InvalidArgumentError`` naming an invalid line, or if the client would remove its
         own ``admin`` permission. Raises ``ForbiddenError`` if the client lacks that permission.
@@ -140,8 +140,8 @@ class Admin(NonCopyable):
         """Executes an administrative statement, such as ``SHOW LOCKS``.
 
         Calls share no state, so ``BEGIN`` raises :class:`~tenure.MisuseError`; use
-        :meth:`statements` for transaction blocks. See ``docs/statements.md`` for the statements,
-        and :meth:`tenure.statements.Statements.execute` for the exceptions.
+        :meth:`statements` for transaction blocks. See ``docs/reference/statements.md`` for the
+        statements, and :meth:`tenure.statements.Statements.execute` for the exceptions.
         """
         result = self.statements().execute(statement)
         if result.tag == "BEGIN":

@@ -14,7 +14,7 @@ Changes are atomic, and a transaction is never more than one version behind::
         with catalog.lease() as lease:
             write(lease["collection", "orders"].payload)
 
-See ``docs/catalog.md`` for a guide.
+See ``docs/guides/catalog.md`` for a guide.
 """
 
 from __future__ import annotations

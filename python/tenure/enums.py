@@ -97,7 +97,7 @@ class GatePhase(_StrEnum):
 
 
 class WriteClass(_StrEnum):
-    """Origin of a write; see ``docs/gate-your-database.md``.
+    """Origin of a write; see ``docs/guides/gate-your-database.md``.
 
     - ``CLIENT``: a write on behalf of a client.
     - ``REPLICATION``: a write received from the primary.

@@ -1,4 +1,4 @@
-"""Tenure's exceptions. ``docs/errors.md`` lists them with their status codes.
+"""Tenure's exceptions. ``docs/reference/errors.md`` lists them with their status codes.
 
 All derive from :class:`Error`, most through one of these groups: :class:`LeaseError`,
 :class:`GateError`, :class:`ContentionError`, :class:`StateError`, :class:`UsageError`,

@@ -2,7 +2,8 @@
 
 A *node* is an instance of Tenure in this process. A *session* is the identity under which locks are
 held; each node has one of its own and can open more. Sessions and locks are recorded in the
-*ledger*, the state machine that a cluster replicates. ``docs/concepts.md`` defines the other terms.
+*ledger*, the state machine that a cluster replicates. ``docs/concepts/index.md`` defines the other
+terms.
 """
 
 from __future__ import annotations
@@ -148,12 +149,12 @@ class Node(LocksAndElections, BaseNode):
     The constructor does not wait for the other members; :meth:`wait_ready` does. Without a quorum,
     calls raise ``UnavailableError`` within ``request_timeout``.
 
-    Keyword arguments are the settings in ``docs/configuration.md``. The suffix ``_ms`` may be
-    omitted; the value is then in seconds, or a ``timedelta``. Dots become underscores, so
+    Keyword arguments are the settings in ``docs/reference/configuration.md``. The suffix ``_ms``
+    may be omitted; the value is then in seconds, or a ``timedelta``. Dots become underscores, so
     ``gate.mode`` is ``gate_mode``.
 
     With ``lock_service``, a :class:`tenure.plug.LockService`, the node uses an existing lock
-    service as its backend; see ``docs/plug-ins.md``.
+    service as its backend; see ``docs/guides/plug-ins.md``.
 
     A node is thread-safe. In a forked child its methods raise ``ForkedError``; the child can open
     its own nodes. A node that is still open at interpreter exit is closed, which releases its
@@ -241,8 +242,8 @@ class Node(LocksAndElections, BaseNode):
     def peers(self) -> list[Peer]:
         """Returns the other processes that participate in gossip.
 
-        The result is this node's local view and only a hint; see ``docs/membership.md``. Raises
-        ``MisuseError`` unless the node was opened with ``gossip_listen``.
+        The result is this node's local view and only a hint; see ``docs/operations/membership.md``.
+        Raises ``MisuseError`` unless the node was opened with ``gossip_listen``.
         """
         rows = json.loads(self._open.peers())
         return [Peer(since=row.pop("since_ms") / 1000, **row) for row in rows]
@@ -491,7 +492,7 @@ class Node(LocksAndElections, BaseNode):
     ) -> OpsResponse:
         """Handles an operations request, for applications that run their own HTTP server.
 
-        ``target`` is a path from ``docs/probes.md`` with its query string, as in
+        ``target`` is a path from ``docs/operations/probes.md`` with its query string, as in
         ``node.ops("/health/ready")``. ``headers`` are the request headers. The application is
         responsible for access control, with one exception: a request to drain the gates always
         requires the token from ``ops_token_file``. That request is also the only one that blocks.

@@ -1,8 +1,8 @@
 """Runs a node on an existing lock service: ``tenure.Node(lock_service=service)``.
 
-Sessions, renewals, events and gates then use that service as their backend. ``docs/plug-ins.md``
-describes each capability and the guarantees that depend on it. Test a service with
-``python -m tenure.conformance module:factory``.
+Sessions, renewals, events and gates then use that service as their backend.
+``docs/guides/plug-ins.md`` describes each capability and the guarantees that depend on it. Test a
+service with ``python -m tenure.conformance module:factory``.
 """
 
 from __future__ import annotations

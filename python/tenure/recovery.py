@@ -1,6 +1,7 @@
 """Recovery from permanent quorum loss, using one surviving member.
 
-``tenure recover`` is the command-line equivalent. ``docs/recover.md`` describes the procedure.
+``tenure recover`` is the command-line equivalent. ``docs/operations/recover.md`` describes the
+procedure.
 """
 
 from __future__ import annotations

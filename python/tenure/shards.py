@@ -16,7 +16,7 @@ continue::
             permit.finish_at(offset)
         acknowledge()
 
-See ``docs/shards.md`` for a guide.
+See ``docs/guides/shards.md`` for a guide.
 """
 
 from __future__ import annotations
@@ -500,8 +500,8 @@ class Shards(NonCopyable):
     def execute(self, **command: Any) -> int:
         """Executes a shard command: ``shards.execute(migrate="0-4095", to="g4")``.
 
-        ``docs/shards.md`` lists the commands. Returns the ID of the migration that was started, for
-        :meth:`wait`, or 0 if there is nothing to wait for.
+        ``docs/guides/shards.md`` lists the commands. Returns the ID of the migration that was
+        started, for :meth:`wait`, or 0 if there is nothing to wait for.
 
         Raises ``UnsafeError`` listing what depends on the object to be removed, ``BusyError``
         naming a conflicting migration, ``ConflictError`` if the command has a ``rev`` (expected

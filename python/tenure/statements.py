@@ -1,6 +1,6 @@
 """Administrative SQL statements, such as ``SHOW LOCKS`` and ``DRAIN NODE db-1``.
 
-``docs/statements.md`` lists the statements and the tables that ``SHOW`` reads.
+``docs/reference/statements.md`` lists the statements and the tables that ``SHOW`` reads.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 
 The *ledger clock* is the monotonic clock by which leases expire; it stands still during a Raft
 election. A *lock delay* is a period after a grant is lost during which nobody can acquire the lock.
-An *epoch* is the fencing token of a gate's lease. ``docs/concepts.md`` defines the other terms.
+An *epoch* is the fencing token of a gate's lease. ``docs/concepts/index.md`` defines the other
+terms.
 """
 
 from __future__ import annotations

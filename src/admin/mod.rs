@@ -2,7 +2,7 @@
 //!
 //! [`Statement`] defines the grammar and [`Table`] lists the system tables. Wildcard match arms are
 //! denied, so a new variant does not compile until every consumer handles it. The user guide is
-//! `docs/statements.md`.
+//! `docs/reference/statements.md`.
 //!
 //! | module | purpose |
 //! |---|---|

@@ -252,7 +252,7 @@ impl Parser {
                 self.next = start;
                 let (at, token) = self.current();
                 let hint = match did_you_mean(verb, VERBS.iter().copied()) {
-                    none if none.is_empty() => "; see docs/statements.md".to_owned(),
+                    none if none.is_empty() => "; see docs/reference/statements.md".to_owned(),
                     hint => hint,
                 };
                 let text = format!("unknown statement {token:?}, at byte {at}{hint}");
@@ -395,7 +395,7 @@ impl Parser {
     fn parameter(&mut self) -> Parsed<Parameter> {
         let name = self.name("a parameter")?;
         parameter(&name.to_ascii_lowercase()).ok_or_else(|| {
-            let text = format!("unrecognized parameter {name:?}; see docs/statements.md");
+            let text = format!("unrecognized parameter {name:?}; see docs/reference/statements.md");
             StatementError::new(SqlState::UndefinedObject, text)
         })
     }

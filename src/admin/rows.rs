@@ -102,7 +102,7 @@ pub(super) fn routing(
     }
     let range = ranges.first().ok_or_else(|| {
         let text = match shards {
-            0 => "no shards are defined; see docs/shards.md".to_owned(),
+            0 => "no shards are defined; see docs/guides/shards.md".to_owned(),
             _ => {
                 format!("shard {shard} does not exist: there are {shards} shards, numbered from 0")
             }

@@ -292,7 +292,7 @@ impl Table {
 }
 
 const ALERTS: &[Column] = &[
-    text("id", "alert ID; see docs/operations.md"),
+    text("id", "alert ID; see docs/operations/monitoring.md"),
     text("level", "`critical`, `warning` or `info`"),
     text("title", "summary"),
     text("text", "explanation and remedy"),

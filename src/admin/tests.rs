@@ -199,10 +199,10 @@ fn parameter_persists_until_reset() {
     assert_eq!(level(), "strong");
 }
 
-/// Rewrites the tables in docs/statements.md if `UPDATE_GENERATED` is set.
+/// Rewrites the tables in docs/reference/statements.md if `UPDATE_GENERATED` is set.
 #[test]
 fn docs_list_every_table_and_column() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/statements.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/statements.md");
     let page = std::fs::read_to_string(path).unwrap();
     let (begin, _) = page.split_once("\n### ").unwrap_or((&page, ""));
     let mut expected = begin.trim_end().to_owned() + "\n";
@@ -217,7 +217,7 @@ fn docs_list_every_table_and_column() {
     if std::env::var_os("UPDATE_GENERATED").is_some() {
         return std::fs::write(path, &expected).unwrap();
     }
-    assert!(page == expected, "docs/statements.md is out of date: run make fix");
+    assert!(page == expected, "docs/reference/statements.md is out of date: run make fix");
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! Configuration. [`SETTINGS`] defines every setting: values are validated against it, and
-//! `docs/configuration.md` is generated from it.
+//! `docs/reference/configuration.md` is generated from it.
 //!
 //! Names and values are strings in every language binding, so adding a setting does not change the
 //! API. Values are validated when they are set. An invalid value returns an error that names the
@@ -314,8 +314,8 @@ pub const SETTINGS: &[Setting] = &[
         value_type: SettingType::Text("host:port"),
         default: "",
         description: "UDP address for gossip failure detection. Gossip results are only hints; see \
-                      `docs/membership.md`. Requires `listen` or `connect`. If unset, gossip is \
-                      disabled.",
+                      `docs/operations/membership.md`. Requires `listen` or `connect`. If unset, \
+                      gossip is disabled.",
     },
     Setting {
         name: "gossip_suspicion",
@@ -438,9 +438,9 @@ pub const SETTINGS: &[Setting] = &[
         value_type: SettingType::Text("host:port or off"),
         default: "off",
         description: "HTTP address for health probes, load balancers and monitoring; see \
-                      `docs/probes.md`. If the address is in use, the node starts anyway, logs a \
-                      warning and retries every second. For `tenure node`, the default is \
-                      127.0.0.1:7080.",
+                      `docs/operations/probes.md`. If the address is in use, the node starts \
+                      anyway, logs a warning and retries every second. For `tenure node`, the \
+                      default is 127.0.0.1:7080.",
     },
     Setting {
         name: "ops_token_file",
@@ -449,7 +449,7 @@ pub const SETTINGS: &[Setting] = &[
         description: "File that contains the bearer token for `ops_listen`: at least 16 bytes, \
                       inaccessible to other users. The token is required for /health/drain, and \
                       for /status except on loopback in a cluster without TLS, a secret or an \
-                      ACL; see `docs/probes.md`. The file is read on each such request.",
+                      ACL; see `docs/operations/probes.md`. The file is read on each such request.",
     },
     Setting {
         name: "peers",

@@ -1,5 +1,6 @@
 //! Status codes. cbindgen generates the C constants from [`Status`], and `make fix` generates the
-//! Python exceptions and `docs/errors.md` from [`Status::spec`]. A test fails if they are stale.
+//! Python exceptions and `docs/reference/errors.md` from [`Status::spec`]. A test fails if they are
+//! stale.
 //!
 //! Codes are append-only. A retired code stays here as a comment and is never reused.
 

@@ -1,4 +1,5 @@
-//! The schema catalog: definitions that all hosts apply in the same order. See docs/catalog.md.
+//! The schema catalog: definitions that all hosts apply in the same order. See
+//! docs/guides/catalog.md.
 //!
 //! A change is a list of steps, such as create or drop, that commit atomically. A host's position
 //! records how far it has applied the changes. A transaction holds a catalog lease on the objects

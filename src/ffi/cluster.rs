@@ -198,8 +198,8 @@ pub unsafe extern "C" fn tenure_node_acl(
     })
 }
 
-/// Replaces the ACL on all members. docs/security.md describes permissions and quotas. Safe to
-/// retry.
+/// Replaces the ACL on all members. docs/operations/security.md describes permissions and quotas.
+/// Safe to retry.
 ///
 /// @param node Node handle.
 /// @param acl The whole document, at most 65536 bytes. Empty removes all permissions and quotas.

@@ -1,4 +1,4 @@
-//! Runs a node on an external lock service that the host provides. See docs/plug-ins.md.
+//! Runs a node on an external lock service that the host provides. See docs/guides/plug-ins.md.
 
 use std::ffi::{c_char, c_void};
 use std::sync::Arc;

@@ -2,7 +2,8 @@
 //! The headers in `include/tenure` are generated from these modules.
 //!
 //! Every function runs inside a [`guard`], so no panic reaches C. Objects are identified by handles
-//! from [`table`], so an invalid handle is never dereferenced. `docs/c-api.md` is the user guide.
+//! from [`table`], so an invalid handle is never dereferenced. `docs/reference/c-api.md` is the
+//! user guide.
 
 #![allow(unsafe_code, non_camel_case_types)]
 // Each function's contract is in its Doxygen comment, not under `# Safety`.

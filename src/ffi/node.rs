@@ -81,7 +81,7 @@ pub struct tenure_node {
     pub id: u64,
 }
 
-/// Options of a node. docs/configuration.md lists the settings.
+/// Options of a node. docs/reference/configuration.md lists the settings.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_node_opts {

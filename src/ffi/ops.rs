@@ -13,8 +13,8 @@ use crate::ops::{self, OpsRequest};
 const HEAD_MAX: usize = 1 << 16;
 
 /// Handles a probe or operator request as the `ops_listen` endpoint does, on any node.
-/// docs/probes.md lists the paths. The host is responsible for access control, but a drain always
-/// requires the token in `ops_token_file`.
+/// docs/operations/probes.md lists the paths. The host is responsible for access control, but a
+/// drain always requires the token in `ops_token_file`.
 ///
 /// @param node Node handle.
 /// @param method `GET`, `HEAD`, `POST` or `DELETE`.

@@ -1,4 +1,5 @@
-//! The maintenance orchestrator: schedules, runs and task handlers. See docs/orchestrator.md.
+//! The maintenance orchestrator: schedules, runs and task handlers. See
+//! docs/guides/orchestrator.md.
 //!
 //! A tick is a scheduled time. A run executes a schedule's tasks for one tick and one target: the
 //! whole cluster (a singleton), one node, or a named unit such as a shard group. A worker is a node

@@ -1,5 +1,5 @@
 //! Shards that migrate between replica groups: host callbacks, commands, routing and replica reads.
-//! See docs/shards.md. The write path is in tenure/route.h, and failover without shards in
+//! See docs/guides/shards.md. The write path is in tenure/route.h, and failover without shards in
 //! tenure/replica.h.
 //!
 //! A shard is a subset of the keys. A group is a primary and its replicas. A migration copies

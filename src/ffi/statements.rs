@@ -36,7 +36,7 @@ pub struct tenure_statements {
     pub id: u64,
 }
 
-/// Opens a SQL session on any node. docs/statements.md lists the statements.
+/// Opens a SQL session on any node. docs/reference/statements.md lists the statements.
 ///
 /// @param node Node handle.
 /// @param out_statements Receives the handle, which does not keep the node open. Free it with

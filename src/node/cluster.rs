@@ -153,7 +153,7 @@ impl Node {
 
     /// Replaces the client ACL and quotas on all members at once. Each line has the form
     /// `CLIENT PREFIX PERMISSION...` or `CLIENT quota N%`. Empty text reverts to each member's
-    /// `acl_file` setting. See `docs/security.md`.
+    /// `acl_file` setting. See `docs/operations/security.md`.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`], naming the invalid line; [`Status::Forbidden`] if a client

@@ -311,8 +311,8 @@ impl Node {
     }
 
     /// Opens a node backed by a host-provided lock service, which also supplies the node ID. See
-    /// `docs/plug-ins.md` for service capabilities. The service is dropped after the node has
-    /// closed and the last call into the service has returned.
+    /// `docs/guides/plug-ins.md` for service capabilities. The service is dropped after the node
+    /// has closed and the last call into the service has returned.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if `data_dir` or `listen` is set, `node_id` differs from the

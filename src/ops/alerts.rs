@@ -1,5 +1,5 @@
 //! Alert rules, shared by the status page, `tenure status`, the alert metrics and the
-//! Prometheus rules based on them. `docs/operations.md` has a section for each rule.
+//! Prometheus rules based on them. `docs/operations/monitoring.md` has a section for each rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,6 @@
 //! Deterministic simulator: runs a cluster of full nodes on one thread in virtual time, injects
-//! faults, and checks the invariants in `docs/testing.md`. It is compiled only in test builds.
+//! faults, and checks the invariants in `docs/internals/testing.md`. It is compiled only in test
+//! builds.
 //!
 //! The nodes run production code for consensus, the log, the state store, the ledger, sessions and
 //! gates. Machines, clocks, disks and the network are simulated. The seed determines everything, so

@@ -21,7 +21,7 @@ const SERVICE_KEY: &str = "service";
 const TTL: Duration = Duration::from_millis(5_000);
 /// TTL for the scenario in which only the holder restarts and the members keep running.
 const SERVICE_TTL: Duration = Duration::from_millis(800);
-/// Maximum delay from expiry until the lock is free, from docs/guarantees.md.
+/// Maximum delay from expiry until the lock is free, from docs/concepts/guarantees.md.
 const MAX_EXPIRY_DELAY: Duration = Duration::from_millis(50);
 /// Extra delay allowed per restart, for clock rounding.
 const ROUNDING_PER_RESTART: Duration = Duration::from_millis(3);

@@ -1,4 +1,4 @@
-//! Checks the orchestrator's guarantees: I-26, I-27, and G1 to G5 in `docs/orchestrator.md`.
+//! Checks the orchestrator's guarantees: I-26, I-27, and G1 to G5 in `docs/guides/orchestrator.md`.
 //!
 //! In this module, a run is an execution of a schedule, and a tick is a time at which a schedule
 //! fires. An attempt is one worker's claim on a run, and a try is one handler call within an

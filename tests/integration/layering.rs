@@ -1,10 +1,10 @@
-//! Checks the source tree against the tables in `docs/architecture.md`.
+//! Checks the source tree against the tables in `docs/internals/architecture.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const ARCHITECTURE: &str = include_str!("../../docs/architecture.md");
+const ARCHITECTURE: &str = include_str!("../../docs/internals/architecture.md");
 
 /// Returns the rows of the table whose header starts with `header`. Each cell is reduced to the
 /// names that it has in backticks.

@@ -148,9 +148,9 @@ fn metrics_have_descriptions_and_escaped_labels() {
 fn every_alert_has_a_prometheus_rule_and_a_runbook_section() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let rows: Vec<&str> = RULES.iter().map(|rule| rule.id).collect();
-    let guide = fs::read_to_string(root.join("docs/operations.md")).unwrap();
+    let guide = fs::read_to_string(root.join("docs/operations/monitoring.md")).unwrap();
     let sections: Vec<&str> = guide.lines().filter_map(|l| l.strip_prefix("### ")).collect();
-    assert_eq!(sections, [&["target_down"], &rows[..]].concat(), "docs/operations.md");
+    assert_eq!(sections, [&["target_down"], &rows[..]].concat(), "docs/operations/monitoring.md");
     let alerts = fs::read_to_string(root.join("deploy/alerts.yml")).unwrap();
     let alerted = alerts.lines().filter_map(|l| l.split_once("{id=\"")?.1.split('"').next());
     assert_eq!(alerted.collect::<Vec<_>>(), rows, "deploy/alerts.yml");
@@ -188,7 +188,7 @@ fn states(status: &Value) -> Vec<&str> {
 
 /// Checks that a leader exports the standard metrics, and that they are documented.
 fn check_standard_metrics(text: &str) {
-    let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operations.md");
+    let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operations/monitoring.md");
     let guide = fs::read_to_string(guide).unwrap();
     let value = |name: &str| -> f64 {
         let samples = text.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));

@@ -1,6 +1,6 @@
 //! The server behind `tenure sql serve`, which exposes a cluster over the PostgreSQL wire protocol.
 //!
-//! It is a stateless client of the cluster. `docs/sql.md` is the user guide.
+//! It is a stateless client of the cluster. `docs/guides/sql.md` is the user guide.
 //!
 //! | module | purpose |
 //! |---|---|

@@ -9,7 +9,7 @@ key. Run it with ``python -m tenure.host_conformance adapter.py``, or from pytes
     def test_conformance(check, tmp_path):
         run(adapter, check, tmp_path)
 
-See ``docs/conformance.md`` for a guide.
+See ``docs/guides/conformance.md`` for a guide.
 """
 
 from tenure.host_conformance._adapter import Adapter, Server

@@ -1,8 +1,8 @@
-"""Exposes the tables of ``docs/statements.md`` inside a PostgreSQL server.
+"""Exposes the tables of ``docs/reference/statements.md`` inside a PostgreSQL server.
 
 ``python -m tenure.sql --print`` prints the output of :func:`script`, which creates the schema
 ``tenure`` with one view per table and a function that executes statements. They call this module
-through PL/Python. See ``docs/sql.md`` for a guide.
+through PL/Python. See ``docs/guides/sql.md`` for a guide.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 //! Timing guarantees of leases and grants under leader changes, pauses and slow disks. The bounds
-//! are those of `docs/guarantees.md`.
+//! are those of `docs/concepts/guarantees.md`.
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -65,7 +65,8 @@ const COMMANDS: [(&str, &[&str]); 16] = [
 ];
 
 impl ShardCommand {
-    /// Parses a command such as `{"migrate":"0-4095","to":"g4"}`. `docs/shards.md` lists them.
+    /// Parses a command such as `{"migrate":"0-4095","to":"g4"}`. `docs/guides/shards.md` lists
+    /// them.
     ///
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`] naming the field that is missing, mistyped,

@@ -1,6 +1,6 @@
 //! Generates files from the status and setting tables, and checks that the checked-in copies are
-//! current: the classes in `python/tenure/errors.py`, `python/tenure/_options.py`, `docs/errors.md`
-//! and `docs/configuration.md`. `make fix` rewrites them.
+//! current: the classes in `python/tenure/errors.py`, `python/tenure/_options.py`,
+//! `docs/reference/errors.md` and `docs/reference/configuration.md`. `make fix` rewrites them.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -198,7 +198,7 @@ fn error_reference_is_current() {
         )
         .unwrap();
     }
-    check_file("docs/errors.md", &out);
+    check_file("docs/reference/errors.md", &out);
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn settings_reference_is_current() {
             if s.default.is_empty() { "empty".to_owned() } else { format!("`{}`", s.default) };
         writeln!(out, "| `{}` | {accepts} | {default} | {} |", s.name, s.description).unwrap();
     }
-    check_file("docs/configuration.md", &out);
+    check_file("docs/reference/configuration.md", &out);
 }
 
 /// Returns the Python type of a setting.

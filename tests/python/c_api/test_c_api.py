@@ -53,7 +53,7 @@ PROGRAMS = [
 ]
 
 
-# Invariant I-31 of docs/testing.md, scenario F51 of docs/evidence.md.
+# Invariant I-31 of docs/internals/testing.md, scenario F51 of docs/internals/evidence.md.
 @pytest.mark.parametrize(
     "name",
     [
@@ -78,7 +78,7 @@ def test_program_with_a_directory(c_program, tmp_path, name):
     run([c_program(name), tmp_path])
 
 
-# Scenario F54 of docs/evidence.md.
+# Scenario F54 of docs/internals/evidence.md.
 @pytest.mark.parametrize("mode", ["threads", "fork", "exit"])
 def test_process(c_program, mode):
     run([c_program("process"), mode])
@@ -134,7 +134,7 @@ def test_unusable_data_directories_are_rejected(c_program, tmp_path):
     run([c_program("directories"), tmp_path])
 
 
-# Scenario F53 of docs/evidence.md.
+# Scenario F53 of docs/internals/evidence.md.
 def test_random_calls_from_many_threads(c_program):
     run([c_program("fuzz")])
 
@@ -145,7 +145,7 @@ def test_fuzz_corpus_of_call_sequences(c_program):
     run([c_program("fuzz"), "-", *inputs])
 
 
-# Scenario F56 of docs/evidence.md.
+# Scenario F56 of docs/internals/evidence.md.
 def test_load_and_unload(prefix, tmp_path):
     out = tmp_path / "dlopen"
     run(
@@ -404,7 +404,7 @@ def test_headers_declare_the_exported_symbols():
     )
 
 
-# Invariant I-31 of docs/testing.md.
+# Invariant I-31 of docs/internals/testing.md.
 @pytest.mark.parametrize("program", ["arguments", "panics"])
 def test_every_exported_function_is_covered(program):
     """Every function is called with bad arguments, and every function panics once."""

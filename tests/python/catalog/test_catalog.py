@@ -15,7 +15,7 @@ from programs import Program, python
 from waiting import LIMIT, scaled, wait_until
 
 KINDS = ["collection", "index"]
-GUIDE = ROOT / "docs/catalog.md"
+GUIDE = ROOT / "docs/guides/catalog.md"
 
 HOST = f"""
 import os, sqlite3, sys

@@ -30,7 +30,7 @@ from waiting import LIMIT, scaled, wait_until
 
 pytestmark = pytest.mark.suite("integration")
 
-PAGE = ROOT / "docs/command.md"
+PAGE = ROOT / "docs/reference/command.md"
 
 
 @pytest.fixture(scope="module")
@@ -139,7 +139,7 @@ def test_ctrl_c_reaches_the_program_once(cluster, at):
 
 
 def test_lock_lets_every_host_run_a_short_job(cluster):
-    """Runs the example in docs/command.md: a lock alone does not deduplicate a short job."""
+    """As in docs/reference/command.md: a lock alone does not deduplicate a short job."""
     (line,) = re.findall(r"^tenure (lock .* -n .*) -- \S+$", PAGE.read_text(), re.MULTILINE)
     line = re.sub(
         r"--connect \S+", " ".join(["--connect", cluster.addresses[0], *LONG_TIMEOUTS]), line

@@ -421,7 +421,7 @@ def test_newly_bootstrapped_cluster_reports_its_leader(tmp_path):
             assert [member["leader"] for member in seen[0]["members"]] == [True]
 
 
-# Invariant I-32 of docs/testing.md, scenario F57 of docs/evidence.md.
+# Invariant I-32 of docs/internals/testing.md, scenario F57 of docs/internals/evidence.md.
 def test_waiters_beyond_the_queue_limit_are_rejected(tmp_path):
     limit, attempts = 200, 3000
 

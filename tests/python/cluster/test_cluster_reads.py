@@ -22,8 +22,8 @@ from waiting import LIMIT
 pytestmark = pytest.mark.suite("integration")
 
 
-# Guarantee C23 of docs/guarantees.md, invariant I-17 of docs/testing.md, scenario F27 of
-# docs/evidence.md.
+# Guarantee C23 of docs/concepts/guarantees.md, invariant I-17 of docs/internals/testing.md,
+# scenario F27 of docs/internals/evidence.md.
 def test_reads_are_linearizable_on_every_member(tmp_path: Path) -> None:
     with Cluster(tmp_path, **FAIL_FAST) as cluster:
 

@@ -1,4 +1,4 @@
-"""Recovery from permanent quorum loss, as described in docs/recover.md."""
+"""Recovery from permanent quorum loss, as described in docs/operations/recover.md."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def wait_for_seeds_hint(waiting: Member) -> None:
     wait_until(lambda: "set `seeds` instead" in reason(), "the error suggests seeds")
 
 
-# Invariants I-05, I-06 and I-33 of docs/testing.md.
+# Invariants I-05, I-06 and I-33 of docs/internals/testing.md.
 def test_recovery_from_quorum_loss_keeps_tokens_increasing(tmp_path):
     with Cluster(tmp_path / "cluster", session_ttl=scaled(4.0)) as cluster:
         writer = Writer(cluster.addresses, tmp_path / "table")

@@ -1,4 +1,4 @@
-"""Backup and restore with ``tenure snapshot``, as described in docs/backup.md."""
+"""Backup and restore with ``tenure snapshot``, as described in docs/operations/backup.md."""
 
 from __future__ import annotations
 
@@ -225,7 +225,7 @@ def shell(tmp_path):
 
 @pytest.mark.suite("slow")
 def test_backup_guide_commands_work(shell):
-    page = (ROOT / "docs/backup.md").read_text()
+    page = (ROOT / "docs/operations/backup.md").read_text()
     (script,) = re.findall(r"^```sh\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     shell.run(script)
 
@@ -277,7 +277,7 @@ def configure(db):
     wait_until(lambda: both_have_primaries(shards), "both groups have a primary")
 
 
-# Invariant I-05 of docs/testing.md.
+# Invariant I-05 of docs/internals/testing.md.
 @pytest.mark.suite("slow")
 def test_cluster_is_restored_twice_by_its_help_text_after_all_disks_are_destroyed(shell, tmp_path):
     help_text = tenure_command("snapshot", "restore", "--help").stdout

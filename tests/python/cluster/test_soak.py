@@ -9,7 +9,7 @@ import pytest
 from soak import TTL, Usage, soak
 
 
-# Invariant I-35 of docs/testing.md.
+# Invariant I-35 of docs/internals/testing.md.
 @pytest.mark.suite("slow")
 def test_short_soak_leaks_nothing_and_loses_no_lease(tmp_path: Path) -> None:
     """I-32: short-lived sessions, locks and clients leak nothing in real processes."""

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.suite("integration")
 
 SNIPPETS = [
     pytest.param(text, id=f"{path.name}-{n}")
-    for path in [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
+    for path in [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
     for n, text in enumerate(
         re.findall(r"^```python\n(.*?)^```", path.read_text(), re.MULTILINE | re.DOTALL)
     )
@@ -56,9 +56,9 @@ def test_documented_partition_test_passes(tmp_path):
     [
         ("README.md", "c"),
         ("README.md", "cpp"),
-        ("docs/c-api.md", "c"),
-        ("docs/catalog.md", "cpp"),
-        ("docs/shared-gates.md", "c"),
+        ("docs/reference/c-api.md", "c"),
+        ("docs/guides/catalog.md", "cpp"),
+        ("docs/guides/shared-gates.md", "c"),
     ],
 )
 def test_native_snippets_compile_and_run(prefix, tmp_path, monkeypatch, page, language):
@@ -145,7 +145,7 @@ def test_gate_guide_snippets_compile_and_gate_writes(prefix, tmp_path):
     Its other snippets form a second program, which must acknowledge writes, reject them and report
     uncertain ones as documented.
     """
-    text = (ROOT / "docs/gate-your-database.md").read_text()
+    text = (ROOT / "docs/guides/gate-your-database.md").read_text()
     first, *rest = re.findall(r"^```cpp\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
     assert text.index("```cpp") < 400
     assert len([line for line in first.splitlines() if line]) <= 15
@@ -185,7 +185,9 @@ int main() {
 
 def test_orchestrator_guide_cpp_compiles_and_runs(prefix, tmp_path):
     blocks = re.findall(
-        r"^```cpp\n(.*?)^```", (ROOT / "docs/orchestrator.md").read_text(), re.MULTILINE | re.DOTALL
+        r"^```cpp\n(.*?)^```",
+        (ROOT / "docs/guides/orchestrator.md").read_text(),
+        re.MULTILINE | re.DOTALL,
     )
     source = tmp_path / "orchestrator.cpp"
     source.write_text("".join(blocks) + ORCHESTRATOR_GUIDE_MAIN)
@@ -224,7 +226,7 @@ struct Database {
 @pytest.mark.parametrize("language", REPLICA_GUIDE_DATABASES)
 def test_replica_guide_hosts_compile(prefix, tmp_path, language):
     compiler, standard = {"c": ("cc", "-std=c11"), "cpp": ("c++", "-std=c++17")}[language]
-    text = (ROOT / "docs/replica-groups.md").read_text()
+    text = (ROOT / "docs/guides/replica-groups.md").read_text()
     (host,) = re.findall(rf"^```{language}\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
     source = tmp_path / f"host.{language}"
     source.write_text(REPLICA_GUIDE_DATABASES[language] + host)

@@ -62,10 +62,10 @@ def run(blocks: list[str], tmp_path: Path) -> str:
 
 
 def test_cluster_guide_commands_work(tmp_path: Path) -> None:
-    blocks = commands("cluster.md")
+    blocks = commands("operations/cluster.md")
     assert len(blocks) == 4
     # The ACL example needs the TLS cluster.
-    blocks.insert(3, commands("security.md")[2])
+    blocks.insert(3, commands("operations/security.md")[2])
     output = run(blocks, tmp_path)
     # The previous command's session may still be open.
     assert re.search(r"^admin +[1-9] +0$", output, re.MULTILINE), output
@@ -77,14 +77,14 @@ def test_cluster_guide_commands_work(tmp_path: Path) -> None:
 
 @pytest.mark.suite("slow")
 def test_replica_guide_fails_over(tmp_path: Path) -> None:
-    script = commands("replica-groups.md")[0].replace("cd examples", f"cd {ROOT}/examples")
+    script = commands("guides/replica-groups.md")[0].replace("cd examples", f"cd {ROOT}/examples")
     script = script.replace("python ", f"{sys.executable} ").replace("$(mktemp -d)", str(tmp_path))
     output = run([script, "kill $(jobs -pr)"], tmp_path)
     assert re.search(r"Failover of group g1 from a to [bc]", output), output
 
 
 def test_security_guide_shared_secret_setup_works(tmp_path: Path) -> None:
-    output = run(commands("security.md")[:1], tmp_path)
+    output = run(commands("operations/security.md")[:1], tmp_path)
     assert re.search(r"^a +\S+:\d+ +leader", output, re.MULTILINE), output
 
 
@@ -95,7 +95,7 @@ def is_listening(address: str) -> bool:
 
 
 def test_orchestrator_guide_servers_wait_for_bootstrap(tmp_path: Path) -> None:
-    page = (DOCS / "orchestrator.md").read_text()
+    page = (DOCS / "guides/orchestrator.md").read_text()
     blocks = re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     (text,) = [block for block in blocks if "def serve(name)" in block]
     addresses = {name: free_address() for name in "abc"}

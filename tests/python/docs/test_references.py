@@ -32,7 +32,7 @@ def functions_by_file() -> dict[str, set[str]]:
 def test_tests_named_in_the_docs_exist() -> None:
     functions = functions_by_file()
     every_function = set().union(*functions.values())
-    pages = {path.name: path.read_text() for path in (ROOT / "docs").glob("*.md")}
+    pages = {path.name: path.read_text() for path in (ROOT / "docs").rglob("*.md")}
     problems = [
         f"{page}: {file}::{name} does not exist"
         for page, text in pages.items()

@@ -35,7 +35,7 @@ PLACEHOLDER = re.compile(r"[A-Z\[{$]|\.\.\.")
 
 def suggestions() -> Iterator[tuple[str, list[str]]]:
     """Yields the file and the arguments of each command line."""
-    paths = [*ROOT.glob("*.md"), *(path for name in SOURCES for path in (ROOT / name).rglob("*"))]
+    paths = [*ROOT.rglob("*.md"), *(path for name in SOURCES for path in (ROOT / name).rglob("*"))]
     for path in paths:
         if SUFFIX.fullmatch(path.suffix):
             text = re.sub(r"\\\n\s*", "", path.read_text())

@@ -148,7 +148,9 @@ def test_checks_depend_on_the_adapter():
 
 
 def test_guide_lists_every_check():
-    listed = re.findall(r"^\| `([a-z_]+)` \|", (ROOT / "docs/conformance.md").read_text(), re.M)
+    listed = re.findall(
+        r"^\| `([a-z_]+)` \|", (ROOT / "docs/guides/conformance.md").read_text(), re.M
+    )
     assert {check.name for check in checks(STORES["sharded"])} <= set(listed)
 
 

@@ -27,7 +27,7 @@ def test_checker_detects_split_brain_and_lost_writes() -> None:
     assert verdict.lost == [overlapping]
 
 
-# Invariants I-01 and I-02 of docs/testing.md.
+# Invariants I-01 and I-02 of docs/internals/testing.md.
 @pytest.mark.usefixtures("binary")
 @pytest.mark.parametrize(
     ("seed", "privileged"),

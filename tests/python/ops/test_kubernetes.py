@@ -1,4 +1,4 @@
-"""The manifests in ``deploy/kubernetes``, and the procedures of ``docs/kubernetes.md``."""
+"""The manifests in ``deploy/kubernetes``, and the steps in ``docs/operations/kubernetes.md``."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from waiting import LIMIT, wait_until
 
 STATEFUL_SET = manifest("StatefulSet")["spec"]
 MEMBERS = [f"tenure-{ordinal}" for ordinal in range(STATEFUL_SET["replicas"])]
-GUIDE = (ROOT / "docs/kubernetes.md").read_text()
+GUIDE = (ROOT / "docs/operations/kubernetes.md").read_text()
 
 
 @pytest.mark.suite("slow")

@@ -1,4 +1,4 @@
-"""The cluster's tables as views inside PostgreSQL, as described in docs/sql.md."""
+"""The cluster's tables as views inside PostgreSQL, as described in docs/guides/sql.md."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ needs_postgresql = pytest.mark.skipif(
     not list(Path("/usr/lib/postgresql").glob("*/lib/plpython3.so")),
     reason="no PL/Python: Debian's postgresql-plpython3 is missing",
 )
-GUIDE = ROOT / "docs/sql.md"
+GUIDE = ROOT / "docs/guides/sql.md"
 NOWHERE = "127.0.0.1:1"
 """Address at which no cluster listens."""
 

@@ -1,7 +1,7 @@
 """Data directories written by earlier releases open with their contents intact.
 
 ``RECORD_COMPAT=1 pytest tests/python/storage/test_compat.py`` records the fixtures for the current
-release. They must not change once it is published; see ``docs/upgrade.md``.
+release. They must not change once it is published; see ``docs/operations/upgrade.md``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Creates certificates for a cluster with the openssl command, as docs/cluster.md shows."""
+"""Creates a cluster's certificates with openssl, as docs/operations/cluster.md shows."""
 
 from __future__ import annotations
 

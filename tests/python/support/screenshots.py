@@ -1,4 +1,4 @@
-"""Takes light and dark screenshots of the status page: ``screenshots.py docs/status-page``.
+"""Takes light and dark screenshots of the status page: ``screenshots.py docs/images/status-page``.
 
 They show a running cluster after one member was killed. ``make screenshots`` updates the images in
 the documentation.
