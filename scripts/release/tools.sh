@@ -1,0 +1,68 @@
+#!/bin/bash
+# Installs the tools that build and test a release into target/tools.
+# Usage: tools.sh GROUP...
+#
+#   compilers   compilers/: Rust at the minimum supported version, and GCC for x86-64 and aarch64
+#               with the headers and libraries of glibc 2.17
+#   zig         zig/: Zig and cargo-zigbuild, which compile the dependencies' C code for macOS
+#   checkers    checkers/ and actionlint/: the programs that check wheels and workflows
+#   pythons     python-VERSION-CPU/: the oldest and the newest supported CPython
+#
+# The Linux artifacts are linked with GCC instead of Zig. Zig would link its own unwinder into the
+# library, and the library must use the host's to catch C++ exceptions from callbacks.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+tools=$(realpath -m "${CARGO_TARGET_DIR:-target}/tools")
+rust=$(sed -n 's/^rust-version = "\(.*\)"/\1.0/p' Cargo.toml)
+
+# Usage: is_current NAME CONTENT...
+is_current() { [ "$(cat "$tools/$1/.content" 2>/dev/null)" = "${*:2}" ]; }
+
+# Usage: conda_environment NAME ARGUMENT...
+conda_environment() {
+  ! is_current "$@" || return 0
+  if ! command -v micromamba >/dev/null; then
+    echo "tools.sh: cannot install $1: micromamba is not on PATH; install micromamba" >&2
+    exit 1
+  fi
+  echo "setup: installing $1 from conda-forge"
+  rm -rf "${tools:?}/$1"
+  micromamba create -q -y -p "$tools/$1" --override-channels -c conda-forge "${@:2}"
+  echo "${*:2}" >"$tools/$1/.content"
+}
+
+# Usage: pip_environment NAME PACKAGE...
+pip_environment() {
+  ! is_current "$@" || return 0
+  echo "setup: installing ${*:2}"
+  python3 -m venv --clear "$tools/$1"
+  "$tools/$1/bin/pip" install -q --disable-pip-version-check "${@:2}"
+  echo "${*:2}" >"$tools/$1/.content"
+}
+
+for group in "$@"; do
+  case $group in
+    compilers)
+      conda_environment compilers "rust=$rust" \
+        rust-std-aarch64-{unknown-linux-gnu,apple-darwin}="$rust" \
+        gxx_impl_linux-{64,aarch64}=14 sysroot_linux-{64,aarch64}=2.17
+      # These compilers would record their own directory as the run path of everything they link.
+      sed -i 's/%{!static:-rpath [^}]*}//' "$tools"/compilers/lib/gcc/*/*/specs
+      ;;
+    zig) pip_environment zig cargo-zigbuild==0.24.1 ziglang==0.17.1 ;;
+    checkers)
+      pip_environment checkers abi3audit==0.0.26 auditwheel==6.8.2 twine==7.0.0
+      conda_environment actionlint actionlint=1.7
+      ;;
+    pythons)
+      conda_environment python-3.10-x86_64 python=3.10
+      conda_environment python-3.14-x86_64 python=3.14
+      CONDA_OVERRIDE_GLIBC=2.17 conda_environment python-3.14-aarch64 \
+        --platform linux-aarch64 --no-pyc python=3.14
+      ;;
+    *)
+      echo "tools.sh: unknown group '$group'" >&2
+      exit 64
+      ;;
+  esac
+done
