@@ -20,7 +20,7 @@ fn first_column(header: &str) -> BTreeSet<String> {
 }
 
 fn folders(parent: &str) -> BTreeSet<String> {
-    let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(parent)).unwrap();
+    let entries = fs::read_dir(crate::root().join(parent)).unwrap();
     let folders = entries.map(Result::unwrap).filter(|entry| entry.path().is_dir());
     folders.map(|entry| entry.file_name().into_string().unwrap()).collect()
 }
@@ -38,7 +38,7 @@ fn files(dir: &Path, extension: &str, out: &mut Vec<PathBuf>) {
 
 fn rust_files(folder: &str) -> Vec<(PathBuf, String)> {
     let mut paths = Vec::new();
-    files(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder), "rs", &mut paths);
+    files(&crate::root().join(folder), "rs", &mut paths);
     paths.sort();
     paths.into_iter().map(|p| (p.clone(), fs::read_to_string(p).unwrap())).collect()
 }
@@ -51,7 +51,7 @@ fn source() -> Vec<(PathBuf, String)> {
 }
 
 fn layer(path: &Path) -> Option<String> {
-    let inside = path.strip_prefix(Path::new(env!("CARGO_MANIFEST_DIR")).join("src")).unwrap();
+    let inside = path.strip_prefix(crate::root().join("src")).unwrap();
     (inside.components().count() > 1)
         .then(|| inside.components().next().unwrap().as_os_str().to_str().unwrap().to_owned())
 }
@@ -145,7 +145,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
 #[test]
 fn restricted_names_stay_in_their_modules() {
     for (path, text) in source() {
-        let name = path.strip_prefix(env!("CARGO_MANIFEST_DIR")).unwrap().to_str().unwrap();
+        let name = path.strip_prefix(crate::root()).unwrap().to_str().unwrap();
         if name.ends_with("_test.rs") || name.ends_with("tests.rs") || name.contains("/tests/") {
             continue;
         }

@@ -2,7 +2,6 @@
 //!
 //! They form a single binary because every test binary links the whole library, and linking
 //! dominates an incremental build.
-#![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout, clippy::print_stderr)]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod crash_recovery;
@@ -20,3 +19,8 @@ mod virtual_node;
 #[allow(dead_code, reason = "only unit tests poll asynchronously")]
 #[path = "../../src/waiting.rs"]
 mod waiting;
+
+/// Returns the root directory of the repository.
+fn root() -> &'static std::path::Path {
+    std::path::Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
+}

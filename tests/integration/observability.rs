@@ -24,7 +24,7 @@ const MS: u64 = 1_000_000;
 
 /// Runs promtool in the folder `deploy` and returns its output. `None` if it is not installed.
 fn promtool(arguments: &[&str], input: &str) -> Option<String> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy");
+    let folder = crate::root().join("deploy");
     let mut command = Command::new("promtool");
     command.args(arguments).current_dir(folder).stdin(Stdio::piped());
     let Ok(mut tool) = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn() else {
@@ -146,7 +146,7 @@ fn metrics_have_descriptions_and_escaped_labels() {
 
 #[test]
 fn every_alert_has_a_prometheus_rule_and_a_runbook_section() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = crate::root();
     let rows: Vec<&str> = RULES.iter().map(|rule| rule.id).collect();
     let guide = fs::read_to_string(root.join("docs/operations/monitoring.md")).unwrap();
     let sections: Vec<&str> = guide.lines().filter_map(|l| l.strip_prefix("### ")).collect();
@@ -188,7 +188,7 @@ fn states(status: &Value) -> Vec<&str> {
 
 /// Checks that a leader exports the standard metrics, and that they are documented.
 fn check_standard_metrics(text: &str) {
-    let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operations/monitoring.md");
+    let guide = crate::root().join("docs/operations/monitoring.md");
     let guide = fs::read_to_string(guide).unwrap();
     let value = |name: &str| -> f64 {
         let samples = text.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));

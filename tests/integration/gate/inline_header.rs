@@ -10,7 +10,8 @@ use tenure::gate::{
     RouteCells, RouteState, SLOTS, mode,
 };
 
-use super::native::{compile, is_installed, root};
+use super::native::{compile, is_installed};
+use crate::root;
 
 const STRICT: [&str; 6] = ["-Wall", "-Wextra", "-Wpedantic", "-Werror", "-Wconversion", "-O2"];
 

@@ -1,7 +1,6 @@
 //! Builds small C and C++ shared objects and binds them to the library in this process.
 
 use std::ffi::{CStr, CString, c_void};
-use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
@@ -11,9 +10,7 @@ use tenure::gate::{
     Verdict, WriteClass,
 };
 
-pub fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-}
+use crate::root;
 
 pub fn is_installed(compiler: &str) -> bool {
     Command::new(compiler).arg("--version").output().is_ok_and(|out| out.status.success())

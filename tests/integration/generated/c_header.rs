@@ -2,7 +2,8 @@
 //! that the checked-in copies are current. `make fix` rewrites them.
 
 use std::fmt::Write;
-use std::path::Path;
+
+use crate::root;
 
 /// Each generated header, the headers it includes, and its modules in `src/ffi`. The first module's
 /// comment becomes the header's introduction.
@@ -35,10 +36,6 @@ const INITIALIZED: &str = "heartbeat heartbeat_reply gate_state lock_service sch
     task_info replica_host shard_host shard_command catalog_step catalog_committed catalog_object";
 
 const GENERATED: &str = "Generated from src/ffi by `make fix`. Do not edit.";
-
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-}
 
 fn module_path(module: &str) -> std::path::PathBuf {
     root().join(format!("src/{}/{module}.rs", if module == "status" { "base" } else { "ffi" }))

@@ -27,7 +27,7 @@ const HANDWRITTEN_CLASSES: [&str; 10] = [
 ];
 
 fn path(name: &str) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(name)
+    crate::root().join(name)
 }
 
 /// Fails unless the checked-in file has this text. `make fix` writes it instead.

@@ -1,10 +1,9 @@
 //! `check-history FILE...`: checks recorded histories of lock operations for linearizability. See
 //! [`history`] for the JSON Lines format.
-#![allow(clippy::print_stdout, clippy::print_stderr, clippy::unwrap_used)]
 
-#[path = "history.rs"]
+#[path = "../../src/sim/history.rs"]
 pub mod history;
-#[path = "linear.rs"]
+#[path = "../../src/sim/linear.rs"]
 pub mod linear;
 
 use std::process::ExitCode;
