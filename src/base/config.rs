@@ -430,8 +430,9 @@ pub const SETTINGS: &[Setting] = &[
         name: "node_id",
         value_type: SettingType::NodeId,
         default: "",
-        description: "Name of this node, unique in the cluster. Defaults to a random name, which \
-                      is stored in the data directory if there is one.",
+        description: "Name of this node, unique in the cluster: 1 to 64 printable ASCII \
+                      characters, except space and backslash. Defaults to a random name, which is \
+                      stored in the data directory if there is one.",
     },
     Setting {
         name: "ops_listen",

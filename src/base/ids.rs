@@ -9,7 +9,8 @@ use super::error::{Error, Result};
 pub const NODE_ID_MAX: usize = 64;
 
 /// A node ID, which is the node's operator-chosen name: 1 to [`NODE_ID_MAX`] printable ASCII
-/// characters, excluding space.
+/// characters, excluding space and backslash. Gates, replica groups and sessions have such names
+/// too. They contain no escape sequence, so a name in any message can be pasted into a command.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct NodeId(Box<str>);
 
@@ -36,6 +37,9 @@ impl NodeId {
                 argument,
                 format_args!("character {c:?} is not printable ASCII"),
             ));
+        }
+        if name.contains('\\') {
+            return Err(Error::invalid(argument, "must not contain a backslash"));
         }
         Ok(NodeId(name.into()))
     }

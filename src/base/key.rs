@@ -239,14 +239,10 @@ impl Ord for Key {
     }
 }
 
-/// Formats the name for logs: escapes all but printable ASCII, and truncates to 256 characters.
+/// Formats the whole name in the text form of [`super::escape::escape`].
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = self.as_bytes().escape_ascii().to_string();
-        match text.get(..256) {
-            Some(prefix) if text.len() > 256 => write!(f, "{prefix}..."),
-            _ => f.write_str(&text),
-        }
+        f.write_str(&super::escape::escape(self.as_bytes()))
     }
 }
 
@@ -374,5 +370,11 @@ mod tests {
     #[test]
     fn display_escapes_non_printable_bytes() {
         assert_eq!(Key::new(b"a\r\n\x1b[31m\xff").unwrap().to_string(), "a\\r\\n\\x1b[31m\\xff");
+    }
+
+    #[test]
+    fn display_shows_the_whole_name() {
+        let name = "é".repeat(KEY_MAX / 2);
+        assert_eq!(Key::new(name.as_bytes()).unwrap().to_string(), name);
     }
 }

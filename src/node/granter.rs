@@ -63,6 +63,7 @@ pub struct IssuedLease {
     pub term: Token,
 }
 
+/// Serializes a key without escapes, because programs pass it back to the API, which takes bytes.
 pub(super) fn serialize_key<S: serde::Serializer>(
     key: &Key,
     s: S,

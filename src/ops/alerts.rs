@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use super::format::{count, format_duration, list, name_argument, responding_members, shell_quote};
+use super::format::{
+    count, escaped, format_duration, list, name_argument, name_list, responding_members,
+    shell_quote,
+};
 use super::view::{GateRow, MemberRow, ScheduleRow, StatusView};
 use crate::node::catalog::CatalogHostRow;
 use crate::node::shards::GroupStatus;
@@ -186,7 +189,7 @@ fn doctor(member: &MemberRow) -> String {
 
 /// Returns a finding about a node whose `fix` must be run on the node's own machine.
 fn machine_finding(node: &str, title: String, text: &str, fix: String) -> Finding {
-    let text = format!("{text} Run the suggested command on the machine of {node}.");
+    let text = format!("{text} Run the suggested command on the machine of {}.", escaped(node));
     Finding { node: node.to_owned(), subject: String::new(), title, text, fix }
 }
 
@@ -199,7 +202,7 @@ fn no_quorum(status: &StatusView) -> Vec<Finding> {
     let mut responded = status.members.iter().filter(|member| member.rtt_us.is_some());
     let waiting = responded.find_map(|member| Some((&member.name, member.error.as_ref()?)));
     let (title, text) = if let Some((name, reason)) = waiting {
-        ("No leader".to_owned(), format!("{name} is not a member yet: {reason}."))
+        ("No leader".to_owned(), format!("{} is not a member yet: {reason}.", escaped(name)))
     } else if status.whole_cluster && responding < quorum {
         let text = format!(
             "A quorum requires {quorum}. Start the other members with their existing data \
@@ -217,7 +220,7 @@ fn no_quorum(status: &StatusView) -> Vec<Finding> {
 fn node_poisoned(status: &StatusView) -> Vec<Finding> {
     let poisoned = status.members.iter().filter(|member| !member.poisoned.is_empty());
     let finding = |member: &MemberRow| {
-        let title = format!("{} is poisoned and rejects all calls", member.name);
+        let title = format!("{} is poisoned and rejects all calls", escaped(&member.name));
         let text = format!("Cause: {}. Fix the cause and restart the process.", member.poisoned);
         machine_finding(&member.name, title, &text, doctor(member))
     };
@@ -228,7 +231,7 @@ fn member_unreachable(status: &StatusView) -> Vec<Finding> {
     let finding = |member: &MemberRow| Finding {
         node: member.name.clone(),
         subject: String::new(),
-        title: format!("{} is unreachable", member.name),
+        title: format!("{} is unreachable", escaped(&member.name)),
         text: "Restart the process with its existing data directory, or check the network. If \
                the member has gates, they close when their leases expire."
             .to_owned(),
@@ -241,7 +244,7 @@ fn member_lagging(status: &StatusView) -> Vec<Finding> {
     let finding = |member: &MemberRow| Finding {
         node: member.name.clone(),
         subject: String::new(),
-        title: format!("{} is not replicating the log", member.name),
+        title: format!("{} is not replicating the log", escaped(&member.name)),
         text: format!(
             "The member responds, but cannot be relied on for a quorum. Unless it is catching up \
              after a restart, check its disk, and that the leader can reach it at {}.",
@@ -268,7 +271,7 @@ fn group_finding(status: &StatusView, group: &GroupStatus, title: String, effect
 
 fn group_no_primary(status: &StatusView) -> Vec<Finding> {
     let finding = |group: &GroupStatus| {
-        let title = format!("Group {} has no primary", group.name);
+        let title = format!("Group {} has no primary", escaped(&group.name));
         group_finding(status, group, title, "The group rejects writes.")
     };
     status.known_groups().filter(|group| group.primary.is_none()).map(finding).collect()
@@ -277,7 +280,7 @@ fn group_no_primary(status: &StatusView) -> Vec<Finding> {
 fn group_below_min_in_sync(status: &StatusView) -> Vec<Finding> {
     let finding = |group: &GroupStatus| {
         let running = group.replicas.iter().filter(|r| r.alive && r.in_sync).count();
-        let title = format!("Group {} cannot acknowledge writes", group.name);
+        let title = format!("Group {} cannot acknowledge writes", escaped(&group.name));
         let consequence = format!(
             "Writes wait until {} replicas are running and in sync; currently {running}.",
             group.min_in_sync
@@ -291,7 +294,7 @@ fn group_below_min_in_sync(status: &StatusView) -> Vec<Finding> {
 fn group_under_replicated(status: &StatusView) -> Vec<Finding> {
     let finding = |group: &GroupStatus| {
         let current = group.in_sync_count();
-        let title = format!("Group {} is under-replicated", group.name);
+        let title = format!("Group {} is under-replicated", escaped(&group.name));
         let consequence = format!(
             "In sync: {current} of {}. If the primary fails, an automatic failover may not be \
              possible.",
@@ -307,12 +310,12 @@ fn callback_failing(status: &StatusView) -> Vec<Finding> {
     let finding = |NodeCallbackError { node, error }: &NodeCallbackError| {
         let group = match error.group.as_str() {
             "" => String::new(),
-            group => format!(" for group {group}"),
+            group => format!(" for group {}", escaped(group)),
         };
         Finding {
             node: node.clone(),
             subject: error.group.clone(),
-            title: format!("The {} callback of {node} is failing", error.callback),
+            title: format!("The {} callback of {} is failing", error.callback, escaped(node)),
             text: format!("Last error{group}: {}", error.message),
             fix: command(status, "exec 'SHOW CALLBACK_ERRORS'"),
         }
@@ -331,11 +334,11 @@ fn writes_rejected(status: &StatusView) -> Vec<Finding> {
     let finding = |gate: &GateRow| Finding {
         node: gate.node.clone(),
         subject: gate.name.clone(),
-        title: format!("{} is rejecting writes", gate.name),
+        title: format!("{} is rejecting writes", escaped(&gate.name)),
         text: format!(
             "The gate is closed on {} ({}) and has recently rejected {}. It is not known to be \
              open on any server.",
-            gate.node,
+            escaped(&gate.node),
             gate.reason.as_deref().unwrap_or("reason unknown"),
             count(gate.rejected_recent, "write"),
         ),
@@ -351,7 +354,7 @@ fn gate_no_holder(status: &StatusView) -> Vec<Finding> {
         by_lease.insert(gate.lease_key.as_deref().unwrap_or_default(), gate);
     }
     let finding = |(lease_key, gate): (&str, &GateRow)| {
-        let remedy = match list(gate.candidates.iter().map(String::as_str)) {
+        let remedy = match name_list(gate.candidates.iter().map(String::as_str)) {
             candidates if candidates.is_empty() => {
                 "No server is campaigning for it; start or resume one.".to_owned()
             }
@@ -360,7 +363,7 @@ fn gate_no_holder(status: &StatusView) -> Vec<Finding> {
         Finding {
             node: String::new(),
             subject: gate.name.clone(),
-            title: format!("Gate {} has no lease holder", gate.name),
+            title: format!("Gate {} has no lease holder", escaped(&gate.name)),
             text: format!("Writes are rejected until a server acquires {lease_key}. {remedy}"),
             fix: command(status, "events"),
         }
@@ -373,10 +376,10 @@ fn writes_unguarded(status: &StatusView) -> Vec<Finding> {
     let finding = |gate: &GateRow| Finding {
         node: gate.node.clone(),
         subject: gate.name.clone(),
-        title: format!("{} is admitting writes without a lease", gate.name),
+        title: format!("{} is admitting writes without a lease", escaped(&gate.name)),
         text: format!(
             "The gate on {} is in {} mode and has recently admitted {} without a valid lease.",
-            gate.node,
+            escaped(&gate.node),
             gate.mode,
             count(gate.passed_recent, "write"),
         ),
@@ -390,7 +393,7 @@ fn entries_skipped(status: &StatusView) -> Vec<Finding> {
     let finding = |member: &MemberRow| Finding {
         node: member.name.clone(),
         subject: String::new(),
-        title: format!("{} skipped log entries", member.name),
+        title: format!("{} skipped log entries", escaped(&member.name)),
         text: format!(
             "Undecodable entries: {}. All members skip the same entries, so they remain \
              consistent. Keep the data directory and report this as a bug.",
@@ -403,7 +406,7 @@ fn entries_skipped(status: &StatusView) -> Vec<Finding> {
 
 fn disk_full(status: &StatusView) -> Vec<Finding> {
     let finding = |member: &MemberRow| {
-        let title = format!("The disk of {} is full", member.name);
+        let title = format!("The disk of {} is full", escaped(&member.name));
         let text = "The member rejects new sessions and locks, but still renews existing ones. \
                     Free up space in its data directory.";
         let fix = format!("df -h {}", shell_quote(&member.process.data_dir));
@@ -433,11 +436,11 @@ fn renewal_late(status: &StatusView) -> Vec<Finding> {
     let finding = |gate: &GateRow| Finding {
         node: gate.node.clone(),
         subject: gate.name.clone(),
-        title: format!("Lease renewals for {} are late", gate.name),
+        title: format!("Lease renewals for {} are late", escaped(&gate.name)),
         text: format!(
             "Renewals reach {} with only {} of the {} TTL remaining. Check for a slow disk, CPU \
              overload or network delay.",
-            gate.node,
+            escaped(&gate.node),
             format_duration(gate.min_remaining_ms.unwrap_or(gate.remaining_ms)),
             format_duration(gate.ttl_ms),
         ),
@@ -449,11 +452,11 @@ fn renewal_late(status: &StatusView) -> Vec<Finding> {
 fn clock_unreliable(status: &StatusView) -> Vec<Finding> {
     let finding = |gate: &GateRow| {
         let reason = gate.reason.as_deref()?;
-        let title = format!("The clock of {} is unreliable", gate.node);
+        let title = format!("The clock of {} is unreliable", escaped(&gate.node));
         let text = format!(
             "Gate {} stays closed until its lease is confirmed: the machine was suspended or \
              restored, or its clocks disagree ({reason}).",
-            gate.name,
+            escaped(&gate.name),
         );
         let finding = machine_finding(&gate.node, title, &text, "tenure doctor".to_owned());
         matches!(reason, "clock" | "suspended" | "restored")
@@ -465,7 +468,7 @@ fn clock_unreliable(status: &StatusView) -> Vec<Finding> {
 fn disk_slow(status: &StatusView) -> Vec<Finding> {
     let finding = |member: &MemberRow| {
         let p99_us = member.fsync_p99_us.filter(|us| *us > SLOW_FSYNC_US)?;
-        let title = format!("The disk of {} is slow", member.name);
+        let title = format!("The disk of {} is slow", escaped(&member.name));
         let text = format!(
             "Recent p99 fsync latency is {}. It delays every lock acquisition and lease renewal.",
             format_duration(p99_us / 1_000),
@@ -483,7 +486,7 @@ fn certificate_expires(status: &StatusView) -> Vec<Finding> {
             Ok(remaining_s) => format!("expires in {}", format_duration(remaining_s * 1_000)),
             Err(_) => "has expired".to_owned(),
         };
-        let title = format!("The certificate of {} {when}", member.name);
+        let title = format!("The certificate of {} {when}", escaped(&member.name));
         let text = "Replace the certificate files. They are reloaded within 10 seconds, without a \
                     restart.";
         let certificate = shell_quote(&member.process.tls_cert);
@@ -496,7 +499,7 @@ fn certificate_expires(status: &StatusView) -> Vec<Finding> {
 fn certificate_reload(status: &StatusView) -> Vec<Finding> {
     let finding = |member: &MemberRow| {
         let error = member.reload_error.as_ref()?;
-        let title = format!("{} cannot reload its certificate", member.name);
+        let title = format!("{} cannot reload its certificate", escaped(&member.name));
         let text = format!("The previous certificate remains in use: {error}.");
         let ProcessInfo { tls_ca, tls_cert, .. } = &member.process;
         let fix =
@@ -512,7 +515,7 @@ fn ops_listen_failed(status: &StatusView) -> Vec<Finding> {
         Some(Finding {
             node: member.name.clone(),
             subject: String::new(),
-            title: format!("{} cannot bind its ops_listen address", member.name),
+            title: format!("{} cannot bind its ops_listen address", escaped(&member.name)),
             text: format!(
                 "Health probes may be reaching another process. The node retries every second. \
                  {error}"
@@ -535,7 +538,7 @@ fn last_run_findings(
     let finding = |schedule: &ScheduleRow| Finding {
         node: String::new(),
         subject: schedule.id.clone(),
-        title: title(&schedule.id),
+        title: title(&escaped(&schedule.id)),
         text: schedule.error.clone().unwrap_or_else(|| "No reason was given.".to_owned()),
         fix: command(status, &format!("schedule history {}", name_argument(&schedule.id))),
     };
@@ -561,7 +564,7 @@ fn schedule_missed(status: &StatusView) -> Vec<Finding> {
     findings.extend(blocked.map(|schedule| Finding {
         node: String::new(),
         subject: schedule.id.clone(),
-        title: format!("{} has no worker", schedule.id),
+        title: format!("{} has no worker", escaped(&schedule.id)),
         text: format!("Its runs cannot start: {}.", schedule.blocked_reason),
         fix: command(status, &format!("schedule show {}", name_argument(&schedule.id))),
     }));
@@ -576,7 +579,9 @@ fn migration_stalled(status: &StatusView) -> Vec<Finding> {
         title: format!("Migration {} is stalled", migration.id),
         text: format!(
             "The migration from {} to {} has made no progress for a minute. {}",
-            migration.from, migration.to, migration.text
+            escaped(&migration.from),
+            escaped(&migration.to),
+            migration.text
         ),
         fix: command(status, "shard explain"),
     };
@@ -588,7 +593,7 @@ fn host_stalled(status: &StatusView) -> Vec<Finding> {
     let finding = |host: &CatalogHostRow| Finding {
         node: host.node.clone(),
         subject: String::new(),
-        title: format!("{} cannot apply a catalog change", host.node),
+        title: format!("{} cannot apply a catalog change", escaped(&host.node)),
         text: format!(
             "Later changes to the same objects are blocked. The host keeps retrying: {}",
             host.stalled
@@ -601,7 +606,7 @@ fn host_stalled(status: &StatusView) -> Vec<Finding> {
 fn catalog_check_hung(status: &StatusView) -> Vec<Finding> {
     let hanging = status.members.iter().filter(|member| !member.hung_checks.is_empty());
     let finding = |member: &MemberRow| {
-        let title = format!("A catalog check is hung on {}", member.name);
+        let title = format!("A catalog check is hung on {}", escaped(&member.name));
         let text = format!(
             "The change is rejected in the meantime, and each hung check occupies a thread until \
              the process exits. Affected objects: {}.",
@@ -625,7 +630,7 @@ fn version_skew(status: &StatusView) -> Vec<Finding> {
     }
     let versions: Vec<String> = by_version
         .iter()
-        .map(|((_, version), names)| format!("{version} on {}", list(names.iter().copied())))
+        .map(|((_, version), names)| format!("{version} on {}", name_list(names.iter().copied())))
         .collect();
     let levels: BTreeSet<Option<u16>> = by_version.keys().map(|(level, _)| *level).collect();
     let next = if levels.len() < 2 {
@@ -649,7 +654,7 @@ fn unsafe_option(status: &StatusView) -> Vec<Finding> {
         let finding = move |option: &String| Finding {
             node: name.clone(),
             subject: String::new(),
-            title: format!("{name} has an unsafe option enabled"),
+            title: format!("{} has an unsafe option enabled", escaped(&name)),
             text: format!("{option}."),
             fix: safe_setting(option),
         };
@@ -659,7 +664,7 @@ fn unsafe_option(status: &StatusView) -> Vec<Finding> {
         let finding = |option: &&str| Finding {
             node: String::new(),
             subject: group.name.clone(),
-            title: format!("Group {} has an unsafe option enabled", group.name),
+            title: format!("Group {} has an unsafe option enabled", escaped(&group.name)),
             text: format!("{option}: an election may lose acknowledged writes without a bound."),
             fix: command(
                 status,

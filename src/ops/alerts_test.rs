@@ -176,6 +176,23 @@ fn assert_complete(fix: &str) {
 }
 
 #[test]
+fn alerts_escape_names() {
+    for (change, _) in CASES {
+        let mut status = healthy();
+        change(&mut status);
+        let mut names: Vec<_> = status.members.iter_mut().map(|member| &mut member.name).collect();
+        names.extend(status.gates.iter_mut().flat_map(|gate| [&mut gate.name, &mut gate.node]));
+        names.extend(status.groups.iter_mut().flatten().map(|group| &mut group.name));
+        names.extend(status.schedules.iter_mut().map(|schedule| &mut schedule.id));
+        names.extend(status.hosts.iter_mut().map(|host| &mut host.node));
+        names.into_iter().for_each(|name| name.push_str("'raw"));
+        for Alert { title, text, .. } in active_alerts(&status) {
+            assert!(!title.contains("'raw") && !text.contains("'raw"), "{title}: {text}");
+        }
+    }
+}
+
+#[test]
 fn each_alert_fires_only_on_its_condition() {
     assert_eq!(ids(&healthy()), [] as [&str; 0]);
     for (number, (change, expected)) in CASES.iter().enumerate() {

@@ -40,9 +40,20 @@ pub(super) fn responding_members(responding: usize, total: usize) -> String {
     format!("{responding} of {total} members reachable")
 }
 
+/// Formats a name for a sentence, in the form that the `tenure` command accepts.
+pub(super) fn escaped(name: &str) -> String {
+    escape(name.as_bytes())
+}
+
+/// Formats a list of names as `a, b and c`. See [`escaped`].
+pub(super) fn name_list<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+    let names: Vec<String> = names.into_iter().map(escaped).collect();
+    list(names.iter().map(String::as_str))
+}
+
 /// Formats a name as an argument of the `tenure` command, which unescapes it.
 pub(super) fn name_argument(name: &str) -> String {
-    shell_quote(&escape(name.as_bytes()))
+    shell_quote(&escaped(name))
 }
 
 /// Quotes a shell argument if needed, so that a name cannot inject into a suggested command.

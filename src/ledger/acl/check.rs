@@ -1,5 +1,6 @@
 //! Authorization: the permission that each operation and query requires.
 
+use crate::base::escape::escape;
 use crate::base::mutant::mutant;
 use crate::base::{Error, Result, Status};
 
@@ -39,7 +40,7 @@ impl AclTable {
         let scope = match name {
             _ if permission == Permission::Admin => String::new(),
             ALL => " on all names".to_owned(),
-            name => format!(" on {:?}", String::from_utf8_lossy(name)),
+            name => format!(" on \"{}\"", escape(name)),
         };
         Err(forbidden(client, &format!("lacks the `{}` permission{scope}", permission.as_str())))
     }

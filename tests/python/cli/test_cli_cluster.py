@@ -53,20 +53,20 @@ def test_every_command_prints_keys_that_can_be_pasted_back(address):
 
 def test_gate_and_node_names_can_be_pasted_back(address):
     at = ["--connect", address, *LONG_TIMEOUTS]
-    with tenure.connect(address, node_id="db\\1", **TIMEOUTS) as client:
+    with tenure.connect(address, node_id="db'1", **TIMEOUTS) as client:
         gate = client.gate("-orders")
         gate.hold(b"lease\xff", ttl=LIMIT)
         wait_until(gate.check, "the gate opens")
         (row,) = values(tenure_command("gate", "list", "--json", *at).stdout)
         names = (row["gate"], row["lease_key"], row["holder"])
-        assert names == (r"\x2dorders", r"lease\xff", r"db\\1")
+        assert names == (r"\x2dorders", r"lease\xff", r"db\x271")
         (shown,) = json.loads(tenure_command("status", "--json", *STATUS_TIMEOUT, *at).stdout)[
             "gates"
         ]
         assert (shown["name"], shown["lease_key"], shown["node"]) == names
         for name in names[:2]:
             same = tenure_command("gate", "switchover", name, "--to", row["holder"], *at)
-            assert same.stdout.startswith(rf"db\\1 holds lease\xff, epoch {row['epoch']};")
+            assert same.stdout.startswith(rf"db\x271 holds lease\xff, epoch {row['epoch']};")
 
 
 def test_degraded_cluster_looks_the_same_in_every_view_and_keeps_its_members(tmp_path):

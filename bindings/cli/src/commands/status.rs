@@ -64,6 +64,9 @@ pub fn escape_names(view: Arc<StatusView>) -> StatusView {
         names.push(&mut schedule.id);
         names.extend(schedule.run.as_mut().map(|run| &mut run.node));
     }
+    for alert in &mut view.alerts {
+        names.extend([&mut alert.node, &mut alert.subject]);
+    }
     for name in names {
         *name = escape(name.as_bytes());
     }
