@@ -176,7 +176,7 @@ def test_empty_name_does_not_turn_a_replacement_into_a_removal(run):
 
 
 def test_printed_names_can_be_pasted_back(tmp_path):
-    node, group = "-s\\1", "it's\\n"
+    node, group = "-s'1", "it's"
     with Cluster(tmp_path / "ledger", 1) as cluster, Database(cluster.addresses, [node]) as db:
 
         def ok(*arguments):
@@ -198,6 +198,10 @@ def test_printed_names_can_be_pasted_back(tmp_path):
         assert (status["name"], status["primary"]) == (shown_group, shown_node)
         assert f"primary {shown_node}," in ok("group", "status", shown_group)
         assert ok("server", "restore", shown_node) == f"{shown_node} is in service\n"
+        rolled = tenure_command(
+            "server", "roll", "--connect", cluster.addresses[0], *LONG_TIMEOUTS, "true", "{node}"
+        )
+        assert (rolled.returncode, "a shell could interpret" in rolled.stderr) == (64, True)
         assert ok("group", "drop", shown_group) == f"dropped group {shown_group}\n"
 
 

@@ -79,7 +79,10 @@ impl Roll {
         } else {
             self.nodes.iter().map(String::from).collect()
         };
-        names.iter().try_for_each(|name| check_in_service(name, known))?;
+        for name in &names {
+            check_in_service(name, known)?;
+            check_substitutable(name)?;
+        }
         Ok(names)
     }
 
@@ -147,6 +150,20 @@ fn is_installed(program: &str) -> bool {
     // Without PATH, the C library searches its own default directories.
     env::var_os("PATH")
         .is_none_or(|path| env::split_paths(&path).any(|dir| is_executable(&dir.join(program))))
+}
+
+/// Checks that a name can replace the placeholder. Servers choose their own names, and the command
+/// may pass the name to a shell, as `ssh` does. Quoting would not be safe, because the number of
+/// shells that read the name is unknown.
+fn check_substitutable(node: &str) -> Result<()> {
+    let name = Name::new(node);
+    if name.shell_word() == node {
+        return Ok(());
+    }
+    Err(Error::usage(format!(
+        "cannot roll {name}: a shell could interpret its name as code or as an option; restart it \
+         manually, and exclude it with --nodes"
+    )))
 }
 
 fn check_in_service(node: &str, known: &[HostStatus]) -> Result<()> {
