@@ -24,7 +24,7 @@ pub struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(sources: Sources, out: Output) -> Context {
+    pub fn new(sources: Sources, out: Output) -> Context {
         Context { out, sources }
     }
 
@@ -89,7 +89,7 @@ impl Drop for Client {
 }
 
 /// Opens a node, and its HTTP endpoint if `ops_listen` is set.
-pub(crate) fn open_node(settings: &Settings) -> Result<Node> {
+pub fn open_node(settings: &Settings) -> Result<Node> {
     let config = settings.to_config()?;
     Ok(tenure::ops::open(&config, || Node::open(&config))?)
 }

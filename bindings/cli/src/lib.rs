@@ -5,17 +5,17 @@
 //! signals alike.
 
 mod commands;
-pub mod context;
-pub mod error;
+mod context;
+mod error;
 mod job;
 mod logging;
-pub mod name;
+mod name;
 mod os;
-pub mod output;
+mod output;
 mod parser;
-pub mod settings;
-pub mod signals;
-pub mod time;
+mod settings;
+mod signals;
+mod time;
 mod wait;
 
 use std::ffi::OsString;

@@ -106,7 +106,7 @@ impl FromStr for Id {
         let name = Name(unescape(text.as_bytes())?);
         NodeId::new(name.to_str()?).map(Id).map_err(|_| {
             Error::usage(format!(
-                "expected 1 to {NODE_ID_MAX} printable ASCII characters without spaces"
+                "expected 1 to {NODE_ID_MAX} printable ASCII characters except space and backslash"
             ))
         })
     }

@@ -28,7 +28,7 @@ pub struct Output {
 }
 
 impl Output {
-    pub(crate) fn new(json: bool) -> Output {
+    pub fn new(json: bool) -> Output {
         Output { json, last_progress: Cell::new(None) }
     }
 

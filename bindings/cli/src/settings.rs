@@ -46,13 +46,13 @@ pub struct Sources {
     config: Option<PathBuf>,
     /// The values of `--set`.
     #[arg(skip)]
-    pub(crate) assignments: Vec<String>,
+    pub assignments: Vec<String>,
 }
 
 impl Sources {
     /// Returns the settings for a member. `connect` is omitted, so that a member and the commands
     /// that administer it can share a file or an environment.
-    pub(crate) fn for_member(&self) -> Result<Settings> {
+    pub fn for_member(&self) -> Result<Settings> {
         let mut settings = self.ambient()?;
         settings.remove("connect");
         self.apply_flags(settings)
@@ -60,7 +60,7 @@ impl Sources {
 
     /// Returns the settings for a client. If the file and the environment describe a member, those
     /// that belong to that member are omitted.
-    pub(crate) fn for_client(&self) -> Result<Settings> {
+    pub fn for_client(&self) -> Result<Settings> {
         let mut settings = self.ambient()?;
         if MEMBER_ROLE.iter().any(|name| settings.get(name).is_some()) {
             MEMBER_ROLE.iter().chain(&MEMBER_DETAILS).for_each(|name| settings.remove(name));
@@ -161,7 +161,7 @@ impl Settings {
 }
 
 /// Returns the value of an environment variable. An empty variable counts as unset.
-pub(crate) fn variable(name: &str) -> Result<Option<String>> {
+pub fn variable(name: &str) -> Result<Option<String>> {
     match env::var(name) {
         Ok(value) => Ok(Some(value).filter(|value| !value.is_empty())),
         Err(VarError::NotPresent) => Ok(None),

@@ -22,7 +22,7 @@ static RECEIVED: OnceLock<i32> = OnceLock::new();
 
 /// Returns the termination signals that this process does not ignore. nohup(1), and `&` in a shell
 /// script, start a process with some of them ignored.
-pub(crate) fn termination_signals() -> impl Iterator<Item = i32> {
+pub fn termination_signals() -> impl Iterator<Item = i32> {
     [SIGINT, SIGTERM, SIGHUP].into_iter().filter(|&signal| !os::is_ignored(signal))
 }
 
@@ -38,7 +38,7 @@ fn handle(handler: impl FnMut(i32) + Send + 'static) -> Result<()> {
 }
 
 /// Makes termination signals interrupt the calling thread.
-pub(crate) fn watch() -> Result<()> {
+pub fn watch() -> Result<()> {
     let command = thread::current();
     handle(move |signal| {
         interrupt(signal);
@@ -50,24 +50,24 @@ pub(crate) fn watch() -> Result<()> {
 
 /// Returns a channel that receives a message for each termination signal. For a server, these
 /// signals are not interruptions but the normal way to stop.
-pub(crate) fn shutdown_requests() -> Result<Receiver<()>> {
+pub fn shutdown_requests() -> Result<Receiver<()>> {
     let (sender, requests) = mpsc::channel();
     handle(move |_| _ = sender.send(()))?;
     Ok(requests)
 }
 
 /// Interrupts the command, which then terminates with `signal`.
-pub(crate) fn interrupt(signal: i32) {
+pub fn interrupt(signal: i32) {
     RECEIVED.get_or_init(|| signal);
 }
 
 /// Returns the signal that interrupted the command, if any.
-pub(crate) fn received() -> Option<i32> {
+pub fn received() -> Option<i32> {
     RECEIVED.get().copied()
 }
 
 /// Runs `command` so that an interruption makes its calls into the library fail.
-pub(crate) fn interruptible<T>(command: impl FnOnce() -> T) -> T {
+pub fn interruptible<T>(command: impl FnOnce() -> T) -> T {
     let poll = || if received().is_some() { InterruptPoll::Stop } else { InterruptPoll::Continue };
     interrupt::interruptible(poll, command)
 }
