@@ -19,6 +19,8 @@ const MAX_CONNECTIONS_PER_USER: usize = MAX_CONNECTIONS / 2;
 const MAX_UNAUTHENTICATED: usize = 64;
 /// Maximum number of concurrent queries.
 const MAX_CONCURRENT_QUERIES: usize = 4;
+/// Maximum number of concurrent queries of one user in the user file.
+const MAX_CONCURRENT_QUERIES_PER_USER: usize = MAX_CONCURRENT_QUERIES / 2;
 /// How often a queued query checks for cancellation and timeout.
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -38,8 +40,19 @@ struct ClientsState {
     /// The most recently assigned connection ID.
     last_id: i32,
     clients: BTreeMap<i32, Client>,
-    queries: usize,
+    /// The connection ID of each running query.
+    queries: Vec<i32>,
     is_stopping: bool,
+}
+
+impl ClientsState {
+    /// Returns whether a slot is free, and within the quota of the connection's user.
+    fn may_start_query(&self, id: i32) -> bool {
+        let user_of = |id: i32| self.clients.get(&id).and_then(|client| client.user.as_deref());
+        let user = user_of(id);
+        let own = self.queries.iter().filter(|&&other| user.is_some() && user_of(other) == user);
+        self.queries.len() < MAX_CONCURRENT_QUERIES && own.count() < MAX_CONCURRENT_QUERIES_PER_USER
+    }
 }
 
 /// The registry of open connections.
@@ -159,13 +172,13 @@ impl ClientEntry {
     /// Waits for one of the [`MAX_CONCURRENT_QUERIES`] slots. Fails on cancellation or timeout.
     pub fn acquire_query_slot(&self, interrupt: &Interrupt) -> Result<QuerySlot<'_>, SqlError> {
         let mut state = lock(&self.clients.state);
-        while state.queries >= MAX_CONCURRENT_QUERIES {
+        while !state.may_start_query(self.id) {
             interrupt.check()?;
             let waited = self.clients.released.wait_timeout(state, INTERRUPT_POLL_INTERVAL);
             state = waited.unwrap_or_else(std::sync::PoisonError::into_inner).0;
         }
-        state.queries += 1;
-        Ok(QuerySlot(&self.clients))
+        state.queries.push(self.id);
+        Ok(QuerySlot(self))
     }
 }
 
@@ -178,11 +191,38 @@ impl Drop for ClientEntry {
 
 /// Holds a query slot until dropped.
 #[derive(Debug)]
-pub struct QuerySlot<'c>(&'c Clients);
+pub struct QuerySlot<'c>(&'c ClientEntry);
 
 impl Drop for QuerySlot<'_> {
     fn drop(&mut self) {
-        lock(&self.0.state).queries -= 1;
-        self.0.released.notify_all();
+        let ClientEntry { clients, id } = self.0;
+        lock(&clients.state).queries.retain(|running| running != id);
+        clients.released.notify_all();
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn one_user_cannot_take_every_query_slot() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let clients = Arc::new(Clients::default());
+        let [first, second, third, other] = ["greedy", "greedy", "greedy", "other"].map(|user| {
+            let entry = clients.admit(&socket).unwrap().unwrap();
+            entry.log_in(Vec::new(), Some(user)).unwrap();
+            entry
+        });
+        let no_wait = Interrupt { cancel: CancelToken::default(), deadline: Instant::now() };
+        let slots = [&first, &second].map(|entry| entry.acquire_query_slot(&no_wait).unwrap());
+        assert!(third.acquire_query_slot(&no_wait).is_err());
+        assert!(other.acquire_query_slot(&no_wait).is_ok());
+        drop(slots);
+        assert!(third.acquire_query_slot(&no_wait).is_ok());
     }
 }
