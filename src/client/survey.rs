@@ -9,7 +9,6 @@ use tokio::task::JoinSet;
 use super::dispatch::{RequestDispatcher, now, peer_name};
 use super::wire::{ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, Member};
 use crate::base::{Error, Result, Status};
-use crate::ledger::{LedgerCounts, Query, QueryResult};
 use crate::net::{Connection, ConnectionClass, Peer};
 
 /// One member's view of the cluster.
@@ -21,8 +20,6 @@ pub struct MemberReport {
     pub term: u64,
     /// The cluster's members, according to this member.
     pub members: Vec<Member>,
-    /// Ledger counts, or the error from reading them. The read requires a quorum.
-    pub counts: Result<LedgerCounts>,
     /// Round-trip time of the first query.
     pub round_trip: Duration,
     /// The member's response to the `payload` that was passed to the survey; `None` if the call
@@ -57,8 +54,7 @@ async fn call(
     }
 }
 
-/// Surveys one member. Each query has its own timeout, taken from the remaining time, so a member
-/// without a quorum is still reported as reachable.
+/// Surveys one member. No query needs a quorum, so a member without one is still reachable.
 async fn survey_member(
     dispatcher: Arc<RequestDispatcher>,
     peer: Peer,
@@ -69,30 +65,10 @@ async fn survey_member(
     let remaining = || deadline.saturating_duration_since(now()).max(Duration::from_millis(1));
     let connection = peer.connection(ConnectionClass::Client, timeout).await?;
     let start = now();
-    let mut membership = members(&dispatcher, &connection, remaining()).await?;
+    let (term, members) = members(&dispatcher, &connection, remaining()).await?;
     let round_trip = start.elapsed();
-    // Make the call first: without a quorum, the counts query uses up all the remaining time.
-    let report = call(&dispatcher, &connection, payload, remaining() / 2).await;
-    let counts = match dispatcher
-        .send(&connection, &ClientRequest::Query(ClientQuery::Ledger(Query::Counts)), remaining())
-        .await
-    {
-        Ok(ClientResponse {
-            query_result: Some(ClientQueryResult::Ledger(QueryResult::Counts(counts))),
-            ..
-        }) => Ok(counts),
-        Ok(_) => Err(Error::new(Status::Internal, "the member's response has no ledger counts")),
-        Err(error) => Err(error),
-    };
-    // A leader may have been elected since the first response.
-    if counts.is_ok()
-        && !membership.1.iter().any(|member| member.leader)
-        && let Ok(latest) = members(&dispatcher, &connection, remaining()).await
-    {
-        membership = latest;
-    }
-    let (name, (term, members)) = (peer_name(&connection), membership);
-    Ok(MemberReport { name, term, members, counts, round_trip, report })
+    let report = call(&dispatcher, &connection, payload, remaining()).await;
+    Ok(MemberReport { name: peer_name(&connection), term, members, round_trip, report })
 }
 
 impl RequestDispatcher {

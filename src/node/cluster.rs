@@ -4,9 +4,8 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use super::Node;
-use super::cluster_status::{self, SurveyedMember};
+use super::cluster_status;
 use super::delivery::check_may_block;
-use super::rpc::{self, NodeCall};
 use crate::base::{Error, NodeId, Result, SessionId, Status};
 use crate::client::Member;
 use crate::engine::{ClusterEngine, LedgerReader};
@@ -38,7 +37,7 @@ pub enum GossipKeyChange {
 
 /// Cluster administration.
 ///
-/// All calls except [`Node::members`] and [`Node::survey`] are forwarded to the leader, and fail
+/// All calls except [`Node::members`] are forwarded to the leader, and fail
 /// with [`Status::Unavailable`] if it does not respond within `request_timeout_ms`. A call is safe
 /// to retry: the retry leaves intact whatever an earlier attempt has completed.
 ///
@@ -66,25 +65,6 @@ impl Node {
                 Ok(cluster_status::cluster(self.0.context.id.as_str(), engine).members)
             }
             ClusterEngine::Client(engine) => Ok(engine.members()?.1),
-        }
-    }
-
-    /// Queries each member individually for its member list and for whether it can reach a quorum.
-    /// Waits up to `timeout` per member. Clients only.
-    ///
-    /// # Errors
-    /// [`Status::Misuse`] unless the node is a client, and the common administration errors.
-    pub fn survey(&self, timeout: Duration) -> Result<Vec<SurveyedMember>> {
-        match self.cluster_engine()? {
-            ClusterEngine::Member(_) => Err(Error::new(
-                Status::Misuse,
-                "cannot survey the cluster from a member; connect as a client",
-            )),
-            ClusterEngine::Client(engine) => Ok(engine
-                .survey(rpc::encode(&NodeCall::Report)?, timeout)?
-                .into_iter()
-                .map(|(address, report)| SurveyedMember::new(address, report))
-                .collect()),
         }
     }
 

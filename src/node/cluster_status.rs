@@ -6,52 +6,9 @@ use serde::Serialize;
 
 use super::core::NodeCore;
 use super::status::NodeStatus;
-use crate::client::{Member, MemberReport};
+use crate::client::Member;
 use crate::engine::{ClientEngine, ClusterEngine, RaftEngine};
 use crate::net::NetStatus;
-
-/// One member's response to [`super::Node::survey`].
-#[derive(Clone, Debug, Serialize)]
-pub struct SurveyedMember {
-    /// Address that was queried.
-    pub address: String,
-    /// The member's node ID, or `None` if it did not respond.
-    pub name: Option<String>,
-    /// Current Raft term, according to this member.
-    pub term: u64,
-    /// Members of the cluster, according to the member.
-    pub members: Vec<Member>,
-    /// Whether the member completed a read that requires a quorum.
-    pub quorum: bool,
-    /// Why the member or the quorum was unreachable. Empty otherwise.
-    pub error: String,
-}
-
-impl SurveyedMember {
-    pub(super) fn new(
-        address: String,
-        result: crate::base::Result<MemberReport>,
-    ) -> SurveyedMember {
-        match result {
-            Ok(report) => SurveyedMember {
-                address,
-                name: Some(report.name),
-                term: report.term,
-                members: report.members,
-                quorum: report.counts.is_ok(),
-                error: report.counts.err().map_or_else(String::new, |e| e.message().to_owned()),
-            },
-            Err(e) => SurveyedMember {
-                address,
-                name: None,
-                term: 0,
-                members: Vec::new(),
-                quorum: false,
-                error: e.message().to_owned(),
-            },
-        }
-    }
-}
 
 /// Positions in a member's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

@@ -89,7 +89,7 @@ pub use clocks::ClockStatus;
 #[cfg(feature = "cluster")]
 pub use cluster::{GossipKeyChange, JOIN_TOKEN_TTL_MAX, JOIN_TOKEN_TTL_MIN};
 #[cfg(feature = "cluster")]
-pub use cluster_status::{ClusterStatus, LogStatus, PendingStatus, SurveyedMember};
+pub use cluster_status::{ClusterStatus, LogStatus, PendingStatus};
 pub use delivery::{EventListener, in_callback, set_in_callback};
 #[cfg(feature = "cluster")]
 pub use drain::DrainReport;

@@ -127,13 +127,6 @@ impl Node {
         to_json(py, &members)
     }
 
-    /// Queries each member directly and returns the responses as JSON. For client nodes.
-    fn survey(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<String> {
-        let timeout = args::duration("timeout", timeout)?;
-        let survey = self.call(py, |n| n.survey(timeout))?;
-        to_json(py, &survey)
-    }
-
     /// Returns recent cluster events as JSON. Includes ledger events only if their sequence number
     /// is above `after`.
     fn events(&self, py: Python<'_>, after: u64, timeout: &Bound<'_, PyAny>) -> PyResult<String> {

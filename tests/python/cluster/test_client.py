@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import socket
 import subprocess
 import sys
@@ -414,11 +413,8 @@ def test_newly_bootstrapped_cluster_reports_its_leader(tmp_path):
             ),
             tenure.connect(address, **PATIENT) as client,
         ):
-            seen = wait_until(
-                lambda: [one for one in json.loads(client._open.survey(LIMIT)) if one["quorum"]],
-                "the cluster has a quorum",
-            )
-            assert [member["leader"] for member in seen[0]["members"]] == [True]
+            client.wait_ready(timeout=LIMIT)
+            assert [member.leader for member in client.admin.members()] == [True]
 
 
 # Invariant I-32 of docs/internals/testing.md, scenario F57 of docs/internals/evidence.md.
