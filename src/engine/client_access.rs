@@ -11,12 +11,13 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::Semaphore;
 
+use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
-use crate::base::{Error, Key, Result};
+use crate::base::{Clock, Error, Key, Result};
 use crate::consensus::QueueBounds;
 use crate::ledger::{
-    AclTable, Caller, ClientOp, Demand, Ledger, Op, Outcome, Rejection, Request, check_quota_of,
-    quota_of,
+    AclTable, Caller, ClaimOp, ClientOp, ComponentOp, Demand, Ledger, Op, Outcome, Rejection,
+    Request, check_quota_of, check_tick, quota_of,
 };
 use crate::net::{Connection, ConnectionRejection, ConnectionRejectionReason, Party};
 
@@ -92,12 +93,12 @@ impl ClientLoads {
 }
 
 /// Enforces permissions and quotas on one member.
-#[derive(Debug)]
 pub(super) struct ClientAccess {
     /// This member's configured ACL. Applies until the cluster defines permissions.
     configured: Arc<AclTable>,
     /// Connection limit of the member, across all clients.
     connections_max: usize,
+    clock: Arc<dyn Clock>,
     loads: Arc<Mutex<ClientLoads>>,
 }
 
@@ -203,8 +204,12 @@ pub(super) fn certified_name(connection: &Connection) -> Option<&str> {
 }
 
 impl ClientAccess {
-    pub fn new(configured: Arc<AclTable>, connections_max: usize) -> ClientAccess {
-        ClientAccess { configured, connections_max, loads: Arc::default() }
+    pub fn new(
+        configured: Arc<AclTable>,
+        connections_max: usize,
+        clock: Arc<dyn Clock>,
+    ) -> ClientAccess {
+        ClientAccess { configured, connections_max, clock, loads: Arc::default() }
     }
 
     /// Returns the effective ACL. Normally this is the cluster's ACL. If the cluster defines no
@@ -225,8 +230,8 @@ impl ClientAccess {
     /// `client_sessions::hash_secrets`.
     ///
     /// # Errors
-    /// A denial if a permission is missing, a quota is exceeded, or the session name differs from
-    /// the certificate name.
+    /// A denial if a permission is missing, a quota is exceeded, the session name differs from the
+    /// certificate name, or a tick is too far ahead.
     pub fn admit(
         &self,
         ledger: &Ledger,
@@ -236,6 +241,7 @@ impl ClientAccess {
         let acl = self.effective_acl(ledger);
         acl.check_request(client, request).map_err(Denial::Rejected)?;
         check_session_name(client, &request.op).map_err(Denial::Rejected)?;
+        self.check_claim(&request.op).map_err(Denial::Rejected)?;
         let is_free = client.is_none() && Demand::of(request).is_none();
         let reservation = (!is_free).then(|| self.reserve(ledger, &acl, client, request));
         Ok(AdmittedRequest {
@@ -243,6 +249,15 @@ impl ClientAccess {
             caller: acl.caller(client, &request.op),
             hides_holder: acl.hides_holder(client, &request.op),
         })
+    }
+
+    /// Checks a claimed tick against this member's clock. The client's clock is not trusted: a tick
+    /// far in the future would block the job, even after the client has lost its permissions.
+    fn check_claim(&self, op: &Op) -> Result<()> {
+        let Op::Component(ComponentOp::Claims(ClaimOp::Claim { tick_ms, .. })) = op else {
+            return Ok(());
+        };
+        check_tick(*tick_ms, (self.clock.realtime_ns() / NS_PER_MS) as i64, "the member")
     }
 
     fn reserve(
@@ -334,8 +349,8 @@ fn check_session_name(client: Option<&str>, op: &Op) -> Result<()> {
 #[allow(clippy::unwrap_used, clippy::panic)]
 mod tests {
     use super::*;
-    use crate::base::SessionId;
-    use crate::ledger::{AclOp, ComponentOp, LogEntry, LogId, Params, Permission, Spec, Stamp};
+    use crate::base::{SessionId, SystemClock};
+    use crate::ledger::{AclOp, LogEntry, LogId, Params, Permission, Spec, Stamp};
 
     fn apply(ledger: &mut Ledger, request: Request) -> Outcome {
         let log_id = LogId { term: 1, index: ledger.applied().index + 1 };
@@ -353,7 +368,7 @@ mod tests {
     #[test]
     fn quota_only_cluster_acl_keeps_configured_permissions() {
         let configured = AclTable::parse("ops * admin\nops quota 30%").unwrap();
-        let access = ClientAccess::new(Arc::new(configured), 100);
+        let access = ClientAccess::new(Arc::new(configured), 100, Arc::new(SystemClock));
         let mut ledger = Ledger::new(Params::default());
         set_acl(&mut ledger, "ops quota 20%");
         let acl = access.effective_acl(&ledger);
@@ -365,7 +380,7 @@ mod tests {
 
     #[test]
     fn pending_request_counts_once_against_quota() {
-        let access = ClientAccess::new(Arc::default(), 100);
+        let access = ClientAccess::new(Arc::default(), 100, Arc::new(SystemClock));
         let mut ledger = Ledger::new(Params { max_locks: 20, ..Params::default() });
         let open = Op::OpenSession { secret: 1, name: "web".into(), ttl_ms: 600_000 };
         let opened = apply(&mut ledger, Request { session: SessionId(0), seq: 0, op: open });
@@ -391,7 +406,7 @@ mod tests {
 
     #[test]
     fn pipelined_requests_count_against_the_queue_quotas() {
-        let access = ClientAccess::new(Arc::default(), 100);
+        let access = ClientAccess::new(Arc::default(), 100, Arc::new(SystemClock));
         let ledger = Ledger::new(Params::default());
         let key = Key::new(b"k").unwrap();
         let wait =
@@ -410,7 +425,7 @@ mod tests {
 
     #[test]
     fn client_has_its_quota_of_the_rpc_slots() {
-        let access = ClientAccess::new(Arc::default(), 100);
+        let access = ClientAccess::new(Arc::default(), 100, Arc::new(SystemClock));
         lock(&access.loads).by_client.entry("web".into()).or_default().connections = 1;
         let slots = |acl| access.call_slots(&AclTable::parse(acl).unwrap(), "web").unwrap();
         let _in_use = slots("").try_acquire_owned().unwrap();

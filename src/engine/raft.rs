@@ -335,9 +335,9 @@ impl RaftEngine {
         let (kind, access) = match &options.member {
             Some(member) => (
                 EngineKind::Member,
-                ClientAccess::new(member.acl.clone(), member.net.max_connections),
+                ClientAccess::new(member.acl.clone(), member.net.max_connections, clock.clone()),
             ),
-            None => (EngineKind::Standalone, ClientAccess::new(Arc::default(), 0)),
+            None => (EngineKind::Standalone, ClientAccess::new(Arc::default(), 0, clock.clone())),
         };
         if let Some(message) = state.get_meta(REMOVED)?.filter(|message| !message.is_empty()) {
             // Refuse to start, so that removed members cannot revive the old cluster on their own.
@@ -506,7 +506,7 @@ impl RaftEngine {
         sink: Arc<dyn EventSink>,
     ) -> Result<RaftEngine> {
         let (state, sync_times) = (Arc::new(state), log.sync_times().clone());
-        let access = ClientAccess::new(Arc::default(), usize::MAX);
+        let access = ClientAccess::new(Arc::default(), usize::MAX, clock.clone());
         let core = RaftEngineCore::new(sink, &state, access, None);
         let (timeout, observer) = (options.timeout, core.clone());
         let parts = ConsensusParts {

@@ -56,6 +56,7 @@ pub use bounds::{
 };
 #[cfg(any(test, tenure_fuzz))]
 pub(crate) use bounds_probe::{FIELDS, SECRET, SESSION, session_request, setup_requests};
+pub(crate) use claims::check_tick;
 pub use claims::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimQuery};
 pub use clock::{ClockPeriod, LedgerTime, Stamp};
 pub use command::{

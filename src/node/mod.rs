@@ -101,7 +101,7 @@ pub use history::{EventScope, RecentEvent};
 pub use ledger_events::{LedgerEvent, LedgerEvents};
 #[cfg(feature = "cluster")]
 pub use ledger_leases::LedgerLease;
-pub use once::{JobTick, TICK_AHEAD_MAX};
+pub use once::JobTick;
 pub use options::{
     Contenders, Holder, LOCK_DELAY_MAX, LocalHolder, LockInfo, LockOptions, LockTerms,
     METADATA_MAX, Renew, TTL_MAX, TTL_MIN, Waiter,

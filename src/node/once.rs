@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
-use std::time::Duration;
 
 use serde::Serialize;
 
@@ -17,12 +16,7 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, Status, Token};
 use crate::engine::LedgerReader;
-use crate::ledger::{ClaimOp, ClaimOutcome, ComponentOutcome, Outcome};
-
-/// Maximum time by which a tick may be ahead of this node's clock. Without this limit, a tick in
-/// the wrong unit (microseconds, for example) would be recorded far in the future, and every
-/// correct tick would then be rejected as too old.
-pub const TICK_AHEAD_MAX: Duration = Duration::from_secs(86_400);
+use crate::ledger::{ClaimOp, ClaimOutcome, ComponentOutcome, Outcome, check_tick};
 
 /// Maximum number of in-doubt claims that a node remembers.
 const IN_DOUBT_CLAIMS_MAX: usize = 1_024;
@@ -76,8 +70,8 @@ impl Node {
     /// # Errors
     /// - [`Status::Busy`] if this tick or a later one is already claimed. The error carries the
     ///   last claim's token. A restore from a snapshot claims all earlier ticks, without a token.
-    /// - [`Status::InvalidArgument`] for an invalid name, or a tick more than [`TICK_AHEAD_MAX`]
-    ///   ahead of this node's clock.
+    /// - [`Status::InvalidArgument`] for an invalid name, or a tick more than one day ahead of
+    ///   the clock of this node or of the member that it is connected to.
     /// - [`Status::Limit`] if the ledger already has 16384 jobs. Jobs that have not been claimed
     ///   for 30 days are discarded.
     /// - [`Status::Unsupported`] on a lock service.
@@ -88,14 +82,7 @@ impl Node {
         let job = Key::for_host(job)
             .map_err(|e| Error::new(e.status(), e.message().replacen("key", "job", 1)))?;
         let now_ms = (context.clock.realtime_ns() / NS_PER_MS) as i64;
-        let latest_ms = now_ms.saturating_add(TICK_AHEAD_MAX.as_millis() as i64);
-        if tick_ms > latest_ms {
-            let ahead_s = tick_ms.saturating_sub(now_ms) / 1000;
-            return Err(Error::invalid(
-                "tick",
-                format_args!("is {ahead_s} s ahead of this node's clock; the limit is one day"),
-            ));
-        }
+        check_tick(tick_ms, now_ms, "this node")?;
         let session = self.0.session.ready()?;
         let in_doubt = &self.0.in_doubt_claims;
         let nonce = in_doubt.take(&job, tick_ms).unwrap_or_else(|| context.nonce());
@@ -120,7 +107,7 @@ impl Node {
                 Err(Error::new(Status::Busy, message))
             }
             ClaimOutcome::Taken { tick_ms: last_ms, token } => {
-                if last_ms > latest_ms {
+                if check_tick(last_ms, now_ms, "this node").is_err() {
                     tracing::warn!(
                         %job,
                         last_ms,

@@ -14,6 +14,7 @@ mod claims_test;
 mod op;
 mod state;
 
+pub(crate) use op::check_tick;
 pub use op::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimQuery};
 pub use state::Claims;
 pub(super) use state::JOBS_MAX;

@@ -3,8 +3,30 @@
 //! A *tick* is one scheduled execution time of a periodic job. The caller that *claims* a tick
 //! executes it, and each tick can be claimed only once.
 
+use std::time::Duration;
+
 use crate::base::codec::{Decode, Encode};
-use crate::base::{Key, Token};
+use crate::base::{Error, Key, Result, Token};
+
+/// Maximum time by which a tick may be ahead of the wall clock. Without this limit, a tick in the
+/// wrong unit (microseconds, for example) would be recorded far in the future, and every correct
+/// tick would then be rejected as too old.
+const TICK_AHEAD_MAX: Duration = Duration::from_secs(86_400);
+
+/// Checks a tick against [`TICK_AHEAD_MAX`]. The ledger cannot do so, because it has no wall clock.
+/// `now_ms` is the Unix time on the clock of `owner`.
+///
+/// # Errors
+/// [`crate::base::Status::InvalidArgument`].
+pub(crate) fn check_tick(tick_ms: i64, now_ms: i64, owner: &str) -> Result<()> {
+    let ahead_ms = tick_ms.saturating_sub(now_ms);
+    if ahead_ms <= TICK_AHEAD_MAX.as_millis() as i64 {
+        return Ok(());
+    }
+    let ahead_s = ahead_ms / 1000;
+    let cause = format_args!("is {ahead_s} s ahead of {owner}'s clock; the limit is one day");
+    Err(Error::invalid("tick", cause))
+}
 
 /// An operation on a job's ticks.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
