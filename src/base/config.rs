@@ -444,6 +444,13 @@ pub const SETTINGS: &[Setting] = &[
                       default is 127.0.0.1:7080.",
     },
     Setting {
+        name: "ops_read_token_file",
+        value_type: SettingType::Text("path"),
+        default: "",
+        description: "Like `ops_token_file`, but the token allows only reading the status and \
+                      metrics, not a drain. Give this token to monitoring systems.",
+    },
+    Setting {
         name: "ops_token_file",
         value_type: SettingType::Text("path"),
         default: "",

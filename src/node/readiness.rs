@@ -53,4 +53,11 @@ impl Node {
         ];
         reasons.into_iter().filter_map(|(applies, reason)| applies.then_some(reason)).collect()
     }
+
+    /// Returns why this node has not bootstrapped or joined a cluster yet, if it is waiting to.
+    pub(crate) fn waiting_reason(&self) -> Option<String> {
+        let context = &self.0.context;
+        context.check().ok()?;
+        context.engine.as_cluster()?.member()?.status().waiting_reason
+    }
 }

@@ -5,8 +5,13 @@ use std::path::Path;
 
 use ring::digest::{SHA256, digest};
 
-use super::{OpsRequest, OpsResponse, page};
+use super::{OpsRequest, OpsResponse, health, page};
 use crate::base::{Config, secret_file};
+
+/// The setting for the token that allows every request.
+pub(super) const TOKEN: &str = "ops_token_file";
+/// The setting for the token that allows every request except a drain.
+const READ_TOKEN: &str = "ops_read_token_file";
 
 /// Who receives a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,24 +42,24 @@ pub(super) fn check(
         return Err(OpsResponse::text(421, "invalid Host header; use localhost or an IP address"));
     }
     let path = request.path();
-    // A drain checks the token itself. The page's files contain no cluster data.
-    if path.starts_with("/health") || page::file(path).is_some() {
-        return Ok(Audience::Public);
-    }
-    if path == "/metrics" {
+    if path == "/metrics" || health::READINESS_PATHS.contains(&path) {
         // A wrong token is not an error, because some scrapers send their own to every target.
         let has_token =
-            || request.authorization.is_some() && check_token(settings, request).is_none();
+            || request.authorization.is_some() && check_read_token(settings, request).is_none();
         return Ok(if !is_restricted() || has_token() {
             Audience::Operator
         } else {
             Audience::Public
         });
     }
+    // A drain checks the token itself. The page's files contain no cluster data.
+    if path.starts_with("/health") || page::file(path).is_some() {
+        return Ok(Audience::Public);
+    }
     if is_loopback && !is_restricted() {
         return Ok(Audience::Operator);
     }
-    check_token(settings, request).map_or(Ok(Audience::Operator), Err)
+    check_read_token(settings, request).map_or(Ok(Audience::Operator), Err)
 }
 
 /// Returns whether `Host` is `localhost` or an IP address, which an attacker's DNS cannot rebind.
@@ -66,18 +71,32 @@ fn is_localhost_or_ip(host: &str) -> bool {
     name.is_some_and(|n| n.eq_ignore_ascii_case("localhost") || n.parse::<IpAddr>().is_ok())
 }
 
-/// Returns an error response unless the request carries the bearer token from `ops_token_file`.
-pub(super) fn check_token(settings: &Config, request: &OpsRequest<'_>) -> Option<OpsResponse> {
-    let path = settings.get("ops_token_file").unwrap_or_default();
+/// Returns an error response unless the request carries a token that allows reading.
+fn check_read_token(settings: &Config, request: &OpsRequest<'_>) -> Option<OpsResponse> {
+    if settings.get(READ_TOKEN).unwrap_or_default().is_empty() {
+        return check_token(settings, TOKEN, request);
+    }
+    let denial = check_token(settings, READ_TOKEN, request)?;
+    check_token(settings, TOKEN, request).map(|_| denial)
+}
+
+/// Returns an error response unless the request carries the bearer token in the file that `setting`
+/// names.
+pub(super) fn check_token(
+    settings: &Config,
+    setting: &str,
+    request: &OpsRequest<'_>,
+) -> Option<OpsResponse> {
+    let path = settings.get(setting).unwrap_or_default();
     if path.is_empty() {
-        let text = "forbidden: this request requires a token, but ops_token_file is not set";
-        return Some(OpsResponse::text(403, text));
+        let text = format!("forbidden: this request requires a token, but {setting} is not set");
+        return Some(OpsResponse::text(403, &text));
     }
     let token = match secret_file::read(Path::new(path)) {
         Ok(token) => token,
         Err(error) => {
-            tracing::warn!(%error, "cannot read ops_token_file; rejecting the request");
-            return Some(OpsResponse::text(403, "cannot read ops_token_file; see the log"));
+            tracing::warn!(%error, "cannot read {setting}; rejecting the request");
+            return Some(OpsResponse::text(403, &format!("cannot read {setting}; see the log")));
         }
     };
     let presented = request.authorization.and_then(|text| text.split_once(' '));
@@ -87,8 +106,8 @@ pub(super) fn check_token(settings: &Config, request: &OpsRequest<'_>) -> Option
         digest(&SHA256, presented.trim().as_bytes()).as_ref() == digest(&SHA256, &token).as_ref()
     });
     (!is_valid).then(|| {
-        let text = "expected `Authorization: Bearer` with the token from ops_token_file";
-        OpsResponse::text(401, text).with_header("WWW-Authenticate", "Bearer")
+        let text = format!("expected `Authorization: Bearer` with the token from {setting}");
+        OpsResponse::text(401, &text).with_header("WWW-Authenticate", "Bearer")
     })
 }
 

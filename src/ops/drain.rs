@@ -16,7 +16,7 @@ const TIMEOUT_MAX: u64 = 3_600;
 
 /// Starts or undoes a drain. Always requires the bearer token.
 pub(super) fn handle(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
-    if let Some(rejection) = access::check_token(node.settings(), request) {
+    if let Some(rejection) = access::check_token(node.settings(), access::TOKEN, request) {
         return rejection;
     }
     if request.method == "DELETE" {

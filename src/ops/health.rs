@@ -1,11 +1,16 @@
 //! Node health checks for probes and load balancers.
 
+use super::access::Audience;
 use super::{OpsRequest, OpsResponse};
+use crate::base::escape::printable;
 use crate::gate::GatePhase;
 use crate::node::{Node, NotReady};
 
-/// Describes why a node is not ready. The route is unauthenticated, so the text must not contain
-/// names or addresses.
+/// The paths of the readiness probe.
+pub(super) const READINESS_PATHS: [&str; 3] = ["/health/ready", "/healthz", "/health"];
+
+/// Describes why a node is not ready. Anyone can read the text, so it must not contain names or
+/// addresses.
 fn line(reason: NotReady) -> &'static str {
     match reason {
         NotReady::Closed => "stopped: the node is poisoned or closed; see its status for the cause",
@@ -21,14 +26,18 @@ fn line(reason: NotReady) -> &'static str {
 /// Readiness probe. With `quorum=any`, a missing quorum is ignored. Use this if a deployment starts
 /// each member only after the preceding member is ready. The first member cannot form a quorum
 /// alone, so it would otherwise never become ready.
-pub(super) fn ready(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
+pub(super) fn ready(node: &Node, request: &OpsRequest<'_>, audience: Audience) -> OpsResponse {
     let ignore_quorum = request.parameter("quorum").as_deref() == Some("any");
     let mut reasons = node.not_ready();
     reasons.retain(|reason| !(ignore_quorum && *reason == NotReady::NoQuorum));
     if reasons.is_empty() {
         return OpsResponse::text(200, "ready");
     }
-    let lines: Vec<_> = reasons.into_iter().map(line).collect();
+    let mut lines: Vec<_> = reasons.into_iter().map(|reason| line(reason).to_owned()).collect();
+    lines.extend(node.waiting_reason().map(|reason| match audience {
+        Audience::Operator => format!("joining: {}", printable(&reason)),
+        Audience::Public => "joining: the node is not a member yet; its log gives the cause".into(),
+    }));
     OpsResponse::text(503, &lines.join("\n"))
 }
 

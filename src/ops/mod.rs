@@ -189,7 +189,7 @@ fn dispatch(node: Option<&Node>, request: &OpsRequest<'_>, audience: Audience) -
         return OpsResponse::text(503, "starting: the node is not open yet");
     };
     match path {
-        "/health/ready" | "/healthz" | "/health" => health::ready(node, request),
+        _ if health::READINESS_PATHS.contains(&path) => health::ready(node, request, audience),
         "/health/drain" => drain::handle(node, request),
         "/metrics" => metrics_page(node, request, audience),
         "/status" => json(&status::status(node, request.parameter("cluster").is_some())),
