@@ -91,9 +91,8 @@ pub(super) async fn bootstrap(core: Arc<MemberCore>) {
     while core.check_running().is_ok() && core.member(core.raft_id).is_none() {
         match try_bootstrap(&core).await {
             Ok(()) => return,
-            Err(_) if core.member(core.raft_id).is_some() => return,
             Err(error) => {
-                core.waiting.set(format!("cannot bootstrap a cluster yet: {}", error.message()));
+                core.report_wait(format!("cannot bootstrap a cluster yet: {}", error.message()));
             }
         }
         tokio::time::sleep(ATTEMPT_INTERVAL).await;

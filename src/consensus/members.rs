@@ -192,9 +192,11 @@ pub(super) async fn bootstrap(core: Arc<MemberCore>) {
             options.seeds.iter().map(|address| (String::new(), address.clone())).collect();
     }
     initial_members.sort();
-    let mut stopped = core.stopped();
+    if initial_members.is_empty() {
+        return;
+    }
     let mut foreign = BTreeSet::new();
-    while !initial_members.is_empty() && stopped.borrow_and_update().is_none() {
+    while core.check_running().is_ok() && core.member(core.raft_id).is_none() {
         match try_bootstrap(&core, &initial_members, &mut foreign).await {
             Ok(true) => return,
             Ok(false) => {}
@@ -253,7 +255,7 @@ async fn try_bootstrap(
             }
         }
     }
-    core.waiting.set(match unreachable {
+    core.report_wait(match unreachable {
         Some(error) => {
             format!(
                 "cannot bootstrap a cluster yet: {}; start all initial members",

@@ -16,8 +16,7 @@ use crate::base::{Result, Status};
 
 /// Delay between attempts to join or bootstrap through the seeds, each of which queries DNS.
 pub(super) const ATTEMPT_INTERVAL: Duration = Duration::from_millis(250);
-/// A wait is logged only after this long, because nodes rarely start at the same instant. Also the
-/// minimum interval between log lines.
+/// A wait is logged only after this long, because nodes rarely start at the same instant.
 const LOG_DELAY: Duration = Duration::from_secs(3);
 
 /// Why this node is not a member yet.
@@ -26,22 +25,36 @@ pub(super) struct WaitingReason(Mutex<Option<Wait>>);
 
 struct Wait {
     reason: String,
-    logged: String,
+    logged: Option<String>,
     next_log: Instant,
 }
 
+impl MemberCore {
+    /// Records why this node is not a member yet, and logs a wait that persists. Does nothing once
+    /// the node has a membership, which may arrive during any attempt to bootstrap or join.
+    pub fn report_wait(&self, reason: String) {
+        if !self.has_membership() {
+            self.waiting.set(reason);
+        }
+    }
+}
+
 impl WaitingReason {
-    /// Sets the reason, and logs it if it has changed.
-    pub fn set(&self, reason: String) {
+    fn set(&self, reason: String) {
         let mut wait = lock(&self.0);
         let wait = wait.get_or_insert_with(|| Wait {
             reason: String::new(),
-            logged: String::new(),
+            logged: None,
             next_log: now() + LOG_DELAY,
         });
-        if reason != wait.logged && now() >= wait.next_log {
+        // A wait that ends normally passes through other reasons, so a later reason must persist
+        // too. The first line is not postponed, or alternating reasons would never be logged.
+        if wait.logged.is_some() && reason != wait.reason {
+            wait.next_log = now() + LOG_DELAY;
+        }
+        if wait.logged.as_ref() != Some(&reason) && now() >= wait.next_log {
             tracing::warn!("{reason}");
-            (wait.logged, wait.next_log) = (reason.clone(), now() + LOG_DELAY);
+            wait.logged = Some(reason.clone());
         }
         wait.reason = reason;
     }
@@ -70,7 +83,7 @@ pub(super) async fn join(core: Arc<MemberCore>) {
         let Err(cause) = try_to_join(&core, &mut leader).await else { return };
         // A node that may bootstrap reports why it cannot do that instead.
         if options.bootstrap_expect == 0 && !options.seeds.contains(&options.address) {
-            core.waiting.set(format!(
+            core.report_wait(format!(
                 "cannot join a cluster yet: {cause}; to bootstrap a new cluster instead, set \
                  `bootstrap_expect` to the number of initial members"
             ));
