@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::super::MessageLane::{Bulk, Client, Control, Snapshot};
 use super::rig::{ClusterRig, SERVICE};
-use crate::base::Status;
+use crate::base::{SessionId, Status};
+use crate::ledger::{Op, Spec};
 use crate::waiting::wait_until_virtual;
 
 /// Kills a member and assigns it a new address. Packets to its old address are dropped.
@@ -33,6 +34,18 @@ async fn assert_adopted(rig: &ClusterRig) {
     }
 }
 
+/// Renews a session through a member that has just started. Asserts that this takes less than half
+/// the default lease TTL.
+async fn renew_after_restart(rig: &ClusterRig, i: usize, session: SessionId) {
+    let limit = Duration::from_millis(Spec::default().ttl_ms.into()) / 2;
+    let renew = async {
+        while rig.execute(i, session, Op::RenewSession).await.is_err() {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(limit, renew).await.unwrap();
+}
+
 #[tokio::test(start_paused = true)]
 async fn rolling_restart_changes_every_address() {
     for seed in 0..4 {
@@ -43,9 +56,28 @@ async fn rolling_restart_changes_every_address() {
             relocate(&mut rig, i).await;
             // The seeds lead nowhere, so only the recorded addresses are available.
             rig.boot_with_seeds(i, vec![SERVICE.into()]).await.unwrap();
+            renew_after_restart(&rig, i, session).await;
             assert_adopted(&rig).await;
             assert_eq!(rig.holder(i, "k").await.unwrap(), Some(token));
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn next_member_may_move_before_the_previous_address_is_recorded() {
+    for seed in 0..4 {
+        let mut rig = ClusterRig::start(3, 204 + seed).await;
+        let session = rig.open_session(0, 600_000).await;
+        let token = rig.acquire(0, session, "k").await.unwrap();
+        for i in [0, 1, 2, 0, 1, 2] {
+            relocate(&mut rig, i).await;
+            let records: Vec<&str> = rig.machines.iter().map(|m| m.address.as_str()).collect();
+            rig.net.set_records(&records, &records);
+            rig.boot_with_seeds(i, vec![SERVICE.into()]).await.unwrap();
+            renew_after_restart(&rig, i, session).await;
+        }
+        assert_adopted(&rig).await;
+        assert_eq!(rig.holder(0, "k").await.unwrap(), Some(token));
     }
 }
 
