@@ -189,9 +189,10 @@ async fn add_member(rig: &mut ClusterRig, name: &str, seed: &str) -> usize {
     new
 }
 
-/// Removes a member from the cluster, and kills its process.
-async fn remove_member(rig: &mut ClusterRig, member: usize, by: usize) {
-    let command = removal(&rig.machines[member].name);
+/// Removes a member from the cluster, and kills its process. `force` is required while another
+/// member is down.
+async fn remove_member(rig: &mut ClusterRig, member: usize, by: usize, force: bool) {
+    let command = AdminCommand::RemoveMember { name: rig.machines[member].name.clone(), force };
     members::admin(rig.core(by).clone(), command).await.unwrap();
     rig.kill(member).await;
 }
@@ -207,7 +208,7 @@ async fn new_node_joins_despite_removed_members_in_the_log() {
     }
     let b = add_member(&mut rig, "b", "a").await;
     add_member(&mut rig, "c", "a").await;
-    remove_member(&mut rig, 0, b).await;
+    remove_member(&mut rig, 0, b, false).await;
     add_member(&mut rig, "d", "b").await;
 }
 
@@ -238,9 +239,9 @@ async fn returning_member_uses_seeds_after_all_peers_were_replaced() {
     rig.converge().await;
     rig.kill(2).await;
     let d = add_member(&mut rig, "d", "b").await;
-    remove_member(&mut rig, 0, d).await;
+    remove_member(&mut rig, 0, d, true).await;
     add_member(&mut rig, "e", "d").await;
-    remove_member(&mut rig, 1, d).await;
+    remove_member(&mut rig, 1, d, true).await;
     let session = rig.open_session(d, 60_000).await;
     rig.acquire(d, session, "k").await.unwrap();
     rig.boot_with_seeds(2, vec!["d".into(), "e".into()]).await.unwrap();
@@ -257,7 +258,7 @@ async fn returning_member_follows_a_leader_with_a_replaced_disk() {
     rig.converge().await;
     rig.kill(2).await;
     let d = add_member(&mut rig, "d", "b").await;
-    remove_member(&mut rig, 0, d).await;
+    remove_member(&mut rig, 0, d, true).await;
     let new = add_member(&mut rig, "a", "d").await;
     members::admin(rig.core(d).clone(), AdminCommand::TransferLeader(Some("a".into())))
         .await
