@@ -104,6 +104,7 @@ class MemberStatus(TypedDict):
     voter: bool
     leader: bool
     log_end: int | None
+    health: Literal["healthy", "lagging", "unreachable", "unknown"]
 
 
 class LogStatus(TypedDict):
