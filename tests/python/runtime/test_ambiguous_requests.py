@@ -57,6 +57,8 @@ REQUESTS = {
         (f'{{{THEMIS}, "task_dependencies": {{"t": []}}}}', "task_dependencies"),
     ],
     "schedule_statement": [('{"id": "other", "tasks": [{"kind": "t"}]}', "id")],
+    # Only Python accepts `pause`, in seconds.
+    "shard_json": [('{"migrate": "1", "to": "g", "pause": 1, "pause_ms": 5}', "pause")],
     "shard_keywords": [('{"migrate": "1", "to": "g", "pause": 1, "pause_ms": 5}', "pause_ms")],
     "schedule_keywords": [('{"every": 1, "every_ms": 5}', "every_ms"), ('{"id": "other"}', "id")],
     "url": [
@@ -146,8 +148,8 @@ TEXT_ENTRY_POINTS: dict[str, tuple[str, Send]] = {
     "c_put_themis": ("themis", lambda a, t: a.c.write("put", t)),
     "c_replace_themis": ("themis", lambda a, t: a.c.update("replace", t)),
     "c_patch_themis": ("themis", lambda a, t: a.c.update("patch", t)),
-    "cli_execute": ("shard_command shard_keywords", lambda a, t: cli(a, "execute", t)),
-    "cli_plan": ("shard_command shard_keywords", lambda a, t: cli(a, "plan", t)),
+    "cli_execute": ("shard_command shard_json", lambda a, t: cli(a, "execute", t)),
+    "cli_plan": ("shard_command shard_json", lambda a, t: cli(a, "plan", t)),
     "sql": (
         "schedule schedule_statement",
         lambda a, t: a.node.admin.execute(f"ALTER SCHEDULE s AS '{t}'"),
