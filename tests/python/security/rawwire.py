@@ -223,8 +223,9 @@ class RawConnection:
 
     def call_as_node(self, message: bytes, address: str = "127.0.0.1:1") -> bytes:
         """Sends a member-to-member request and returns the response."""
-        sighting = number(self.disk) + number(1) + number(7) + number(0) + number(0)
-        body = seal(MEMBER, text(self.name) + text(address) + sighting + message)
+        addresses = text(address) + text("")  # No separate address for clients.
+        instance = number(self.disk) + number(1) + number(7) + number(0) + number(0)
+        body = seal(MEMBER, text(self.name) + addresses + instance + message)
         return self._response(self.send(struct.pack("<I", len(body)) + body, NODE_CALL, 0))
 
     def sessions(self) -> dict[str, int]:

@@ -11,7 +11,9 @@ import tenure
 from cluster import (
     PATIENT,
     Cluster,
+    Member,
     acquired,
+    free_address,
 )
 from waiting import LIMIT, wait_until
 
@@ -49,10 +51,10 @@ def snapshot_messages(transfer: int, chunk: bytes) -> list[bytes]:
     ]
 
 
-def resident_mb(cluster: Cluster, i: int) -> int:
-    """Returns the resident memory of a member in MB."""
-    status = Path(f"/proc/{cluster[i].process.pid}/status").read_text()
-    return int(status.split("VmRSS:")[1].split()[0]) >> 10
+def peak_resident_mb(member: Member) -> int:
+    """Returns the peak resident memory of a member in MB."""
+    status = Path(f"/proc/{member.process.pid}/status").read_text()
+    return int(status.split("VmHWM:")[1].split()[0]) >> 10
 
 
 def test_join_token_for_an_oversized_name_is_rejected(tmp_path):
@@ -104,14 +106,20 @@ def test_snapshot_holds_many_schedules_of_maximum_size(tmp_path):
 
 
 def test_snapshot_header_cannot_force_a_large_allocation(tmp_path):
-    """A member does not preallocate memory for the counts in a snapshot header."""
-    with Cluster(tmp_path, 1) as cluster:
-        before = resident_mb(cluster, 0)
+    """A node does not preallocate memory for the counts in a snapshot header."""
+    seed = free_address()
+    # Only a node that has not joined a cluster yet accepts a snapshot from an unknown sender.
+    with Cluster(tmp_path, 1, wait=False, peers=None, seeds=[seed]) as cluster:
+        before = peak_resident_mb(cluster[0])
         with wire.RawConnection(cluster.addresses[0], "x", node=7, lane=wire.SNAPSHOT) as node:
             for transfer in range(20):
-                for message in snapshot_messages(transfer, snapshot_header(1 << 24)):
-                    node.call_as_node(message)
-        after = resident_mb(cluster, 0)
-        print(f"{before} MB before, {after} MB after")
-        assert after < before + 100
+                begin, part, end = snapshot_messages(transfer, snapshot_header(1 << 24))
+                node.call_as_node(begin)
+                node.call_as_node(part)
+                # This error shows that the node has decoded the header and created its ledger.
+                with pytest.raises(wire.Rejected, match="incomplete data"):
+                    node.call_as_node(end)
+        assert peak_resident_mb(cluster[0]) < before + 100
+        cluster.members.append(cluster.start_member("seed", seed, seeds=[seed]))
+        cluster[0].wait_ready(timeout=LIMIT)
         assert acquired(cluster[0], "k")
