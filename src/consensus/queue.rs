@@ -400,6 +400,8 @@ impl ProposalQueue {
             inner.bytes += bytes;
             inner.queued.push_front(QueuedProposal { request, bytes, waiter });
         }
+        // Renewals stay ahead of all other work, as `submit` assumes. The sort is stable.
+        inner.queued.make_contiguous().sort_by_key(|p| p.request.op != Op::RenewSession);
         inner.failed += lost.len() as u64;
         drop(inner);
         let error = closed.unwrap_or_else(|| unavailable("outcome unknown: the leader changed"));
@@ -551,6 +553,17 @@ mod tests {
             (1..).zip(ops).map(|(seq, op)| submit(&queue, request(seq, op), 9_000)).collect();
         let order: Vec<_> = queue.take().unwrap().requests.iter().map(|r| r.seq).collect();
         assert_eq!(order, [2, 4, 1, 3]);
+    }
+
+    #[test]
+    fn requeued_batch_does_not_overtake_renewals() {
+        let queue = ProposalQueue::new(QueueBounds::default());
+        let _requeued = submit(&queue, request(1, Op::Tick), 9_000);
+        let batch = queue.take().unwrap();
+        let _renewal = submit(&queue, request(2, Op::RenewSession), 9_000);
+        queue.requeue(batch, false);
+        let order: Vec<_> = queue.take().unwrap().requests.iter().map(|r| r.seq).collect();
+        assert_eq!(order, [2, 1]);
     }
 
     #[test]
