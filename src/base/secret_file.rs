@@ -8,6 +8,8 @@ use super::{Error, Result, Status};
 
 /// Allowed secret length, in bytes.
 const LENGTHS: std::ops::RangeInclusive<usize> = 16..=4096;
+/// One byte more than the longest secret followed by CR LF.
+const READ_LIMIT: usize = *LENGTHS.end() + 3;
 
 /// Reads a secret, stripping trailing newlines.
 ///
@@ -20,11 +22,11 @@ pub fn read(path: &Path) -> Result<Vec<u8>> {
         |reason: &str| Error::new(Status::Refused, format!("{}: {reason}", path.display()));
     let file = permissions::open(path, Protection::Secret)?;
     let mut bytes = Vec::new();
-    file.take(*LENGTHS.end() as u64 + 1).read_to_end(&mut bytes).map_err(io_error)?;
+    let length = file.take(READ_LIMIT as u64).read_to_end(&mut bytes).map_err(io_error)?;
     while bytes.last().is_some_and(|b| matches!(b, b'\n' | b'\r')) {
         bytes.pop();
     }
-    if !LENGTHS.contains(&bytes.len()) {
+    if length == READ_LIMIT || !LENGTHS.contains(&bytes.len()) {
         return Err(rejected("the secret must be 16 to 4096 bytes long"));
     }
     Ok(bytes)
@@ -39,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn insecure_or_short_secret_is_rejected() {
+    fn secret_with_wrong_permissions_or_length_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("secret");
         fs::write(&path, "0123456789abcdef\n").unwrap();
@@ -47,7 +49,9 @@ mod tests {
         assert_eq!(read(&path).unwrap_err().status(), Status::Refused);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
         assert_eq!(read(&path).unwrap(), b"0123456789abcdef");
-        fs::write(&path, "short\n").unwrap();
-        assert!(read(&path).unwrap_err().message().contains("16 to 4096"));
+        for secret in ["short\n".to_owned(), "x".repeat(4096) + "\n\n\nmore"] {
+            fs::write(&path, secret).unwrap();
+            assert!(read(&path).unwrap_err().message().contains("16 to 4096"));
+        }
     }
 }
