@@ -34,7 +34,7 @@
  * #TENURE_REASON_FORKED, and in-flight writes are uncertain. The child may open its own gates,
  * or use a shared gate; see tenure/shared_gate.h.
  *
- * Requires GCC or Clang, C99 or C++11, and 64-bit Linux.
+ * Requires GCC or Clang, C99 or C++11, and 64-bit Linux or macOS.
  */
 #ifndef TENURE_PERMIT_H
 #define TENURE_PERMIT_H
@@ -59,6 +59,7 @@ extern "C" {
 #define TENURE_CELL_MODE_TSC 3u
 #define TENURE_CELL_MODE_EMPTY 8u
 #define TENURE_CELL_MODE_SHARED 9u
+/* CLOCK_BOOTTIME on Linux. On macOS the library's clock function ignores this argument. */
 #define TENURE_GATE_CLOCK_BOOTTIME 7
 
 /* Deadlines on one clock. New writes are admitted until `soft`. The inline code confirms a

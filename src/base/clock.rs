@@ -5,6 +5,8 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 
+use super::platform;
+
 /// Nanoseconds per millisecond.
 pub const NS_PER_MS: u64 = 1_000_000;
 
@@ -95,29 +97,14 @@ fn digest(bytes: &[u8]) -> u64 {
     (hash >> 1).max(1)
 }
 
-/// Derives the clocks' origin ID from the kernel's boot ID and this process's time namespace
-/// offsets. The offsets are included because each time namespace has its own CLOCK_MONOTONIC.
-fn read_origin_id() -> Option<u64> {
-    let namespace = |which: &str| std::fs::read_link(format!("/proc/self/ns/{which}")).ok();
-    if namespace("time") != namespace("time_for_children") {
-        // `timens_offsets` describes the time namespace of future children. That is not this
-        // process's namespace here, so our own offsets are unknown.
-        return None;
-    }
-    let mut identity = std::fs::read("/proc/sys/kernel/random/boot_id").ok()?;
-    // Kernels before Linux 5.6 have neither this file nor time namespaces.
-    identity.extend(std::fs::read("/proc/self/timens_offsets").unwrap_or_default());
-    Some(digest(&identity))
-}
-
 impl Clock for SystemClock {
     #[inline]
     fn boottime_ns(&self) -> u64 {
-        read(libc::CLOCK_BOOTTIME)
+        read(platform::BOOTTIME)
     }
     #[inline]
     fn raw_ns(&self) -> u64 {
-        read(libc::CLOCK_MONOTONIC_RAW)
+        read(platform::RAW)
     }
     #[inline]
     fn monotonic_ns(&self) -> u64 {
@@ -129,7 +116,7 @@ impl Clock for SystemClock {
     }
     fn origin_id(&self) -> u64 {
         static ORIGIN_ID: OnceLock<u64> = OnceLock::new();
-        *ORIGIN_ID.get_or_init(|| read_origin_id().unwrap_or(0))
+        *ORIGIN_ID.get_or_init(|| platform::clock_origin().map_or(0, |origin| digest(&origin)))
     }
     fn is_system(&self) -> bool {
         true

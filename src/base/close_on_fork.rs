@@ -8,6 +8,7 @@ use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::*};
 
 use super::descriptor::identity;
+use super::platform::duplicate_onto;
 
 /// Only descriptors below this limit are tracked. Higher ones stay open in children.
 const MAX_DESCRIPTORS: usize = 1 << 16;
@@ -80,13 +81,13 @@ pub(super) fn close_in_child() {
         // the child has no other thread.
         unsafe {
             if let Some(null) = null {
-                libc::dup3(null, fd, libc::O_CLOEXEC);
+                duplicate_onto(null, fd);
                 continue;
             }
             libc::close(fd);
             let opened = libc::open(c"/dev/null".as_ptr(), libc::O_RDWR | libc::O_CLOEXEC);
             if opened >= 0 && opened != fd {
-                libc::dup3(opened, fd, libc::O_CLOEXEC);
+                duplicate_onto(opened, fd);
                 libc::close(opened);
             }
             null = (opened >= 0).then_some(fd);

@@ -9,7 +9,7 @@
 use std::fs::File;
 use std::io;
 use std::mem::{ManuallyDrop, MaybeUninit};
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::MetadataExt;
 
 /// A file, device or event descriptor owned by the library.
@@ -32,8 +32,24 @@ pub(super) fn identity(fd: RawFd) -> io::Result<(u64, u64)> {
             return Err(io::Error::last_os_error());
         }
         let stat = stat.assume_init();
-        Ok((stat.st_dev, stat.st_ino))
+        #[allow(clippy::unnecessary_cast, reason = "`dev_t` differs between systems")]
+        Ok((stat.st_dev as u64, stat.st_ino))
     }
+}
+
+/// Moves `fd` to a descriptor above 2, if necessary. A host that daemonizes closes descriptors 0 to
+/// 2, and later writes to them or reopens its own files there.
+pub(crate) fn move_above_stdio(fd: OwnedFd) -> io::Result<OwnedFd> {
+    if fd.as_raw_fd() > libc::STDERR_FILENO {
+        return Ok(fd);
+    }
+    // SAFETY: `fd` is open, and the call takes no pointers.
+    let moved = unsafe { libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, 3) };
+    if moved < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: `moved` is a new, open descriptor with no other owner.
+    Ok(unsafe { OwnedFd::from_raw_fd(moved) })
 }
 
 impl Descriptor {

@@ -18,6 +18,7 @@ pub mod level;
 pub mod log_level;
 pub(crate) mod mutant;
 pub mod permissions;
+pub(crate) mod platform;
 pub mod process;
 pub mod rng;
 pub mod secret_file;

@@ -13,6 +13,7 @@ use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use super::platform;
 use super::process::Credentials;
 use super::{Error, Result, Status};
 
@@ -80,7 +81,7 @@ fn read_error(path: &Path, cause: &std::io::Error) -> Error {
 pub(crate) fn check_data_directory(path: &Path, metadata: &Metadata) -> Result<()> {
     let (mut access, process) = (Access::of(metadata), Credentials::current()?);
     if access.mode & WORLD_WRITE != 0 && access.user == ROOT {
-        let is_mounted = is_mount_point(path);
+        let is_mounted = platform::is_mount_point(path);
         if is_mounted || process.user != ROOT {
             access.mode &= !(GROUP_WRITE | WORLD_WRITE);
         }
@@ -100,12 +101,6 @@ pub(crate) fn check_data_directory(path: &Path, metadata: &Metadata) -> Result<(
 /// [`Status::InvalidArgument`], naming the file and the remedy.
 pub(crate) fn check_data_file(path: &Path, metadata: &Metadata) -> Result<()> {
     Access::of(metadata).check_data(path, &Credentials::current()?)
-}
-
-/// Comparing device numbers would miss a bind mount, which is how volumes reach a container.
-fn is_mount_point(path: &Path) -> bool {
-    let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    mounts.lines().filter_map(|mount| mount.split(' ').nth(4)).any(|at| Path::new(at) == path)
 }
 
 /// The owner, group and permission bits of a file.

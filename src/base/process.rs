@@ -1,5 +1,5 @@
 //! Utilities for running inside the host's process: fork detection, threads with signals blocked,
-//! stack space checks, and returning memory to the OS.
+//! and stack space checks.
 
 #![allow(unsafe_code)]
 
@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread::{Builder, JoinHandle};
 
 use super::error::{Error, Result};
+use super::platform;
 use super::status::Status;
 
 static GENERATION: AtomicU64 = AtomicU64::new(1);
@@ -19,13 +20,6 @@ static REGISTER: Once = Once::new();
 extern "C" fn in_child() {
     GENERATION.fetch_add(1, Relaxed);
     super::close_on_fork::close_in_child();
-}
-
-/// Returns an ID of this process's PID namespace, which is unique within one boot; 0 if unknown.
-pub fn pid_namespace() -> u64 {
-    use std::os::unix::fs::MetadataExt;
-
-    std::fs::metadata("/proc/self/ns/pid").map_or(0, |namespace| namespace.ino())
 }
 
 /// Returns whether this PID namespace certainly has no process `pid`.
@@ -68,16 +62,6 @@ pub fn check_generation(recorded: u64) -> Result<()> {
 #[inline]
 pub fn is_generation(recorded: u64) -> bool {
     generation() == recorded || mutant!("fork-unnoticed")
-}
-
-/// Returns freed memory to the OS after a large operation. Otherwise glibc keeps it in the arena of
-/// the thread that did the work.
-pub fn release_memory() {
-    #[cfg(target_env = "gnu")]
-    // SAFETY: callable from any thread at any time.
-    unsafe {
-        libc::malloc_trim(0);
-    }
 }
 
 /// Stack size of every library thread, in bytes.
@@ -145,27 +129,12 @@ fn remaining_stack() -> usize {
         static STACK: Cell<Option<(usize, usize)>> = const { Cell::new(None) };
     }
     let (lowest, size) = STACK.get().unwrap_or_else(|| {
-        let bounds = stack_bounds().unwrap_or_default();
+        let bounds = platform::stack_bounds().map_or((0, 0), |stack| (stack.start, stack.len()));
         STACK.set(Some(bounds));
         bounds
     });
     let here = (&raw const size).addr();
     here.checked_sub(lowest).filter(|remaining| *remaining < size).unwrap_or(0)
-}
-
-fn stack_bounds() -> Option<(usize, usize)> {
-    let mut attributes = MaybeUninit::<libc::pthread_attr_t>::uninit();
-    let (mut lowest, mut size) = (std::ptr::null_mut(), 0);
-    // SAFETY: `attributes` is read and destroyed only after it is initialised. The output pointers
-    // are writable.
-    unsafe {
-        if libc::pthread_getattr_np(libc::pthread_self(), attributes.as_mut_ptr()) != 0 {
-            return None;
-        }
-        let result = libc::pthread_attr_getstack(attributes.as_ptr(), &mut lowest, &mut size);
-        libc::pthread_attr_destroy(attributes.as_mut_ptr());
-        (result == 0).then_some((lowest.addr(), size))
-    }
 }
 
 #[expect(clippy::disallowed_methods, reason = "starts every thread of the library")]
@@ -192,18 +161,15 @@ mod tests {
 
     #[test]
     fn spawned_thread_blocks_signals() {
-        let blocked = std::sync::Arc::new(AtomicU64::new(0));
-        let seen = blocked.clone();
-        spawn("test", move || {
-            let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
-            let mask = status.lines().find_map(|l| l.strip_prefix("SigBlk:")).unwrap();
-            seen.store(u64::from_str_radix(mask.trim(), 16).unwrap(), Relaxed);
-        })
-        .unwrap()
-        .join()
-        .unwrap();
-        let term = 1u64 << (libc::SIGTERM - 1);
-        assert_ne!(blocked.load(Relaxed) & term, 0);
+        let blocks_sigterm = || {
+            let mut blocked = MaybeUninit::<libc::sigset_t>::zeroed();
+            // SAFETY: `blocked` is a valid, writable set, and a null new set changes nothing.
+            unsafe {
+                libc::pthread_sigmask(libc::SIG_BLOCK, std::ptr::null(), blocked.as_mut_ptr());
+                libc::sigismember(blocked.as_ptr(), libc::SIGTERM) == 1
+            }
+        };
+        spawn("test", move || assert!(blocks_sigterm())).unwrap().join().unwrap();
     }
 
     #[test]

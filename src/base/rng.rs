@@ -19,7 +19,7 @@ pub trait Rng: Send {
     }
 }
 
-/// The operating system's generator, read through `getrandom(2)`.
+/// The operating system's generator.
 #[derive(Debug)]
 pub struct SystemRng {
     fallback: SeededRng,
@@ -29,7 +29,7 @@ impl SystemRng {
     /// Creates a generator, and seeds its fallback from the operating system.
     ///
     /// # Errors
-    /// [`crate::base::Status::Io`] if `getrandom(2)` fails.
+    /// [`crate::base::Status::Io`] if the operating system's generator fails.
     pub fn new() -> Result<SystemRng> {
         let mut seed = [0u8; 8];
         fill(&mut seed)?;
@@ -42,21 +42,14 @@ impl Rng for SystemRng {
         let mut bytes = [0u8; 8];
         match fill(&mut bytes) {
             Ok(()) => u64::from_ne_bytes(bytes),
-            // getrandom worked at construction. If it fails later, IDs must still be distinct.
+            // It worked at construction. If it fails later, IDs must still be distinct.
             Err(_) => self.fallback.next_u64(),
         }
     }
 }
 
-#[allow(unsafe_code)]
 fn fill(bytes: &mut [u8]) -> Result<()> {
-    // SAFETY: the pointer and length come from a mutable slice.
-    let got = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
-    if got == bytes.len() as isize {
-        Ok(())
-    } else {
-        Err(Error::io("getrandom", &std::io::Error::last_os_error()))
-    }
+    getrandom::getrandom(bytes).map_err(|e| Error::io("cannot read random numbers", &e.into()))
 }
 
 /// SplitMix64: small, seedable, good enough for jitter and tests. Not for secrets.

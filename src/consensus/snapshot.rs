@@ -21,7 +21,7 @@ use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::worker_pool::WorkerPool;
-use crate::base::{Error, Result, Status, process};
+use crate::base::{Error, Result, Status, platform};
 use crate::ledger::{Params, Restore};
 use crate::store::{SnapshotHead, StateStore};
 
@@ -298,7 +298,7 @@ pub(super) fn rebuild(
     // The allocator does not return this memory to the OS by itself.
     if bytes >= TRIM_THRESHOLD_BYTES {
         drop(state);
-        process::release_memory();
+        platform::release_memory();
     }
     Ok(Some((header, bytes)))
 }

@@ -6,7 +6,7 @@
 //! "Exception Handling", level I). Forced unwinding, caused by thread cancellation or exit, must
 //! not be stopped and passes through.
 
-use std::ffi::{CStr, c_int, c_void};
+use std::ffi::{CStr, c_void};
 
 /// Runs a host callback. If it throws, logs the exception and returns `None`.
 pub(super) fn call<R>(callback_name: &str, function: impl FnOnce() -> R) -> Option<R> {
@@ -63,10 +63,11 @@ fn destroy_exception(exception: *mut c_void) {
 
 type CallTrampoline = extern "C-unwind" fn(*mut c_void);
 
-#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+#[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
 mod frame {
-    use super::{CallTrampoline, c_int, c_void};
+    use super::{CallTrampoline, c_void};
     use std::arch::naked_asm;
+    use std::ffi::c_int;
 
     /// Calls `run(job)`, and returns the exception that it threw, or null.
     #[cfg(target_arch = "x86_64")]
@@ -170,11 +171,11 @@ mod frame {
     }
 }
 
-#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+#[cfg(not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"))))]
 mod frame {
     use super::{CallTrampoline, c_void};
 
-    /// Calls `run(job)`. Exceptions are not caught on this architecture.
+    /// Calls `run(job)`. Exceptions are not caught on this platform.
     pub(super) fn enter(run: CallTrampoline, job: *mut c_void) -> *mut c_void {
         run(job);
         std::ptr::null_mut()

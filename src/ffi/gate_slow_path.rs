@@ -73,7 +73,7 @@ pub unsafe extern "C" fn tenure_shared_gate_enter_slow_v2(
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_gate_clock_slow_v2() -> u64 {
     // The header treats 0 as a failed read of the clock.
-    catch_panic(0, gate::vdso_clock)
+    catch_panic(0, gate::clock_address)
 }
 
 #[unsafe(no_mangle)]

@@ -73,9 +73,9 @@ pub use permit::{GateRef, Permit, RawPermit, Verdict};
 #[cfg(feature = "capi")]
 pub(crate) use platform::{process_barrier, register_barrier};
 pub use publisher::{GateSetup, Publisher};
-pub use region::is_wiped_by_kernel;
 #[cfg(feature = "capi")]
-pub(crate) use region::vdso_clock;
+pub(crate) use region::clock_address;
+pub use region::is_wiped_by_kernel;
 pub use route::{
     ROUTE_GATE_BITS, ROUTED_GATES, RouteCells, RouteDenial, RoutePermit, RoutePublisher, RouteRef,
     RouteState,

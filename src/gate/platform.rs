@@ -1,13 +1,11 @@
 //! Abstraction over atomics and barriers, so that the model checker (loom, in `model_test`) runs
 //! the production code of the `protocol` module.
 
-#![allow(unsafe_code)]
-
 #[cfg(feature = "mutants")]
 use crate::base::mutant::mutant;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering, compiler_fence, fence};
 
-use crate::base::{Error, Result};
+use crate::base::{Error, Result, platform};
 
 /// The atomic integer operations that the protocol uses.
 pub trait AtomicWord<T>: Send + Sync {
@@ -126,21 +124,10 @@ impl Platform for NativePlatform {
     }
 }
 
-// MEMBARRIER_CMD_REGISTER_PRIVATE_EXPEDITED and MEMBARRIER_CMD_PRIVATE_EXPEDITED.
-const REGISTER: libc::c_long = 1 << 4;
-const PRIVATE_EXPEDITED: libc::c_long = 1 << 3;
-
-fn membarrier(command: libc::c_long) -> std::io::Result<()> {
-    // SAFETY: membarrier(2) accesses no user memory. Both commands require `flags` and `cpu_id` to
-    // be 0.
-    let result = unsafe { libc::syscall(libc::SYS_membarrier, command, 0, 0) };
-    if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
-}
-
 /// Registers this process for membarrier(2). Returns false if it is unavailable (old kernel,
 /// seccomp), in which case every writer must use a memory fence. Repeated calls are cheap.
 pub fn register_barrier() -> bool {
-    membarrier(REGISTER).is_ok() && membarrier(PRIVATE_EXPEDITED).is_ok()
+    platform::register_process_barrier().is_ok() && platform::process_barrier().is_ok()
 }
 
 /// Issues a full memory barrier on every thread of this process.
@@ -149,5 +136,5 @@ pub fn register_barrier() -> bool {
 /// [`crate::base::Status::Io`] if membarrier(2) fails even though [`register_barrier`] succeeded.
 pub fn process_barrier() -> Result<()> {
     fence(Ordering::SeqCst);
-    membarrier(PRIVATE_EXPEDITED).map_err(|e| Error::io("membarrier", &e))
+    platform::process_barrier().map_err(|e| Error::io("membarrier", &e))
 }

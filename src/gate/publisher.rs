@@ -131,7 +131,7 @@ impl Publisher {
         let cell = region::map()?;
         let needs_memory_fence = !platform::register_barrier();
         let fields = cell.fields();
-        fields.clock.store(region::vdso_clock(), Relaxed);
+        fields.clock.store(region::clock_address(), Relaxed);
         fields.fenced.store(u32::from(needs_memory_fence), Relaxed);
         fields.epoch_seen.store(epoch_seen, Relaxed);
         fields.boottime.limit.store(setup.options.refresh_window_ns.saturating_add(MS), Relaxed);

@@ -10,7 +10,6 @@
 
 #![allow(unsafe_code)]
 
-use std::ffi::c_int;
 use std::mem::MaybeUninit;
 use std::ptr::NonNull;
 use std::sync::atomic::{
@@ -21,6 +20,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::cell::{CounterSlot, GateCell, PermitCounters, SLOTS, SLOTS_OFFSET, STRIPES};
 use super::permit::GateRef;
+use crate::base::platform::{self, ClockFn};
 use crate::base::{Clock, Error, Result};
 
 /// Size of a gate's mapping. Only touched pages use memory: one for the cell, and one per 32
@@ -43,8 +43,8 @@ pub(super) fn map() -> Result<GateRef> {
     if base == libc::MAP_FAILED {
         return Err(Error::io("cannot map the gate's memory", &std::io::Error::last_os_error()));
     }
-    // SAFETY: the range is exactly the new mapping.
-    let wiped = unsafe { libc::madvise(base, BYTES, libc::MADV_WIPEONFORK) } == 0;
+    // SAFETY: the range is exactly the new mapping, and an all-zero cell is valid.
+    let wiped = unsafe { platform::wipe_on_fork(base, BYTES) };
     if !wiped {
         UNWIPED.store(true, Relaxed);
     }
@@ -150,31 +150,10 @@ pub(super) fn is_owned(cell: GateRef, offset: u32) -> bool {
     offset < offset_of(SLOTS as u32 + 1) && cell.shared_slots() == 0
 }
 
-type ClockFn = unsafe extern "C" fn(libc::clockid_t, *mut libc::timespec) -> c_int;
-
-/// Returns the address of the vDSO's `clock_gettime`, falling back to libc's.
-pub(crate) fn vdso_clock() -> u64 {
+/// Returns the address of the function with which the write path reads the clock.
+pub(crate) fn clock_address() -> u64 {
     static ADDRESS: OnceLock<u64> = OnceLock::new();
-    *ADDRESS.get_or_init(|| {
-        #[cfg(target_arch = "aarch64")]
-        const NAME: &std::ffi::CStr = c"__kernel_clock_gettime";
-        #[cfg(not(target_arch = "aarch64"))]
-        const NAME: &std::ffi::CStr = c"__vdso_clock_gettime";
-        #[expect(clippy::disallowed_methods, reason = "the inline gate check calls it directly")]
-        let libc_clock: ClockFn = libc::clock_gettime;
-        // SAFETY: both names are NUL-terminated. The vDSO is never unmapped, so the address stays
-        // valid without keeping the handle.
-        unsafe {
-            let vdso =
-                libc::dlopen(c"linux-vdso.so.1".as_ptr(), libc::RTLD_LAZY | libc::RTLD_NOLOAD);
-            let symbol = if vdso.is_null() {
-                std::ptr::null_mut()
-            } else {
-                libc::dlsym(vdso, NAME.as_ptr())
-            };
-            if symbol.is_null() { libc_clock as usize as u64 } else { symbol as u64 }
-        }
-    })
+    *ADDRESS.get_or_init(|| platform::gate_clock() as usize as u64)
 }
 
 /// Reads CLOCK_BOOTTIME in nanoseconds using the function at `address`. Returns `None` if the
@@ -189,7 +168,7 @@ pub(super) fn boottime(address: u64) -> Option<u64> {
     let mut t = MaybeUninit::<libc::timespec>::uninit();
     // SAFETY: `t` is writable; it is initialised when the call succeeds.
     unsafe {
-        if clock(libc::CLOCK_BOOTTIME, t.as_mut_ptr()) != 0 {
+        if clock(platform::BOOTTIME, t.as_mut_ptr()) != 0 {
             return None;
         }
         let t = t.assume_init();

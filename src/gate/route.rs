@@ -127,8 +127,8 @@ fn map<T>(count: usize) -> Result<*const T> {
         return Err(Error::io("cannot map the routing table", &std::io::Error::last_os_error()));
     }
     // Failure is harmless: a child then inherits the entries, but its gates are closed.
-    // SAFETY: the range is exactly the new mapping.
-    unsafe { libc::madvise(base, bytes, libc::MADV_WIPEONFORK) };
+    // SAFETY: the range is exactly the new mapping, which starts out zeroed.
+    unsafe { crate::base::platform::wipe_on_fork(base, bytes) };
     Ok(base.cast())
 }
 

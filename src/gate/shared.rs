@@ -34,7 +34,7 @@ use super::event::GateEvent;
 use super::permit::{GateRef, Permit};
 use super::publisher::Publisher;
 use super::{protocol, region, slow_path, stats};
-use crate::base::{Error, Result, Status, process};
+use crate::base::{Error, Result, Status, platform, process};
 
 /// Maximum number of slots of a [`SharedGate`].
 pub const SHARED_SLOTS_MAX: u32 = 1 << 20;
@@ -93,7 +93,7 @@ impl SharedGate {
         cell.shared_slots.store(slots, Relaxed);
         // Resolve the vDSO clock now, so that workers need not call the dynamic loader after a
         // fork.
-        region::vdso_clock();
+        region::clock_address();
         process::watch_forks();
         // SAFETY: guaranteed by the caller. Zeroed slots are valid.
         unsafe {
@@ -180,7 +180,7 @@ impl SharedGate {
 
     /// Makes this process the owner, unless the previous owner may still be publishing.
     fn claim(self) -> Result<()> {
-        let namespace = process::pid_namespace() << 32;
+        let namespace = platform::pid_namespace() << 32;
         let is_free = |owner: u64| {
             owner == 0 || owner >> 32 == namespace >> 32 && process::has_exited(owner as u32)
         };

@@ -37,7 +37,7 @@ fn active_clock(cell: &GateCell) -> (&DeadlineWindow, impl Fn() -> u64 + '_, u32
     let read = move || match kind {
         kind::TSC => calibration::ticks(),
         kind::INJECTED => region::injected(cell.injected.load(Relaxed)).unwrap_or(FAILED_READ),
-        kind::SHARED => region::boottime(region::vdso_clock()).unwrap_or(FAILED_READ),
+        kind::SHARED => region::boottime(region::clock_address()).unwrap_or(FAILED_READ),
         _ => region::boottime(cell.clock.load(Relaxed)).unwrap_or(FAILED_READ),
     };
     (window, read, kind)
@@ -130,7 +130,7 @@ fn denial_reason(fields: &GateCell) -> DenialReason {
     }
     let now = match fields.kind.load(Acquire) {
         kind::INJECTED => region::injected(fields.injected.load(Relaxed)),
-        kind::SHARED => region::boottime(region::vdso_clock()),
+        kind::SHARED => region::boottime(region::clock_address()),
         _ => region::boottime(fields.clock.load(Relaxed)),
     };
     // If the lease is still valid, the publisher missed the refresh window.

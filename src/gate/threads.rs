@@ -7,13 +7,12 @@
 //! permits, using the index that the C header caches in a thread-local variable. The table is
 //! lock-free because a forked child could inherit a held lock.
 
-#![allow(unsafe_code)]
-
 use std::cell::Cell as Local;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, SeqCst};
-use std::sync::atomic::{AtomicI32, AtomicU32, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
 
 use super::cell::{SLOTS, STRIPES};
+use crate::base::platform;
 
 /// Thread ID in the low 32 bits, and a generation count in the high 32 bits. The generation
 /// prevents ABA when the kernel reuses a thread ID.
@@ -27,7 +26,7 @@ const PROBES: usize = 4;
 
 struct ThreadTable {
     /// Process that populated the table. A mismatch indicates a fork.
-    pid: AtomicI32,
+    pid: AtomicU32,
     owners: [AtomicU64; SLOTS],
     assigned: AtomicUsize,
     /// Where the next search for exited owners starts.
@@ -60,13 +59,12 @@ pub(super) fn highest() -> u32 {
 
 #[cold]
 fn claim() -> u32 {
-    // SAFETY: neither call has arguments or can fail.
-    let (pid, tid) = unsafe { (libc::getpid(), libc::syscall(libc::SYS_gettid) as u32) };
+    let pid = std::process::id();
     if TABLE.pid.load(Acquire) != pid {
         TABLE.retire_all();
         TABLE.pid.store(pid, SeqCst);
     }
-    let index = TABLE.claim(tid, |owner| has_exited(pid, owner));
+    let index = TABLE.claim(platform::thread_id(), platform::has_thread_exited);
     // Publish before this thread takes a permit, so that a drain scans its slot.
     HIGHEST.fetch_max(index, SeqCst);
     INDEX.set(index);
@@ -76,7 +74,7 @@ fn claim() -> u32 {
 impl ThreadTable {
     const fn new() -> ThreadTable {
         ThreadTable {
-            pid: AtomicI32::new(0),
+            pid: AtomicU32::new(0),
             owners: [const { AtomicU64::new(0) }; SLOTS],
             assigned: AtomicUsize::new(0),
             cursor: AtomicUsize::new(0),
@@ -123,12 +121,6 @@ impl ThreadTable {
         self.assigned.store(SLOTS, SeqCst);
         (SLOTS + self.overflow.fetch_add(1, Relaxed) % STRIPES) as u32 + 1
     }
-}
-
-fn has_exited(pid: i32, tid: u32) -> bool {
-    // SAFETY: signal 0 is never delivered; it only checks that the thread exists.
-    let result = unsafe { libc::syscall(libc::SYS_tgkill, pid, tid, 0) };
-    result != 0 && std::io::Error::last_os_error().raw_os_error() == Some(libc::ESRCH)
 }
 
 #[cfg(test)]

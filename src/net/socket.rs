@@ -5,13 +5,16 @@
 
 #![allow(unsafe_code)]
 
+use std::io;
 use std::net::{SocketAddr, UdpSocket};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::AsRawFd;
 use std::time::Duration;
 
+use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::base::{Error, Result};
+use crate::base::descriptor::move_above_stdio;
+use crate::base::{Error, Result, platform};
 
 /// TCP socket options. `TCP_NODELAY` is always enabled.
 #[derive(Clone, Debug)]
@@ -35,24 +38,6 @@ impl Default for TcpOptions {
     }
 }
 
-fn os_error(what: &str) -> Error {
-    Error::io(what, &std::io::Error::last_os_error())
-}
-
-/// Moves `fd` to a descriptor of 3 or higher, if necessary.
-fn move_above_stdio(fd: OwnedFd) -> Result<OwnedFd> {
-    if fd.as_raw_fd() > libc::STDERR_FILENO {
-        return Ok(fd);
-    }
-    // SAFETY: we own `fd`, so it is open. A non-negative result is a new descriptor.
-    let copy = unsafe { libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, 3) };
-    if copy < 0 {
-        return Err(os_error("cannot duplicate a socket"));
-    }
-    // SAFETY: `copy` is a new, open descriptor with no other owner.
-    Ok(unsafe { OwnedFd::from_raw_fd(copy) })
-}
-
 /// File descriptors reserved for the log, member connections and handshakes. Clients cannot use
 /// them.
 const RESERVED_DESCRIPTORS: u64 = 192;
@@ -71,61 +56,44 @@ pub(super) fn is_low_on_fds(stream: &TcpStream) -> bool {
 
 /// Creates a TCP socket for the address family of `address`.
 pub(super) fn stream_socket(address: SocketAddr) -> Result<TcpSocket> {
-    let family = if address.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
-    // SAFETY: `socket` takes no pointers and returns a new descriptor.
-    let fd = unsafe {
-        libc::socket(family, libc::SOCK_STREAM | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK, 0)
+    let create = || {
+        let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+        socket.set_nonblocking(true)?;
+        move_above_stdio(socket.into())
     };
-    if fd < 0 {
-        return Err(os_error("cannot create a socket"));
-    }
-    // SAFETY: `fd` is a new, open descriptor with no other owner.
-    let fd = move_above_stdio(unsafe { OwnedFd::from_raw_fd(fd) })?;
-    Ok(TcpSocket::from_std_stream(std::net::TcpStream::from(fd)))
+    let fd = create().map_err(|e| Error::io("cannot create a socket", &e))?;
+    Ok(TcpSocket::from_std_stream(fd.into()))
 }
 
 /// Binds a non-blocking UDP socket.
 pub(super) fn datagram_socket(address: SocketAddr) -> Result<UdpSocket> {
-    let failed = |e: std::io::Error| Error::io(format!("cannot listen on {address}"), &e);
+    let failed = |e: io::Error| Error::io(format!("cannot listen on {address}"), &e);
     let socket = UdpSocket::bind(address).map_err(failed)?;
     socket.set_nonblocking(true).map_err(failed)?;
-    Ok(move_above_stdio(socket.into())?.into())
+    Ok(move_above_stdio(socket.into()).map_err(failed)?.into())
 }
 
-fn set(fd: RawFd, level: i32, option: i32, value: i32, what: &str) -> Result<()> {
-    // SAFETY: the pointer and length describe a live `i32`, and the descriptor is open.
-    let result = unsafe {
-        libc::setsockopt(
-            fd,
-            level,
-            option,
-            (&raw const value).cast(),
-            size_of::<i32>() as libc::socklen_t,
-        )
-    };
-    if result == 0 { Ok(()) } else { Err(os_error(&format!("cannot set {what}"))) }
+/// Moves a connection off descriptors 0 to 2, if necessary.
+fn stream_above_stdio(stream: TcpStream) -> io::Result<TcpStream> {
+    if stream.as_raw_fd() > libc::STDERR_FILENO {
+        return Ok(stream);
+    }
+    TcpStream::from_std(move_above_stdio(stream.into_std()?.into())?.into())
 }
 
 /// Applies `options` to a connected socket, and moves it off descriptors 0 to 2 if necessary.
 pub(super) fn prepare(stream: TcpStream, options: &TcpOptions) -> Result<TcpStream> {
-    let stream = if stream.as_raw_fd() > libc::STDERR_FILENO {
-        stream
-    } else {
-        let failed =
-            |e: std::io::Error| Error::io("cannot move a socket off descriptors 0 to 2", &e);
-        let moved = move_above_stdio(stream.into_std().map_err(failed)?.into())?;
-        TcpStream::from_std(moved.into()).map_err(failed)?
+    let configure = || {
+        let stream = stream_above_stdio(stream)?;
+        let socket = SockRef::from(&stream);
+        let interval = options.keepalive.max(Duration::from_secs(1));
+        let keepalive = TcpKeepalive::new().with_time(interval).with_interval(interval);
+        socket.set_tcp_nodelay(true)?;
+        socket.set_tcp_keepalive(&keepalive.with_retries(3))?;
+        platform::set_tcp_user_timeout(&socket, options.user_timeout)?;
+        Ok(stream)
     };
-    let fd = stream.as_raw_fd();
-    let seconds = i32::try_from(options.keepalive.as_secs()).unwrap_or(i32::MAX).max(1);
-    let user_timeout = i32::try_from(options.user_timeout.as_millis()).unwrap_or(i32::MAX);
-    set(fd, libc::IPPROTO_TCP, libc::TCP_NODELAY, 1, "TCP_NODELAY")?;
-    set(fd, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, user_timeout, "TCP_USER_TIMEOUT")?;
-    set(fd, libc::SOL_SOCKET, libc::SO_KEEPALIVE, 1, "SO_KEEPALIVE")?;
-    set(fd, libc::IPPROTO_TCP, libc::TCP_KEEPIDLE, seconds, "TCP_KEEPIDLE")?;
-    set(fd, libc::IPPROTO_TCP, libc::TCP_KEEPINTVL, seconds, "TCP_KEEPINTVL")?;
-    set(fd, libc::IPPROTO_TCP, libc::TCP_KEEPCNT, 3, "TCP_KEEPCNT")?;
-    Ok(stream)
+    configure().map_err(|e| Error::io("cannot configure a connection", &e))
 }
 
 #[cfg(test)]
@@ -133,7 +101,7 @@ pub(super) fn prepare(stream: TcpStream, options: &TcpOptions) -> Result<TcpStre
 mod tests {
     use super::*;
 
-    fn get(fd: RawFd, level: i32, option: i32) -> i32 {
+    fn get(fd: std::os::fd::RawFd, level: i32, option: i32) -> i32 {
         let (mut value, mut size) = (0i32, size_of::<i32>() as libc::socklen_t);
         // SAFETY: both pointers are valid, and `size` is the size of `value`.
         assert_eq!(
@@ -161,6 +129,7 @@ mod tests {
             for fd in [dialled.as_raw_fd(), accepted.as_raw_fd()] {
                 assert!(fd > 2);
                 assert_eq!(get(fd, libc::IPPROTO_TCP, libc::TCP_NODELAY), 1);
+                #[cfg(all(target_os = "linux", not(feature = "portable")))]
                 assert_eq!(get(fd, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT), 10_000);
                 assert_eq!(get(fd, libc::SOL_SOCKET, libc::SO_KEEPALIVE), 1);
                 // SAFETY: reads a flag of an open descriptor.

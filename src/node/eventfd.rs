@@ -1,57 +1,48 @@
-//! An eventfd(2) that never occupies descriptors 0 to 2.
-
-#![allow(unsafe_code)]
+//! The descriptor that the host polls for events. It never occupies descriptors 0 to 2.
 
 use std::fs::File;
-use std::io::{Read, Write};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::io::{self, Read, Write};
+use std::os::fd::RawFd;
 
-use crate::base::descriptor::Descriptor;
-use crate::base::{Error, Result};
+use crate::base::descriptor::{Descriptor, move_above_stdio};
+use crate::base::{Error, Result, platform};
 
-pub(super) struct EventFd(Descriptor);
+pub(super) struct EventFd {
+    reader: Descriptor,
+    /// `None` if `reader` is also the end to write to.
+    writer: Option<Descriptor>,
+}
 
 impl EventFd {
     pub(super) fn new() -> Result<EventFd> {
-        let wrap = |fd: OwnedFd| {
-            Descriptor::new(File::from(fd)).map(EventFd).map_err(|e| Error::io("eventfd", &e))
+        let own = |fd| Descriptor::new(File::from(move_above_stdio(fd)?));
+        let create = || -> io::Result<EventFd> {
+            let ends = platform::event_ends()?;
+            Ok(EventFd { reader: own(ends.reader)?, writer: ends.writer.map(own).transpose()? })
         };
-        let last_error = || Error::io("eventfd", &std::io::Error::last_os_error());
-        // SAFETY: the call takes no pointers, and nothing else owns the returned descriptor.
-        let fd = unsafe {
-            let fd = libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK);
-            if fd < 0 {
-                return Err(last_error());
-            }
-            OwnedFd::from_raw_fd(fd)
-        };
-        if fd.as_raw_fd() > 2 {
-            return wrap(fd);
-        }
-        // A host that daemonizes closes descriptors 0 to 2 and later reopens its own files there.
-        // SAFETY: `fd` is open, and nothing else owns the duplicate (>= 3).
-        unsafe {
-            let duplicate = libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, 3);
-            if duplicate < 0 { Err(last_error()) } else { wrap(OwnedFd::from_raw_fd(duplicate)) }
-        }
+        create().map_err(|e| Error::io("cannot create the event descriptor", &e))
     }
 
     pub(super) fn raw(&self) -> RawFd {
-        self.0.raw()
+        self.reader.raw()
     }
 
-    /// Makes the descriptor readable. Errors are ignored: the counter cannot overflow because
-    /// `lower` resets it, so the write fails only if the host has closed the descriptor.
+    /// Makes the descriptor readable. Errors are ignored: a call to `lower` separates any two
+    /// writes, so a write fails only if the host has closed the descriptor.
     pub(super) fn raise(&self) {
-        let _ = self.0.get().and_then(|mut fd| fd.write(&1u64.to_ne_bytes()));
+        // Check the reader first: a write to a socket whose peer is closed raises SIGPIPE.
+        let Ok(reader) = self.reader.get() else { return };
+        let writer = self.writer.as_ref().map_or(Ok(reader), Descriptor::get);
+        let _ = writer.and_then(|mut fd| fd.write(&1u64.to_ne_bytes()));
     }
 
     /// Makes the descriptor unreadable again.
     pub(super) fn lower(&self) {
-        let _ = self.0.get().and_then(|mut fd| fd.read(&mut [0u8; 8]));
+        let _ = self.reader.get().and_then(|mut fd| fd.read(&mut [0u8; 8]));
     }
 
     #[cfg(test)]
+    #[allow(unsafe_code)]
     pub(super) fn is_readable(fd: RawFd) -> bool {
         let mut poll = libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
         // SAFETY: passes one valid `pollfd` and a count of 1.

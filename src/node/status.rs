@@ -5,6 +5,7 @@ use serde::Serialize;
 use super::clocks::ClockStatus;
 use super::context::NodeContext;
 use super::core::NodeCore;
+use crate::base::platform::HAS_RAW_CLONE;
 use crate::base::{FeatureLevel, Status};
 use crate::engine::EngineKind;
 use crate::gate::{GateMode, GateStatus, is_wiped_by_kernel};
@@ -79,7 +80,7 @@ pub(super) fn of(core: &NodeCore) -> NodeStatus {
     let unmarked = unmarked.then(|| {
         "data_dir_create=true: a wiped data directory would be mistaken for a new one".to_owned()
     });
-    let no_wipe_on_fork = !gates.is_empty() && !is_wiped_by_kernel();
+    let no_wipe_on_fork = HAS_RAW_CLONE && !gates.is_empty() && !is_wiped_by_kernel();
     let no_wipe_on_fork = no_wipe_on_fork.then(|| {
         "fork: gates stay open briefly in a child that the host creates with a raw clone(2)"
             .to_owned()

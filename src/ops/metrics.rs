@@ -15,6 +15,7 @@ use super::reported::{ReportedNode, ReportedStatus};
 use super::status;
 use super::view::StatusView;
 use crate::base::histogram::DurationSummary;
+use crate::base::platform;
 use crate::node::shards::{GroupStatus, ReplicaStatus};
 use crate::node::{Node, NodeCallbackError, NodeMetrics, RaftMetrics};
 
@@ -252,14 +253,12 @@ fn table(report: &ReportedNode, cluster: &StatusView, node_metrics: NodeMetrics)
 
 /// Returns the process metrics that Prometheus client libraries export under these names.
 fn process_table() -> MetricTable {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let bytes = |field: &str| {
-        let value = status.lines().find_map(|line| line.strip_prefix(field))?;
-        Some(value.trim().strip_suffix(" kB")?.parse::<f64>().ok()? * 1024.0)
-    };
+    let memory = platform::process_memory();
+    let [resident, mapped] =
+        [memory.resident_bytes, memory.virtual_bytes].map(|size| size.map(|bytes| bytes as f64));
     let mut table = MetricTable::default();
-    table.gauge("process_resident_memory_bytes", "Resident memory size.", bytes("VmRSS:"));
-    table.gauge("process_virtual_memory_bytes", "Virtual memory size.", bytes("VmSize:"));
+    table.gauge("process_resident_memory_bytes", "Resident memory size.", resident);
+    table.gauge("process_virtual_memory_bytes", "Virtual memory size.", mapped);
     table
 }
 

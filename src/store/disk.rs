@@ -12,7 +12,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::base::descriptor::Descriptor;
+use crate::base::descriptor::{Descriptor, move_above_stdio};
+use crate::base::platform;
 use crate::base::timekeeping::assert_may_sync;
 
 /// An open file. All I/O is positional, so threads can share it.
@@ -212,18 +213,7 @@ unsafe fn own_descriptor(fd: libc::c_int) -> io::Result<OwnedFd> {
         return Err(io::Error::last_os_error());
     }
     // SAFETY: the caller guarantees that `fd` is open and has no other owner.
-    let owned = unsafe { OwnedFd::from_raw_fd(fd) };
-    if fd > 2 {
-        return Ok(owned);
-    }
-    // SAFETY: `owned` is open. The duplicate gets an owner below, and the original is closed on
-    // return.
-    let moved = unsafe { libc::fcntl(owned.as_raw_fd(), libc::F_DUPFD_CLOEXEC, 3) };
-    if moved < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: `moved` is a new, open descriptor with no other owner.
-    Ok(unsafe { OwnedFd::from_raw_fd(moved) })
+    move_above_stdio(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
 /// Converts the result of a system call that returns 0 or -1.
@@ -302,15 +292,9 @@ impl DiskFile for OsFile {
     fn set_len(&self, len: u64) -> io::Result<()> {
         let file = self.0.get()?;
         let old = file.metadata()?.len();
-        if len > old {
-            // Preallocate the blocks, so that a full disk is reported now and not by a later write.
-            // SAFETY: the descriptor is open.
-            match check_return_code(unsafe {
-                libc::fallocate(file.as_raw_fd(), 0, old as libc::off_t, (len - old) as libc::off_t)
-            }) {
-                Err(e) if e.raw_os_error() == Some(libc::EOPNOTSUPP) => {}
-                result => return result,
-            }
+        // Preallocate the blocks, so that a full disk is reported now and not by a later write.
+        if len > old && platform::preallocate(file, old..len)? {
+            return Ok(());
         }
         file.set_len(len)
     }

@@ -127,6 +127,9 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     ("redb::", &["src/store/"]),
     ("openraft::", &["src/consensus/"]),
     ("hyper::", &["src/ops/"]),
+    // The compiler cannot see that these paths exist only on Linux.
+    ("\"/proc/", &["src/base/platform/", "src/base/config.rs"]),
+    ("\"/sys/", &["src/base/platform/", "src/base/config.rs"]),
     // I-29. Gossip is only a hint, for looking up primaries and for operators.
     ("membership::", &["src/membership/", "src/node/mod.rs", "src/node/peers/", "src/fuzz.rs"]),
     ("Datagrams", &["src/net/", "src/node/peers/"]),

@@ -38,7 +38,7 @@ use super::session::{Leader, LeaderView, Session};
 use super::wake::Deadline;
 use crate::base::interrupt::is_interrupted;
 use crate::base::sync::lock;
-use crate::base::{Config, Error, Key, NodeId, Result, Status, Token};
+use crate::base::{Config, Error, Key, NodeId, Result, Status, Token, platform};
 use crate::gate::{
     ClockReading, DenialReason, GateEvent, GateMode, GateOptions, GateRef, GateSetup, GateStatus,
     Heartbeat, HeartbeatRejection, HeartbeatReply, Permit, Publisher, SharedGate, WriteClass,
@@ -64,7 +64,7 @@ impl Gate {
         let config = context.config.with_gate_overrides(overrides)?;
         let options = GateOptions::from_config(&config)?;
         let injected = (!context.clock.is_system()).then(|| context.clock.clone());
-        let kernel_uses_tsc = injected.is_none() && kernel_clock_is_tsc();
+        let kernel_uses_tsc = injected.is_none() && platform::is_clock_tsc();
         let setup = GateSetup {
             name: name.to_owned(),
             options,
@@ -560,11 +560,4 @@ impl Gate {
         self.state.set_registered(None);
         Ok(())
     }
-}
-
-/// Returns whether the kernel's clocksource is the TSC. The kernel switches to another clocksource
-/// if it finds the TSC unstable.
-fn kernel_clock_is_tsc() -> bool {
-    let path = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
-    std::fs::read_to_string(path).is_ok_and(|name| name.trim() == "tsc")
 }

@@ -21,7 +21,7 @@ use super::writes::PendingWrites;
 use crate::base::change_feed::FeedReadyCallback;
 use crate::base::sync::lock;
 use crate::base::worker_pool::WorkerPool;
-use crate::base::{Error, Key, Result, SessionId, Status, Token, interrupt, process};
+use crate::base::{Error, Key, Result, SessionId, Status, Token, interrupt, platform, process};
 use crate::engine::{Engine, LedgerReader};
 use crate::ledger::routes::{
     self, ProcessIdentity, RouteOp, RouteOutcome, RouteQuery, RouteQueryResult, RouteRejection,
@@ -121,7 +121,7 @@ pub(super) struct ShardsCore {
 
 /// Returns the identity under which this process registers.
 fn identify(session: &Session) -> ProcessIdentity {
-    let (boot, namespace) = (session.context.clock.origin_id(), process::pid_namespace());
+    let (boot, namespace) = (session.context.clock.origin_id(), platform::pid_namespace());
     ProcessIdentity {
         id: session.context.with_rng(|rng| rng.next_u64()).max(1),
         namespace: if boot == 0 || namespace == 0 { 0 } else { boot ^ namespace },

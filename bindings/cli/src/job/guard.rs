@@ -8,13 +8,13 @@ use std::thread;
 use rustix::process::Pid;
 
 use super::processes::{Children, Stop};
-use super::{Event, GUARD_READY, JOB_STARTING, POLL_INTERVAL, StopPolicy, linux};
+use super::{Event, GUARD_READY, JOB_STARTING, POLL_INTERVAL, StopPolicy, platform};
 use crate::error::Exit;
 use crate::os;
 
 /// Relays signals until the supervisor exits, and then exits in the same way.
 pub fn run(supervisor: Pid, mut socket: UnixStream, policy: StopPolicy) -> io::Result<Exit> {
-    linux::adopt_orphans()?;
+    platform::adopt_orphans()?;
     let mut events = Event::from_signals()?;
     let mut children = Children::new(supervisor);
     let mut message = Some(GUARD_READY);

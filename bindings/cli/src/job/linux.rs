@@ -8,6 +8,14 @@ use std::{fs, io};
 
 use rustix::process::{self, Pid, Signal};
 
+use super::processes::Descendant;
+use crate::error::Result;
+
+/// Checks that this system can supervise a job.
+pub fn check_support() -> Result<()> {
+    Ok(())
+}
+
 /// Makes this process the parent of any descendant that is orphaned.
 pub fn adopt_orphans() -> io::Result<()> {
     Ok(process::set_child_subreaper(Some(process::getpid()))?)
@@ -29,13 +37,6 @@ pub fn signal_on_parent_death(program: &mut Command, signal: Option<Signal>) {
 /// Returns whether a SIGINT came from a terminal rather than from kill(2).
 pub fn is_from_terminal(info: &libc::siginfo_t) -> bool {
     info.si_code == libc::SI_KERNEL
-}
-
-/// A descendant of this process.
-pub struct Descendant {
-    pub pid: Pid,
-    /// Whether this process is its parent.
-    pub is_child: bool,
 }
 
 /// Lists the descendants of this process, parents before their children.

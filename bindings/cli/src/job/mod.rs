@@ -28,7 +28,12 @@
 //! program starts, which it interrupts, or to the program.
 
 mod guard;
-mod linux;
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+#[path = "linux.rs"]
+mod platform;
+#[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
+#[path = "portable.rs"]
+mod platform;
 mod processes;
 mod supervisor;
 
@@ -85,6 +90,7 @@ pub fn supervise(
     policy: StopPolicy,
     body: impl FnOnce(Supervisor) -> Result<Exit>,
 ) -> Result<Exit> {
+    platform::check_support()?;
     let failed = |error: io::Error| Error::io("supervise the program", &error);
     let (guard_end, supervisor_end) = UnixStream::pair().map_err(failed)?;
     if let Some(supervisor) = os::fork().map_err(failed)? {
@@ -134,7 +140,7 @@ impl Event {
         let mut signals = SignalsInfo::<WithRawSiginfo>::new(handled)?;
         let classify = |info: libc::siginfo_t| match info.si_signo {
             libc::SIGCHLD => Event::ChildExited,
-            libc::SIGINT if linux::is_from_terminal(&info) => Event::CtrlC,
+            libc::SIGINT if platform::is_from_terminal(&info) => Event::CtrlC,
             signal => Event::Signal(signal),
         };
         Ok(iter::repeat_with(move || signals.wait().map(classify).collect::<Vec<_>>()).flatten())

@@ -8,8 +8,14 @@ use std::time::{Duration, Instant};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 
-use super::linux::{self, Descendant};
-use super::{OnLoss, StopPolicy};
+use super::{OnLoss, StopPolicy, platform};
+
+/// A descendant of this process.
+pub struct Descendant {
+    pub pid: Pid,
+    /// Whether this process is its parent.
+    pub is_child: bool,
+}
 
 /// The children of this process: the one that it started, and the orphans that it has adopted.
 pub struct Children {
@@ -51,7 +57,7 @@ impl Children {
     /// Returns all descendants. The first child is included even if /proc is not mounted.
     fn descendants(&self) -> impl Iterator<Item = Descendant> {
         let first = Descendant { pid: self.first, is_child: true };
-        self.first_status.is_none().then_some(first).into_iter().chain(linux::descendants())
+        self.first_status.is_none().then_some(first).into_iter().chain(platform::descendants())
     }
 }
 

@@ -13,7 +13,7 @@ use tenure::base::sync::lock;
 
 use super::processes::{Children, Stop};
 use super::{
-    Event, JOB_FINISHED, JOB_STARTING, OnLoss, POLL_INTERVAL, StopPolicy, linux, start_error,
+    Event, JOB_FINISHED, JOB_STARTING, OnLoss, POLL_INTERVAL, StopPolicy, platform, start_error,
 };
 use crate::error::{Exit, Result};
 use crate::signals;
@@ -32,7 +32,7 @@ impl Supervisor {
     pub(super) fn new(guard: UnixStream, policy: StopPolicy) -> io::Result<Supervisor> {
         let mut from_guard = BufReader::new(guard.try_clone()?).bytes().map_while(io::Result::ok);
         from_guard.next().ok_or(io::ErrorKind::UnexpectedEof)?;
-        linux::adopt_orphans()?;
+        platform::adopt_orphans()?;
         let route = Arc::default();
         dispatch(Event::from_signals()?, &route)?;
         dispatch(from_guard.map(Event::decode).chain([Event::GuardDied]), &route)?;
@@ -45,7 +45,7 @@ impl Supervisor {
     /// Once that is zero, the job is stopped.
     pub fn run(mut self, mut program: Command, time_left: impl Fn() -> Duration) -> Result<Exit> {
         let events = self.take_events()?;
-        linux::signal_on_parent_death(&mut program, self.policy.loss_signal());
+        platform::signal_on_parent_death(&mut program, self.policy.loss_signal());
         self.report(JOB_STARTING);
         let result = match program.spawn() {
             Ok(child) => {

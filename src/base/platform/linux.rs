@@ -1,0 +1,197 @@
+//! The Linux implementation. It needs only glibc 2.17, so it makes newer system calls directly.
+
+use std::ffi::{CStr, c_long, c_void};
+use std::fs::{self, File};
+use std::io;
+use std::mem::MaybeUninit;
+use std::ops::Range;
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use super::{ClockFn, EventEnds};
+
+/// The clock that measures leases. It includes time spent suspended.
+pub(crate) const BOOTTIME: libc::clockid_t = libc::CLOCK_BOOTTIME;
+/// A monotonic clock that NTP does not slew.
+pub(crate) const RAW: libc::clockid_t = libc::CLOCK_MONOTONIC_RAW;
+
+/// Returns the function with which the gate's write path reads [`BOOTTIME`]: the vDSO's
+/// `clock_gettime`, or else libc's.
+///
+/// The inline code in `include/tenure/permit.h` calls it with the Linux value of [`BOOTTIME`].
+pub(crate) fn gate_clock() -> ClockFn {
+    const NAME: &CStr = if cfg!(target_arch = "aarch64") {
+        c"__kernel_clock_gettime"
+    } else {
+        c"__vdso_clock_gettime"
+    };
+    #[expect(clippy::disallowed_methods, reason = "the inline gate check calls it directly")]
+    let libc_clock: ClockFn = libc::clock_gettime;
+    // SAFETY: both names are NUL-terminated, and the symbol has the signature of clock_gettime(2).
+    // The vDSO is never unmapped, so the address stays valid without keeping the handle.
+    unsafe {
+        let vdso = libc::dlopen(c"linux-vdso.so.1".as_ptr(), libc::RTLD_LAZY | libc::RTLD_NOLOAD);
+        if vdso.is_null() {
+            return libc_clock;
+        }
+        std::mem::transmute::<*mut c_void, Option<ClockFn>>(libc::dlsym(vdso, NAME.as_ptr()))
+            .unwrap_or(libc_clock)
+    }
+}
+
+/// Returns bytes that identify the origin of the monotonic clocks: the kernel's boot ID, and the
+/// offsets of this process's time namespace, since each namespace has its own clocks.
+pub(crate) fn clock_origin() -> Option<Vec<u8>> {
+    let namespace = |which: &str| fs::read_link(format!("/proc/self/ns/{which}")).ok();
+    if namespace("time") != namespace("time_for_children") {
+        // `timens_offsets` describes the time namespace of future children. That is not this
+        // process's namespace here, so our own offsets are unknown.
+        return None;
+    }
+    let mut identity = fs::read("/proc/sys/kernel/random/boot_id").ok()?;
+    // Kernels before Linux 5.6 have neither this file nor time namespaces.
+    identity.extend(fs::read("/proc/self/timens_offsets").unwrap_or_default());
+    Some(identity)
+}
+
+/// Returns whether the kernel's clocksource is the TSC. The kernel switches to another clocksource
+/// if it finds the TSC unstable.
+pub(crate) fn is_clock_tsc() -> bool {
+    let path = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
+    fs::read_to_string(path).is_ok_and(|name| name.trim() == "tsc")
+}
+
+/// Returns an ID of this process's PID namespace, which is unique within one boot; 0 if unknown.
+pub(crate) fn pid_namespace() -> u64 {
+    fs::metadata("/proc/self/ns/pid").map_or(0, |namespace| namespace.ino())
+}
+
+/// Returns a nonzero ID that no other live thread of this process has.
+pub(crate) fn thread_id() -> u32 {
+    // SAFETY: the call has no arguments and cannot fail.
+    unsafe { libc::syscall(libc::SYS_gettid) as u32 }
+}
+
+/// Returns whether this process certainly has no thread whose [`thread_id`] is `id`.
+pub(crate) fn has_thread_exited(id: u32) -> bool {
+    // SAFETY: signal 0 is never delivered; it only checks that the thread exists.
+    let result = unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), id, 0) };
+    result != 0 && io::Error::last_os_error().raw_os_error() == Some(libc::ESRCH)
+}
+
+/// Returns the addresses of this thread's stack, if they are known.
+pub(crate) fn stack_bounds() -> Option<Range<usize>> {
+    let mut attributes = MaybeUninit::<libc::pthread_attr_t>::uninit();
+    let (mut lowest, mut size) = (std::ptr::null_mut(), 0);
+    // SAFETY: `attributes` is read and destroyed only after it is initialised. The output pointers
+    // are writable.
+    unsafe {
+        if libc::pthread_getattr_np(libc::pthread_self(), attributes.as_mut_ptr()) != 0 {
+            return None;
+        }
+        let result = libc::pthread_attr_getstack(attributes.as_ptr(), &mut lowest, &mut size);
+        libc::pthread_attr_destroy(attributes.as_mut_ptr());
+        (result == 0).then(|| lowest.addr()..lowest.addr() + size)
+    }
+}
+
+fn membarrier(command: c_long) -> io::Result<()> {
+    // SAFETY: membarrier(2) accesses no user memory. Both commands require `flags` and `cpu_id` to
+    // be 0.
+    let result = unsafe { libc::syscall(libc::SYS_membarrier, command, 0, 0) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Enables [`process_barrier`]. Fails on an old kernel, or under a seccomp filter.
+pub(crate) fn register_process_barrier() -> io::Result<()> {
+    const MEMBARRIER_CMD_REGISTER_PRIVATE_EXPEDITED: c_long = 1 << 4;
+    membarrier(MEMBARRIER_CMD_REGISTER_PRIVATE_EXPEDITED)
+}
+
+/// Issues a full memory barrier on every thread of this process.
+pub(crate) fn process_barrier() -> io::Result<()> {
+    const MEMBARRIER_CMD_PRIVATE_EXPEDITED: c_long = 1 << 3;
+    membarrier(MEMBARRIER_CMD_PRIVATE_EXPEDITED)
+}
+
+/// Makes the kernel zero a mapping in every child process, and returns whether it will.
+///
+/// # Safety
+/// The range must be a whole private anonymous mapping whose content is valid when zeroed.
+pub(crate) unsafe fn wipe_on_fork(start: *mut c_void, bytes: usize) -> bool {
+    // SAFETY: guaranteed by the caller.
+    unsafe { libc::madvise(start, bytes, libc::MADV_WIPEONFORK) == 0 }
+}
+
+/// Returns freed memory to the OS after a large operation. Otherwise glibc keeps it in the arena of
+/// the thread that did the work.
+#[cfg(feature = "cluster")]
+pub(crate) fn release_memory() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: callable from any thread at any time.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
+/// Returns the memory that this process uses.
+#[cfg(feature = "cluster")]
+pub(crate) fn process_memory() -> super::ProcessMemory {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let bytes = |field: &str| {
+        let value = status.lines().find_map(|line| line.strip_prefix(field))?;
+        Some(value.trim().strip_suffix(" kB")?.parse::<u64>().ok()? * 1024)
+    };
+    super::ProcessMemory { resident_bytes: bytes("VmRSS:"), virtual_bytes: bytes("VmSize:") }
+}
+
+/// Makes `target` a close-on-exec duplicate of `source`. Async-signal-safe.
+///
+/// # Safety
+/// The caller must own `target`, and the process must have no other thread.
+pub(crate) unsafe fn duplicate_onto(source: RawFd, target: RawFd) {
+    // SAFETY: guaranteed by the caller.
+    unsafe { libc::dup3(source, target, libc::O_CLOEXEC) };
+}
+
+/// Creates an eventfd(2).
+pub(crate) fn event_ends() -> io::Result<EventEnds> {
+    // SAFETY: the call takes no pointers.
+    let fd = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) };
+    if fd < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: `fd` is a new, open descriptor with no other owner.
+    Ok(EventEnds { reader: unsafe { OwnedFd::from_raw_fd(fd) }, writer: None })
+}
+
+/// Returns whether a file system is mounted at the canonical `path`.
+pub(crate) fn is_mount_point(path: &Path) -> bool {
+    // Comparing device numbers would miss a bind mount, which is how volumes reach a container.
+    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    mounts.lines().filter_map(|mount| mount.split(' ').nth(4)).any(|at| Path::new(at) == path)
+}
+
+/// Allocates disk blocks for a range of `file`, and extends the file to cover it. Returns false if
+/// the file system does not support preallocation.
+pub(crate) fn preallocate(file: &File, bytes: Range<u64>) -> io::Result<bool> {
+    let (offset, length) = (bytes.start as libc::off_t, (bytes.end - bytes.start) as libc::off_t);
+    // SAFETY: the descriptor is open.
+    if unsafe { libc::fallocate(file.as_raw_fd(), 0, offset, length) } == 0 {
+        return Ok(true);
+    }
+    match io::Error::last_os_error() {
+        e if e.raw_os_error() == Some(libc::EOPNOTSUPP) => Ok(false),
+        e => Err(e),
+    }
+}
+
+/// Makes the kernel close a connection whose data stays unacknowledged for `timeout`.
+#[cfg(feature = "cluster")]
+pub(crate) fn set_tcp_user_timeout(
+    socket: &socket2::Socket,
+    timeout: std::time::Duration,
+) -> io::Result<()> {
+    socket.set_tcp_user_timeout(Some(timeout))
+}

@@ -1,0 +1,43 @@
+//! The operating system interfaces that POSIX does not define. No other module may use them.
+//!
+//! `linux.rs` is the production implementation. `portable.rs` uses only POSIX, so that applications
+//! can be developed on macOS. Where POSIX has no equivalent, it reports the facility as
+//! unavailable, and the caller behaves as on a Linux kernel that lacks the facility. The `portable`
+//! feature selects `portable.rs` on Linux, so that the tests can exercise it.
+//! `docs/reference/platforms.md` lists the differences that users can observe.
+
+#![allow(unsafe_code)]
+
+// A lease is safe only on a clock that advances during a suspend, and POSIX guarantees none.
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
+compile_error!("Tenure supports only Linux and macOS");
+
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+#[path = "linux.rs"]
+mod implementation;
+#[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
+#[path = "portable.rs"]
+mod implementation;
+
+pub(crate) use implementation::*;
+
+/// Whether the host can create a child process without running the `pthread_atfork` handlers.
+pub(crate) const HAS_RAW_CLONE: bool = cfg!(target_os = "linux");
+
+/// The signature of clock_gettime(2).
+pub(crate) type ClockFn =
+    unsafe extern "C" fn(libc::clockid_t, *mut libc::timespec) -> std::ffi::c_int;
+
+/// The two ends of a non-blocking event descriptor. Writing eight bytes makes `reader` readable.
+pub(crate) struct EventEnds {
+    pub(crate) reader: std::os::fd::OwnedFd,
+    /// `None` if `reader` is also the end to write to.
+    pub(crate) writer: Option<std::os::fd::OwnedFd>,
+}
+
+/// The memory that this process uses, in bytes. An unknown size is `None`.
+#[cfg(feature = "cluster")]
+pub(crate) struct ProcessMemory {
+    pub(crate) resident_bytes: Option<u64>,
+    pub(crate) virtual_bytes: Option<u64>,
+}
