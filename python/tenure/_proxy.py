@@ -3,6 +3,7 @@
 Each member advertises the address of a TCP proxy that forwards to its real port. To simulate a
 partition, the proxy must know which member is calling, but all callers connect to the same address.
 The proxy therefore searches ``/proc`` for the process that owns the connection's socket.
+Partitions are thus available only on Linux.
 """
 
 from __future__ import annotations
@@ -11,9 +12,29 @@ import contextlib
 import functools
 import os
 import socket
+import sys
 import threading
 from collections.abc import Callable, Iterable
 from pathlib import Path
+
+from tenure.errors import UnsupportedError
+
+
+def _loopback_host() -> str:
+    """Returns an address derived from this process's PID, if the system has more than one.
+
+    A member's port is unbound while the member is not running. On a private address, other test
+    processes cannot take that port.
+    """
+    high, middle, low = os.getpid().to_bytes(3, "big")
+    return f"127.{128 + high}.{middle}.{low}" if sys.platform == "linux" else "127.0.0.1"
+
+
+def _require_linux() -> None:
+    if sys.platform != "linux":
+        raise UnsupportedError(
+            "cannot partition the cluster: partitions require Linux; use pause() or kill()"
+        )
 
 
 def _free_port(host: str) -> socket.socket:
@@ -48,10 +69,7 @@ class Network:
     """One proxy per member."""
 
     def __init__(self, names: Iterable[str]) -> None:
-        # A member's port is unbound while the member is not running. Use a loopback address derived
-        # from this process's PID, so that other test processes cannot take that port.
-        high, middle, low = os.getpid().to_bytes(3, "big")
-        host = f"127.{128 + high}.{middle}.{low}"
+        host = _loopback_host()
         self.public: dict[str, str] = {}
         self.private: dict[str, str] = {}
         self.pids: dict[str, int] = {}
@@ -71,12 +89,15 @@ class Network:
 
     def isolate(self, names: frozenset[str]) -> None:
         """Stalls all traffic between these members and everyone else."""
+        if names:
+            _require_linux()
         with self._changed:
             self.isolated = names
             self._changed.notify_all()
 
     def stall(self, links: Iterable[tuple[str, str]]) -> None:
         """Stalls only the connections of these (caller, callee) pairs, instead of earlier ones."""
+        _require_linux()
         with self._changed:
             self._stalled = frozenset(links)
             self._changed.notify_all()

@@ -209,9 +209,10 @@ class Cluster:
         """Freezes members with SIGSTOP, like a long stall. Their connections stay open."""
         for name in names:
             process = self._running(name)
-            process.send_signal(signal.SIGSTOP)
-            os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
-            self._paused.add(name)
+            if name not in self._paused:
+                process.send_signal(signal.SIGSTOP)
+                os.waitpid(process.pid, os.WUNTRACED)
+                self._paused.add(name)
 
     def resume(self, *names: str) -> None:
         """Lets paused members continue."""
@@ -225,6 +226,8 @@ class Cluster:
         The named members can still reach each other. Name every member to isolate the clients.
         Traffic stalls without an error, as if packets were dropped. This replaces any previous
         partition.
+
+        Raises ``UnsupportedError`` on macOS.
         """
         self._network.isolate(frozenset(map(self._checked, names)))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 
 import pytest
 
@@ -117,6 +118,18 @@ def test_cluster_fails_over_and_recovers(tmp_path, fault):
         cluster.kill(new)
         assert cluster.leader() != new
         assert wait_until(lambda: client.holder("k")).token == grant.token
+
+
+@pytest.mark.suite("integration")
+def test_cluster_on_macos_supports_pauses_but_not_partitions(tmp_path, monkeypatch):
+    monkeypatch.setattr(sys, "platform", "darwin")
+    with Cluster(tmp_path, size=1) as cluster:
+        assert cluster.address.startswith("127.0.0.1:")
+        with pytest.raises(tenure.UnsupportedError, match="require Linux"):
+            cluster.partition("n1")
+        cluster.pause("n1", "n1")
+        cluster.resume("n1")
+        assert cluster.leader() == "n1"
 
 
 @pytest.mark.suite("integration")
