@@ -67,7 +67,7 @@ test: server redis-module ## `check`, plus C, C++, the simulator and real proces
 
 PARTS ?= test test-slow test-faults test-etcd test-sql test-browser test-valgrind test-asan \
   test-tsan test-dist test-upgrade test-sim test-mutants test-fuzz test-bench test-redis \
-  test-postgres
+  test-postgres test-portable
 
 test-all: ## `test`, plus every part below; PARTS="test-etcd test-sql" selects some
 	@scripts/test-all.sh $(PARTS)
@@ -76,6 +76,7 @@ test-all: ## `test`, plus every part below; PARTS="test-etcd test-sql" selects s
 
 .PHONY: test-slow test-faults test-etcd test-sql test-browser test-valgrind test-asan test-tsan
 .PHONY: test-postgres test-redis test-dist test-upgrade test-sim test-mutants test-fuzz test-bench
+.PHONY: test-portable
 test-slow: server ## long simulations, and long-running variants of the real-process tests
 	@$(SETUP) clang celery kubernetes promtool web
 	@scripts/rust-tests.sh slow
@@ -144,6 +145,10 @@ test-fuzz: ## a short run of `fuzz`: five seconds per target, unoptimized
 
 test-bench: server ## build every benchmark
 	@$(PY) bench/run.py --build-only --profile dev --suite all
+
+test-portable: ## cross-check for macOS, and test the macOS fallback on Linux
+	@$(SETUP) native
+	@scripts/portable.sh $(VENV)
 
 ##@ Long runs
 
