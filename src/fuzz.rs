@@ -3,7 +3,8 @@
 //!
 //! A target must accept or reject any input. A panic, an infinite loop or a disproportionate
 //! allocation is a bug (I-30). Where a checksum would reject random bytes, the target wraps them in
-//! a valid envelope so that they reach the decoder.
+//! a valid *envelope* (the header with the message kind, length and checksum), so that the bytes
+//! reach the decoder.
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
 
@@ -175,8 +176,8 @@ fn apply(ledgers: &mut [Ledger], index: u64, entry: &LogEntry) {
     }
 }
 
-/// Checks I-13 and I-14: the same entries produce the same state for any number of lock-table
-/// stripes, and a snapshot restores exactly that state.
+/// Checks I-13 and I-14: the same entries produce the same state for any number of *stripes*
+/// (partitions of the lock table), and a snapshot restores exactly that state.
 fn check_determinism(ledgers: &[Ledger]) {
     let hash = ledgers[0].state_hash().unwrap();
     for (stripes, ledger) in [1, 8].into_iter().zip(ledgers) {
@@ -212,7 +213,8 @@ fn client_seeds() -> Vec<Vec<u8>> {
     crate::client::samples().iter().map(|message| message[codec::HEADER..].to_vec()).collect()
 }
 
-/// Returns a pair of datagram sealers that share a key.
+/// Returns a pair of datagram sealers that share a key. A sealer encrypts outgoing gossip datagrams
+/// with that key (`seal`), and decrypts incoming datagrams (`open`).
 fn sealers() -> [DatagramSealer; 2] {
     [("a", 1), ("b", 2)].map(|(node_name, instance_id)| {
         let mut sealer = DatagramSealer::new("c", node_name, instance_id);
@@ -241,7 +243,8 @@ fn datagram_seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Parses a schedule in ThemisDB's JSON format, then applies the same JSON to it as a patch.
+/// Parses a schedule in ThemisDB's JSON format, then applies the same JSON to the schedule as a
+/// patch.
 fn themis(data: &[u8]) {
     let Ok(value) = crate::base::json::parse_object("schedule", data) else { return };
     if let Ok(schedule) = crate::orchestrator::themis::from_json(&value) {

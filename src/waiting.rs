@@ -16,7 +16,8 @@ pub static LIMIT: LazyLock<Duration> = LazyLock::new(|| scaled(Duration::from_se
 /// Upper bound on a wait in virtual time, which does not depend on the speed of the machine.
 pub const VIRTUAL_LIMIT: Duration = Duration::from_secs(20);
 
-/// Scales a TTL or timeout that a stalled process must not exceed by accident.
+/// Multiplies a TTL or timeout by the time scale, so that it does not expire merely because the
+/// test machine is slow.
 pub fn scaled(duration: Duration) -> Duration {
     duration.mul_f64(*TIME_SCALE)
 }
@@ -55,13 +56,15 @@ impl<T> PollResult for Option<T> {
 pub fn wait_until<R: PollResult>(what: &str, mut condition: impl FnMut() -> R) -> R::Value {
     let start = Instant::now();
     loop {
-        // Read before the poll, so that a stall is always followed by one more attempt.
+        // Read the clock before polling. If this thread stalls past the limit, the condition is
+        // then checked once more before the wait fails.
         let elapsed = start.elapsed();
         if let Some(value) = condition().ready() {
             return value;
         }
         assert!(elapsed < *LIMIT, "timed out after {elapsed:?} waiting for: {what}");
-        // Short waits stay responsive; long ones leave the CPU to the code under test.
+        // Poll often at first, to return promptly. Poll less often later, to leave the CPU to the
+        // code under test.
         let pause = (elapsed / 10).clamp(Duration::from_micros(100), Duration::from_millis(10));
         std::thread::sleep(pause);
     }

@@ -42,14 +42,14 @@ inline std::string copy(tenure_bytes b) { return std::string(view(b)); }
 template <class Rep, class Period>
 uint64_t ms(std::chrono::duration<Rep, Period> d) noexcept {
   if (d <= d.zero()) return 0;
-  // Floating point, because an integer conversion between units can overflow.
+  // Use floating point, because an integer conversion between units can overflow.
   const long double exact = std::chrono::duration<long double, std::milli>(d).count();
   if (exact >= static_cast<long double>(forever.count())) return TENURE_FOREVER;
   const auto whole = static_cast<uint64_t>(exact);
   return static_cast<long double>(whole) < exact ? whole + 1 : whole;
 }
 
-// Saturates, because a chrono count is signed.
+// Clamps the value to `forever`, because a chrono count is signed and cannot hold every uint64_t.
 inline milliseconds from_ms(uint64_t n) noexcept {
   const auto limit = static_cast<uint64_t>(forever.count());
   return milliseconds(static_cast<milliseconds::rep>(n < limit ? n : limit));
@@ -195,7 +195,7 @@ class [[nodiscard]] Result<void> {
 /// The leader of an election, or the holder of a gate's lease.
 struct Leader {
   std::string node;
-  std::string value;  ///< The proclaimed value, or the lease's metadata.
+  std::string value;  ///< The value that the leader has published, or the lease's metadata.
   uint64_t token;
 };
 

@@ -1,6 +1,10 @@
 /// @file
 /// The schema catalog: hosts, changes and transaction leases. See docs/guides/catalog.md.
 ///
+/// A change is a list of steps, such as create or drop, that commit atomically. A host's position
+/// records how far it has applied the changes. A transaction holds a catalog lease on the objects
+/// that it reads.
+///
 /// @warning Experimental: this API may change in any release.
 #ifndef TENURE_CATALOG_HPP
 #define TENURE_CATALOG_HPP
@@ -40,14 +44,16 @@ struct CatalogStep {
   std::string_view new_name;
 };
 
-/// A host that stores the catalog's definitions with its data. An exception counts as a failure.
-/// The library keeps the host alive until its Catalog is destroyed, so the host must not own it.
+/// A host that stores the catalog's definitions with its data. If a callback throws, the call
+/// counts as failed. The library keeps the host alive until the Catalog is destroyed. The host must
+/// therefore not own the Catalog, or neither would ever be destroyed.
 class CatalogHost {
  public:
   virtual ~CatalogHost() = default;
   /// Durably stores a batch with its position. See #tenure_catalog_apply_fn.
   virtual Result<void> apply(const CatalogBatch& batch) = 0;
-  /// Validates a change; an error rejects it. See #tenure_catalog_check_fn for the thread rules.
+  /// Validates a change. Return an error to reject the change. See #tenure_catalog_check_fn for the
+  /// thread rules.
   virtual Result<void> check(const std::vector<CatalogStep>&) { return {}; }
 };
 
@@ -103,8 +109,9 @@ struct CatalogHostCalls {
 
 }  // namespace detail
 
-/// A host's connection to the catalog. The destructor closes it, waits for running callbacks and
-/// releases the host, so no callback runs after it returns. See tenure_catalog_free().
+/// A host's connection to the catalog. The destructor closes the connection, waits for running
+/// callbacks and releases the host. No callback runs after the destructor returns. See
+/// tenure_catalog_free().
 class Catalog {
  public:
   /// Steps that commit atomically. The destructor rolls back an uncommitted change.
@@ -143,8 +150,8 @@ class Catalog {
     }
     /// Commits the change and waits for it to converge: all hosts have applied it, and no
     /// transaction uses an older version. After Status::Unavailable the outcome is unknown: commit
-    /// again. It may also be unknown after Status::Closed and Status::Poisoned. After any other
-    /// error, nothing was committed.
+    /// again. The outcome may also be unknown after Status::Closed and Status::Poisoned. After any
+    /// other error, nothing was committed.
     Result<CommittedChange> commit(milliseconds wait) {
       tenure_catalog_committed done = TENURE_CATALOG_COMMITTED_INIT;
       tenure_error err;
@@ -242,7 +249,7 @@ class Catalog {
     if (tenure_catalog_change_begin(get(), &c, &err) != TENURE_OK) return Error(err);
     return Change(c);
   }
-  /// Opens a transaction's lease. Blocks only while this host is lagging.
+  /// Opens a transaction's lease. Blocks only while this host is behind in applying changes.
   Result<Lease> lease() const {
     tenure_catalog_lease l;
     tenure_error err;

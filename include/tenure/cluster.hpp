@@ -67,7 +67,8 @@ class Admin {
   Result<void> transfer_leader(std::string_view to = {}) const {
     return detail::call(tenure_node_transfer_leader, node_, to);
   }
-  /// Removes a member permanently. With `force`, it does so even if that endangers the quorum.
+  /// Removes a member permanently. With `force`, the member is removed even if the cluster may then
+  /// lose its quorum.
   Result<void> remove_member(std::string_view name, bool force = false) const {
     const uint32_t flags = force ? TENURE_REMOVE_FORCE : 0;
     return detail::call(tenure_node_remove_member, node_, name, flags);
@@ -88,7 +89,8 @@ class Admin {
   Result<std::string> gate_leases() const {
     return detail::get_text(tenure_node_gate_leases, node_);
   }
-  /// Transfers a gate's lease to `to`, or to the next candidate if empty. Returns the new epoch.
+  /// Transfers a gate's lease to the node `to`, or to the next candidate if `to` is empty. Returns
+  /// the new epoch.
   Result<uint64_t> switchover(std::string_view gate, std::string_view to,
                               milliseconds timeout) const {
     uint64_t epoch = 0;

@@ -1,5 +1,5 @@
 /// @file
-/// ThemisDB's lock interface, and two implementations of it.
+/// The lock interface of the ThemisDB database, and two implementations of that interface.
 #ifndef TENURE_DISTRIBUTED_LOCK_HPP
 #define TENURE_DISTRIBUTED_LOCK_HPP
 
@@ -14,7 +14,8 @@ namespace tenure {
 class DistributedLock {
  public:
   virtual ~DistributedLock() = default;
-  /// Acquires the lock without waiting. Returns false if any node holds it, including this one.
+  /// Acquires the lock without waiting. Returns false if any node, including this node, holds the
+  /// lock.
   virtual bool tryAcquire(const std::string& key, int64_t ttl_ms) = 0;
   /// Releases the lock if this node holds it.
   virtual void release(const std::string& key) = 0;
@@ -64,7 +65,8 @@ class SessionLock : public DistributedLock {
  protected:
   SessionLock(Session session, std::string node_id)
       : session_(std::move(session)), node_id_(std::move(node_id)) {}
-  // The maximum lock TTL, so that no lock expires early with its session.
+  // The session's TTL is the maximum lock TTL (24 h). A lock is lost when its session expires, so a
+  // shorter session TTL could end a lock early.
   static constexpr milliseconds session_ttl{86'400'000};
 
  private:
@@ -108,7 +110,7 @@ class InProcessLock final : public detail::SessionLock {
 ///     orchestrator.setDistributedLock(tenure::ClusterLock::open(node, "db7").value()).value();
 ///
 /// A lock stays held for its TTL even if its holder crashes or is partitioned, so it never has two
-/// holders. release() and the destructor free it earlier.
+/// holders. release() and the destructor free the lock before its TTL expires.
 class ClusterLock final : public detail::SessionLock {
  public:
   /// @param node Must outlive the lock.

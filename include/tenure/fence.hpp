@@ -34,7 +34,7 @@ inline Result<uint64_t> read_epoch(std::string_view stored) {
 }
 
 /// A write that EpochFence::enter() has admitted. Keep this object until the write has finished:
-/// writes of a higher epoch to the same resource wait until it is destroyed.
+/// writes of a higher epoch to the same resource wait until this object is destroyed.
 class EpochPass {
  public:
   explicit EpochPass(tenure_epoch_pass handle) noexcept : handle_(handle) {}

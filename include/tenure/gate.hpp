@@ -116,11 +116,13 @@ class Gate : public GateRef {
   Result<void> set_record(uint64_t epoch, std::string_view record) {
     return detail::call(tenure_gate_set_record, get(), epoch, record);
   }
-  /// Deposes the lease's holder, unless that is this node or `record` is no longer current.
+  /// Deposes the lease's holder. Does nothing if this node is the holder, or if the lease's
+  /// handover record is no longer `record`.
   Result<void> preempt(std::string_view record) {
     return detail::call(tenure_gate_preempt, get(), record);
   }
-  /// Makes this process the owner of `shared`, whose memory must stay mapped until it exits.
+  /// Makes this process the owner of `shared`, whose memory must stay mapped until the process
+  /// exits.
   Result<void> share(SharedGate shared) {
     return detail::call(tenure_gate_share, get(), shared.memory());
   }
@@ -148,9 +150,9 @@ class Gate : public GateRef {
   /// Issues a nonce for the controller to echo in its next heartbeat. That heartbeat's TTL counts
   /// from now, so a delayed heartbeat cannot extend the lease.
   Result<uint64_t> next_nonce() { return detail::get<uint64_t>(tenure_gate_next_nonce, get()); }
-  /// Reports that the host is alive.
+  /// Reports that the host is alive, for the `watchdog_timeout_ms` setting.
   void ping_watchdog() noexcept { tenure_gate_ping_watchdog(get(), nullptr); }
-  /// Reports another node's epoch. A higher epoch closes the gate.
+  /// Reports another node's epoch. The gate closes if that epoch is higher than its own.
   Result<void> observe(uint64_t epoch, std::string_view holder) {
     return detail::call(tenure_gate_observe, get(), epoch, holder);
   }

@@ -22,7 +22,8 @@ struct IssuedLease {
   bool acknowledged;
 };
 
-/// Issues leases while it holds its own lock, which its destructor releases in the background.
+/// Issues leases for a controller. A lock ensures that only one granter is active at a time. The
+/// destructor releases that lock in the background.
 class Granter {
  public:
   /// Acquires the granter's lock.
@@ -46,8 +47,8 @@ class Granter {
     bool held = false;
     return tenure_granter_term(get(), &term, &held, nullptr) == TENURE_OK && held;
   }
-  /// Assigns a lease under `epoch`, or under the next epoch if 0, and returns that epoch. Fails
-  /// with Status::TooEarly while the previous holder may still act.
+  /// Assigns a lease under `epoch`, or under the next epoch if `epoch` is 0. Returns the epoch
+  /// used. Fails with Status::TooEarly while the previous holder may still act.
   Result<uint64_t> promote(std::string_view key, std::string_view holder, uint64_t epoch = 0) {
     return detail::get<uint64_t>(tenure_granter_promote, get(), key, holder, epoch);
   }

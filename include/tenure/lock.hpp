@@ -15,7 +15,7 @@ struct LockOptions {
   LockMode mode = LockMode::Exclusive;
   milliseconds ttl{10'000};
   bool manual = false;  ///< Whether the caller renews the grant, instead of the library.
-  uint64_t owner = 0;   ///< Makes the lock re-entrant for this caller, unless 0.
+  uint64_t owner = 0;   ///< A nonzero caller ID makes the lock re-entrant for that caller.
   milliseconds lock_delay{0};
   uint32_t units = 1;           ///< Semaphore units to acquire.
   uint32_t limit = 1;           ///< Total units of the semaphore.
@@ -86,8 +86,8 @@ class Grant {
   /// that had no effect, the grant keeps its token, so that the caller or the destructor can retry.
   Result<void> release() {
     auto done = detail::call(tenure_session_release, session_, key_, token_);
-    // Forget the token even if the release only may have been applied: a second release could undo
-    // an outer acquisition of a re-entrant lock.
+    // Forget the token even if the outcome is unknown. Nested acquisitions of a re-entrant lock
+    // share one token, so a second release could undo an outer acquisition.
     if (done || done.error().status() == Status::NotHolder ||
         done.error().status() == Status::Unavailable || done.error().maybe_applied())
       token_ = 0;
@@ -114,7 +114,8 @@ struct Holder {
   uint32_t units, limit, waiters;
 };
 
-/// A node's own view of a lock's holder, which may be as stale as `age`.
+/// A lock's holder according to this node's local state. `age` is an upper bound on how stale that
+/// state is.
 struct LocalHolder {
   std::optional<Holder> holder;
   uint64_t applied;  ///< The node's applied log index.
@@ -184,8 +185,8 @@ class Session {
     for (size_t i = 0; i < count; i++) grants.emplace_back(get(), std::string(keys[i]), tokens[i]);
     return grants;
   }
-  /// Starts an acquisition. On success, `done(Result<Grant>)` runs exactly once, on the delivery
-  /// thread or in Node::dispatch(). Its exceptions are discarded.
+  /// Starts an acquisition. If this call succeeds, `done(Result<Grant>)` runs exactly once, on the
+  /// library's callback thread or in Node::dispatch(). Exceptions from `done` are discarded.
   template <class Callback>
   Result<Operation> acquire_async(std::string_view key, milliseconds timeout,
                                   const LockOptions& options, Callback done) {
@@ -230,9 +231,9 @@ class Session {
   Result<bool> force_release(std::string_view key, milliseconds delay) {
     return detail::get<bool>(tenure_session_force_release, get(), key, delay);
   }
-  /// Requests the holders to release a lock, and returns their number.
+  /// Requests that the holders release a lock, and returns the number of holders.
   /// @param key Lock key.
-  /// @param reason Reason for the holders.
+  /// @param reason Explanation that the holders receive.
   /// @param force_after Time after which the lock is released by force.
   /// @param token The grant to revoke, or 0 for all holders.
   Result<uint64_t> revoke(std::string_view key, std::string_view reason,
@@ -301,13 +302,14 @@ class Leadership {
   Grant grant_;
 };
 
-/// An election, which is the lock of the same name. The session must outlive it.
+/// A leader election. The holder of the lock with the election's name is the leader. The session
+/// must outlive this object.
 class Election {
  public:
   Election(const Session& session, std::string name, milliseconds ttl = milliseconds(10'000))
       : session_(session.get()), name_(std::move(name)), ttl_(ttl) {}
 
-  /// Waits until elected, and proclaims `value`.
+  /// Waits until this session is elected, and publishes `value` to the election's observers.
   Result<Leadership> campaign(std::string_view value, milliseconds timeout) {
     uint64_t token = 0;
     const auto done =

@@ -34,8 +34,9 @@ class LockService {
   virtual std::string node_id() const = 0;
   /// Called once.
   virtual Capabilities capabilities() const { return {}; }
-  /// Acquires the lock and returns its token, or 0 without fencing. If the lock is held, fails with
-  /// Status::Busy and, if known, the holder's token.
+  /// Acquires the lock and returns its token, or 0 if the service has no fencing tokens. If the
+  /// lock is held, fails with Status::Busy. That error should carry the holder's token if the token
+  /// is known.
   virtual Result<uint64_t> try_acquire(std::string_view key, milliseconds ttl,
                                        milliseconds timeout) = 0;
   /// Releases the lock. Fails with Status::NotHolder if `token` is not the current grant.
@@ -53,8 +54,8 @@ class LockService {
   }
 };
 
-/// Adapts a DistributedLock. It has neither fencing tokens nor renewals, as the node's status
-/// reports.
+/// Adapts a DistributedLock to the LockService interface. The resulting service has neither fencing
+/// tokens nor renewals, and the node's status reports these limits.
 class DistributedLockService final : public LockService {
  public:
   explicit DistributedLockService(std::shared_ptr<DistributedLock> lock) : lock_(std::move(lock)) {}
@@ -116,7 +117,8 @@ struct ServiceCalls {
   }
 };
 
-// Calls `install` with the service's C callbacks. On success the library keeps a reference to it.
+// Calls `install` with the service's C callbacks. If `install` succeeds, the library keeps a
+// reference to the service.
 template <class F>
 auto with_service(std::shared_ptr<LockService> service, F install) {
   const Capabilities caps = service->capabilities();
@@ -144,8 +146,8 @@ auto with_service(std::shared_ptr<LockService> service, F install) {
 
 }  // namespace detail
 
-/// Opens a node on a lock service. The node keeps the service alive until it is closed and the last
-/// callback has returned.
+/// Opens a node on a lock service. The node keeps the service alive until the node is closed and
+/// the last callback has returned.
 inline Result<Node> open_with_service(std::shared_ptr<LockService> service,
                                       const Settings& settings = {}, std::string_view config = {}) {
   if (!service) return Error(Status::InvalidArgument, "cannot open the node: the service is null");

@@ -61,7 +61,8 @@ auto with_node_opts(const Settings& settings, std::string_view config, F open) {
   return open(&opts);
 }
 
-// A host function that stays alive during its own calls, even if one of them destroys its owner.
+// Wraps a host callback and keeps it alive while it runs, even if the callback destroys the
+// Subscription that owns it.
 template <class F>
 struct Listener : std::enable_shared_from_this<Listener<F>> {
   explicit Listener(F f) : function(std::move(f)) {}
@@ -83,10 +84,12 @@ void deliver_event(void* user, const tenure_event* e) noexcept {
 
 }  // namespace detail
 
-/// Keeps a callback registered. After the destructor returns, the callback does not start again.
-/// Destroy it before its node. A callback may destroy its own subscription. There is one exception
-/// to the first rule: if the subscription cannot be cancelled, for example because its node was
-/// freed, the callback may still run and is never destroyed.
+/// Keeps a callback registered. Destroy the subscription before its node. A callback may destroy
+/// its own subscription.
+///
+/// The destructor cancels the subscription, and the callback does not start again afterwards. If
+/// the cancellation fails, for example because the node was freed, the callback may still run and
+/// is never destroyed.
 class Subscription {
  public:
   Subscription(Subscription&&) noexcept = default;
@@ -135,7 +138,7 @@ class Subscription {
   std::shared_ptr<void> listener_;
 };
 
-/// A node. Its destructor closes it, waiting for at most a second.
+/// An instance of Tenure. The destructor closes the node, and waits at most a second for that.
 class Node {
  public:
   /// Opens a node, as in `Node::open({{"node_id", "a"}, {"data_dir", "/var/lib/a"}})`.
@@ -167,7 +170,8 @@ class Node {
   Result<Session> open_session(std::string_view name, milliseconds ttl) const {
     return detail::get<Session, tenure_session>(tenure_session_open, get(), name, ttl);
   }
-  /// Opens a session that replaces the one with this secret. See tenure_node_take_over().
+  /// Opens a session that replaces the session whose secret is `secret`. With `keep`, the new
+  /// session inherits the old session's locks. See tenure_node_take_over().
   Result<Session> take_over(std::string_view name, milliseconds ttl, std::string_view secret,
                             bool keep) {
     return detail::get<Session, tenure_session>(
@@ -218,7 +222,8 @@ class Node {
     return detail::get_text(tenure_node_job_ticks, get(), prefix, limit);
   }
 
-  /// Calls `f(const Event&)` for each lock, gate, routing and poisoning event.
+  /// Calls `f(const Event&)` for each lock, gate and routing event, and when the node is poisoned
+  /// (made unusable by an internal failure).
   template <class F>
   Result<Subscription> subscribe(F f) {
     return Subscription::open(std::move(f), tenure_node_unsubscribe, tenure_node_subscribe, get(),
@@ -236,7 +241,8 @@ class Node {
     return Subscription::open(std::move(f), tenure_node_unwatch, tenure_node_watch, get(), prefix,
                               uint32_t{TENURE_WATCH_PREFIX}, &detail::deliver_event<F>);
   }
-  /// Returns a descriptor that is readable while callbacks are pending, with `delivery = fd`.
+  /// Returns a file descriptor that is readable while callbacks are pending. Requires the setting
+  /// `delivery = fd`.
   Result<int> event_fd() const { return detail::get<int>(tenure_node_event_fd, get()); }
   /// Runs up to `max` pending callbacks, and returns their number.
   Result<size_t> dispatch(size_t max) {

@@ -15,8 +15,9 @@
 
 namespace tenure {
 
-/// One try of one task. Copies refer to the same try. Only a deferred handler may keep it after
-/// returning. See #tenure_task_info for the accessors.
+/// One try of one task. Copies refer to the same try. A handler may keep the Task after returning
+/// only if it was registered with Orchestrator::task_deferred(). See #tenure_task_info for the
+/// accessors.
 class Task {
  public:
   explicit Task(tenure_task task) noexcept : task_(task) {}
@@ -40,7 +41,8 @@ class Task {
   std::string_view idempotency_key() const noexcept { return detail::view(info().idempotency_key); }
   std::string_view params() const noexcept { return detail::view(info().params); }
 
-  /// Returns why the handler must stop, waiting up to `wait` for a reason.
+  /// Returns why the handler must stop, or StopReason::None if it may continue. Waits up to `wait`
+  /// for a stop request.
   StopReason stop_reason(milliseconds wait = milliseconds(0)) const noexcept {
     int32_t reason = TENURE_STOP_REASON_LOST;
     tenure_task_stop_reason(task_, detail::ms(wait), &reason, nullptr);
@@ -69,7 +71,7 @@ class Task {
     tenure_task_pace(task_, byte_count, &reason, nullptr);
     return reason == TENURE_STOP_REASON_NONE;
   }
-  /// Finishes a deferred task and frees it.
+  /// Finishes and frees a task whose handler was registered with Orchestrator::task_deferred().
   void finish(const Result<void>& result = {}) const noexcept {
     const std::string_view message = result ? std::string_view() : result.error().message();
     const int32_t status = result ? TENURE_OK : TENURE_ERR_SERVICE_FAILED;
@@ -82,10 +84,10 @@ class Task {
   tenure_task task_;
 };
 
-/// Runs a task. An error or an exception fails it. See #tenure_task_fn.
+/// Runs a task. The task fails if the handler returns an error or throws. See #tenure_task_fn.
 using TaskHandler = std::function<Result<void>(const Task&)>;
 
-/// Decides whether a run may start on this node. An error postpones it. See
+/// Decides whether a run may start on this node. Return an error to postpone the run. See
 /// #tenure_precondition_fn.
 using Precondition =
     std::function<Result<void>(std::string_view schedule, std::string_view target)>;
@@ -141,7 +143,8 @@ class Orchestrator {
                           &detail::destroy<Precondition>);
     });
   }
-  /// Sets the callback for schedules with RunScope::EachTarget. An empty function removes it.
+  /// Sets the callback that lists the targets of schedules with RunScope::EachTarget. An empty
+  /// function removes the callback.
   Result<void> set_topology(Topology topology) {
     if (!topology)
       return detail::call(tenure_orchestrator_set_topology, get(), nullptr, nullptr, nullptr);
@@ -177,7 +180,8 @@ class Orchestrator {
   Result<void> unpause(std::string_view id) {
     return detail::call(tenure_orchestrator_unpause, get(), id);
   }
-  /// Restarts a schedule after a clock that ran ahead was corrected.
+  /// Restarts a schedule. Call it after correcting a clock that ran ahead. Otherwise the schedule
+  /// stays idle until the time that the wrong clock showed.
   Result<void> reset(std::string_view id) {
     return detail::call(tenure_orchestrator_reset, get(), id);
   }
@@ -194,7 +198,7 @@ class Orchestrator {
     opts.tick_ms = options.tick_ms;
     return detail::get<uint64_t>(tenure_orchestrator_run_now, get(), id, &opts);
   }
-  /// Requests a run for each tick in an inclusive range of Unix ms, and returns their number.
+  /// Requests a run for each tick in an inclusive range of Unix ms, and returns the number of runs.
   Result<uint64_t> backfill(std::string_view id, int64_t first_ms, int64_t last_ms,
                             std::string_view target = {}) {
     return detail::get<uint64_t>(

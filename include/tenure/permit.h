@@ -4,8 +4,8 @@
  *
  * Guarantee. If the host acknowledges a write only after tenure_gate_finish() returns
  * #TENURE_VERDICT_HELD, every acknowledged write completed while the lease was provably valid. A
- * write that arrives later carries the old epoch, and is rejected wherever the new epoch is known;
- * see tenure_gate_check_epoch().
+ * write that arrives after the lease has expired carries the old epoch, and is rejected wherever
+ * the new epoch is known; see tenure_gate_check_epoch().
  *
  * @code
  *   tenure_gate_permit permit;
@@ -45,9 +45,14 @@
 extern "C" {
 #endif
 
-/* Memory layout shared with the library. Hosts must not use it directly. */
+/* Memory layout shared with the library. Hosts must not use it directly.
 
-/* Increment it after any change to the layout here or in tenure/route.h. */
+   The fast path is the inline code in this header, and the slow path is the library code that it
+   falls back to. A cell is followed by one slot of permit counters per thread. The cell's `mode`
+   selects the clock that the fast path reads (CLOCK_BOOTTIME or the CPU's TSC), or marks a special
+   state such as disabled or wiped (zeroed by a fork). */
+
+/* Increment this version after any change to the layout here or in tenure/route.h. */
 #define TENURE_GATE_LAYOUT 2
 #define TENURE_GATE_SLOTS 1024u
 #define TENURE_GATE_SLOTS_OFFSET 4096u
@@ -62,10 +67,11 @@ extern "C" {
 /* CLOCK_BOOTTIME on Linux. On macOS the library's clock function ignores this argument. */
 #define TENURE_GATE_CLOCK_BOOTTIME 7
 
-/* Deadlines on one clock. New writes are admitted until `soft`. The inline code confirms a
-   finished write until `hard`; from then until `last`, only the slow path can confirm it. A
-   deadline counts as in the future if `deadline - now`, in unsigned arithmetic, is below `limit`.
-   That one comparison also fails if the clock has jumped back by more than `limit`. */
+/* Deadlines on one clock. New writes are admitted until `soft`. A finished write may be
+   acknowledged until `last`. The fast path gives that verdict only until the earlier deadline
+   `hard`, and leaves later writes to the slow path. A deadline counts as in the future if
+   `deadline - now`, in unsigned arithmetic, is below `limit`. That one comparison also fails if the
+   clock has jumped back by more than `limit`. */
 typedef struct tenure_gate_window {
   uint64_t soft;
   uint64_t hard;
@@ -93,7 +99,8 @@ typedef struct tenure_gate_cell {
   uint32_t shared_slots;
 } tenure_gate_cell;
 
-/* One thread's permit counters during one grace period. */
+/* One thread's permit counters during one grace period: the time between two flips of the cell's
+   `phase`. */
 typedef struct tenure_gate_counters {
   uint64_t entered;
   uint64_t left;
@@ -103,7 +110,8 @@ typedef struct tenure_gate_counters {
 } tenure_gate_counters;
 
 /* One thread's counters at one gate. The cell's `phase` is the offset of the counters for new
-   permits: 0 or TENURE_GATE_PHASE. The library flips it to wait for older permits. */
+   permits: 0 or TENURE_GATE_PHASE. To wait only for older permits, the library flips `phase` and
+   then waits until the permits in the previous counters are released. */
 typedef struct tenure_gate_slot {
   tenure_gate_counters phases[2];
 } tenure_gate_slot;
@@ -175,7 +183,8 @@ const char *tenure_reason_name(int32_t reason);
 #define TENURE_GATE_UNLIKELY(x) __builtin_expect(!!(x), 0)
 /* References a versioned symbol from a function that has no slow path. The call has no effect. */
 #define TENURE_GATE_REQUIRE_LAYOUT() ((void)tenure_gate_check_slow_v2(NULL, NULL))
-/* The result of a failed clock read: after every deadline, including a closed gate's (2^63). */
+/* The result of a failed clock read. It is later than every deadline, including that of a closed
+   gate (2^63), so every deadline check fails. */
 #define TENURE_GATE_FAILED_READ ((uint64_t)3 << 62)
 #if defined(__x86_64__)
 #define TENURE_GATE_HAS_TSC 1
@@ -218,8 +227,8 @@ TENURE_GATE_INLINE tenure_gate_counters *tenure_gate_counters_at(const tenure_ga
   return (tenure_gate_counters *)((uintptr_t)cell + offset);
 }
 
-/* Address of the clock function for shared gates, whose memory cannot hold one; 0 before the first
-   lookup. */
+/* Address of the clock function for shared gates; 0 before the first lookup. The shared memory
+   cannot hold the address, because it differs between processes. */
 static uint64_t tenure_gate_local_clock __attribute__((unused));
 
 /* Reads the clock of `mode`. */
@@ -247,7 +256,7 @@ TENURE_GATE_INLINE const tenure_gate_window *tenure_gate_window_of(const tenure_
   return mode == TENURE_CELL_MODE_TSC ? &cell->tsc : &cell->boottime;
 }
 
-/* Admits a write for which no drain waits. */
+/* Admits a write without counting it, so a drain does not wait for that write. */
 TENURE_GATE_INLINE int tenure_gate_enter_uncounted(const tenure_gate_cell *cell,
                                                    tenure_gate_permit *permit, uint32_t mode) {
   permit->cell = cell;
@@ -257,8 +266,8 @@ TENURE_GATE_INLINE int tenure_gate_enter_uncounted(const tenure_gate_cell *cell,
   return TENURE_REASON_NONE;
 }
 
-/* Returns whether a permit passes without any check. The library is never called for such a
-   permit, because the cell of a null tenure::GateRef is not the library's. */
+/* Returns whether a permit passes without any check. Such a permit must never reach the library: it
+   may come from a null tenure::GateRef, whose cell the library did not create. */
 TENURE_GATE_INLINE int tenure_gate_is_unchecked(const tenure_gate_permit *permit) {
   return permit->mode == TENURE_CELL_MODE_EMPTY ||
          (permit->mode == TENURE_CELL_MODE_DISABLED &&
@@ -279,8 +288,9 @@ TENURE_GATE_INLINE int tenure_gate_enter_as(const tenure_gate_cell *cell,
   permit->cell = cell;
   permit->slot = offset;
   permit->mode = mode;
-  /* Count the write before reading the deadline. A drain's process-wide barrier keeps the CPU
-     from reordering the two. */
+  /* Count the write before reading the deadline. A drain then either sees the count, or this thread
+     sees that the gate is closed. A compiler fence is enough here, because the drain issues a
+     process-wide memory barrier with membarrier(2). */
   __atomic_store_n(&counters->entered, __atomic_load_n(&counters->entered, __ATOMIC_RELAXED) + 1,
                    __ATOMIC_RELAXED);
   __atomic_signal_fence(__ATOMIC_SEQ_CST);
@@ -349,7 +359,7 @@ TENURE_GATE_INLINE int tenure_gate_enter_batch(const tenure_gate_cell *cell, uin
   return tenure_gate_enter_uncounted(cell, permit, TENURE_CELL_MODE_EMPTY);
 }
 
-/* Returns whether the write could be acknowledged now, with margin to spare. */
+/* Returns whether the write could be acknowledged now, judged by the early deadline `hard`. */
 TENURE_GATE_INLINE int tenure_gate_still_held(const tenure_gate_permit *permit, uint32_t mode) {
   const tenure_gate_cell *const cell = permit->cell;
   const tenure_gate_window *const window = tenure_gate_window_of(cell, mode);
@@ -358,8 +368,8 @@ TENURE_GATE_INLINE int tenure_gate_still_held(const tenure_gate_permit *permit, 
      matches the permit, the deadline belongs to that epoch. */
   __atomic_signal_fence(__ATOMIC_SEQ_CST);
   hard = __atomic_load_n(&window->hard, __ATOMIC_ACQUIRE);
-  /* A wiped cell in a forked child has epoch 0, which fails this test before the null clock
-     pointer is called. */
+  /* In a forked child the cell is zeroed, so its clock pointer is null. Its epoch is 0 too, so this
+     test returns before that pointer is called. */
   if (TENURE_GATE_UNLIKELY(__atomic_load_n(&cell->epoch, __ATOMIC_ACQUIRE) != permit->epoch))
     return 0;
   return hard - tenure_gate_now(cell, mode) < __atomic_load_n(&window->limit, __ATOMIC_RELAXED);
@@ -371,13 +381,14 @@ TENURE_GATE_INLINE int tenure_gate_finish_as(tenure_gate_permit *permit, uint32_
   const uint32_t slot = permit->slot & ~TENURE_GATE_PHASE;
   tenure_gate_counters *counters;
   if (TENURE_GATE_UNLIKELY(slot != tenure_gate_tls_slot)) {
-    /* Either another thread took the permit, or another translation unit did and this one has
-       not looked up the slot yet. */
+    /* Either another thread took the permit, or this thread took it in another translation unit. In
+       the second case, this translation unit has not looked up the slot yet. */
     if (tenure_gate_tls_slot != 0 || slot != tenure_gate_find_slot()) return 0;
   }
   if (TENURE_GATE_UNLIKELY(!tenure_gate_still_held(permit, mode))) return 0;
   counters = tenure_gate_counters_at(permit->cell, permit->slot);
-  /* Decide the verdict before releasing the permit, so that no verdict follows a drain. */
+  /* Release the permit only after the verdict is decided. A drain waits for the release, so no
+     verdict is decided after the drain has completed. */
   __atomic_store_n(&counters->left, __atomic_load_n(&counters->left, __ATOMIC_RELAXED) + 1,
                    __ATOMIC_RELEASE);
   permit->mode = TENURE_CELL_MODE_WIPED;
@@ -421,8 +432,8 @@ TENURE_GATE_INLINE int tenure_gate_finish(tenure_gate_permit *permit) {
 
 /**
  * Returns the verdict that the write would get now, without releasing the permit. Call it only
- * before the first irrevocable step: stopping later would leave a partial transaction, whereas
- * continuing leaves a complete one with an uncertain verdict.
+ * before the first irrevocable step. After that step, always complete the write: stopping would
+ * leave a partial transaction, whereas continuing at worst gives an uncertain verdict.
  *
  * @param permit The permit.
  * @return A #tenure_verdict.
@@ -498,7 +509,8 @@ TENURE_GATE_INLINE int tenure_gate_check(const tenure_gate_cell *cell, uint64_t 
  * @param slot This process's slot, from 0. Any number of its threads may use the slot.
  * @param permit Receives the permit if the write is admitted.
  * @return #TENURE_REASON_NONE, or the #tenure_reason for the rejection; #TENURE_REASON_CLOSED if
- *   the slot does not exist, or the owner has closed its gate and no other has taken over.
+ *   the slot does not exist, or if the owner process has shut down its gate and no other process
+ *   has become the owner.
  */
 TENURE_GATE_INLINE int tenure_shared_gate_enter(void *memory, uint32_t slot,
                                                 tenure_gate_permit *permit) {
@@ -512,8 +524,9 @@ TENURE_GATE_INLINE int tenure_shared_gate_enter(void *memory, uint32_t slot,
                    __atomic_load_n(&cell->phase, __ATOMIC_RELAXED);
     permit->mode = TENURE_CELL_MODE_SHARED;
     entered = &tenure_gate_counters_at(cell, permit->slot)->entered;
-    /* Count the write before reading the deadline. The owner's membarrier(2) does not reach this
-       process, so this needs a full fence. On x86-64 the locked addition is one. */
+    /* Count the write before reading the deadline. The owner process drains with membarrier(2),
+       which does not reach this process, so a full memory barrier is needed here. On x86-64 the
+       locked addition is already such a barrier. */
     __atomic_fetch_add(entered, 1, __ATOMIC_SEQ_CST);
 #if !defined(__x86_64__)
     __atomic_thread_fence(__ATOMIC_SEQ_CST);
@@ -542,8 +555,8 @@ TENURE_GATE_INLINE int tenure_shared_gate_check(const void *memory, uint64_t *ou
 }
 
 /**
- * Fences a received record, for example on a replica. Call it atomically with the write that it
- * guards.
+ * Checks whether the epoch of a received record is stale, for example on a replica. The check and
+ * the write of that record must be one atomic step.
  *
  * @param cell Cell from tenure_gate_cell_of().
  * @param epoch Epoch of the record.

@@ -24,8 +24,8 @@ inline const char* to_string(DenialReason reason) noexcept {
   return tenure_reason_name(static_cast<int32_t>(reason));
 }
 
-/// Permission for one write. A drain waits until it is finished or destroyed. It belongs to one
-/// thread at a time.
+/// Permission for one write. A drain waits until the permit is finished or destroyed. A permit
+/// belongs to one thread at a time.
 ///
 ///     tenure::Permit permit = gate.enter();
 ///     if (!permit) return reject(permit.reason_name());
@@ -49,9 +49,9 @@ class Permit {
   DenialReason reason() const noexcept { return static_cast<DenialReason>(reason_); }
   const char* reason_name() const noexcept { return to_string(reason()); }
   /// Returns the epoch to store with the write, or 0 if it was admitted without a lease. Store such
-  /// a write without an epoch, because replicas would reject an old one.
+  /// a write without an epoch, because replicas would reject a write that carries an old epoch.
   uint64_t epoch() const noexcept { return raw_.epoch; }
-  /// Returns whether an irrevocable step may proceed; call it before each one. Once true, the
+  /// Returns whether an irrevocable step may proceed; call it before each such step. Once true, the
   /// result stays true, because stopping would leave a partial transaction. A false result releases
   /// the permit.
   bool precommit() noexcept {
@@ -59,7 +59,8 @@ class Permit {
     committed_ = tenure_gate_precommit(&raw_) == TENURE_VERDICT_HELD;
     if (!committed_) {
       reason_ = tenure_gate_check(raw_.cell, nullptr);
-      // The gate has reopened under another epoch.
+      // If the gate is open now, it has reopened under another epoch, so this permit's lease has
+      // expired.
       if (reason_ == TENURE_REASON_NONE) reason_ = TENURE_REASON_EXPIRED;
       tenure_gate_leave(&raw_);
     }
@@ -80,7 +81,7 @@ class Permit {
   friend class Shards;
   friend class SharedGate;
   friend struct detail::WriteFinisher;
-  // A rejected permit, for scopes that share another one.
+  // Creates a rejected permit, as a placeholder in a scope that shares another scope's permit.
   Permit() noexcept : raw_{}, reason_(TENURE_REASON_CLOSED) {}
   explicit Permit(const tenure_gate_cell* cell) noexcept : reason_(tenure_gate_enter(cell, &raw_)) {
     if (!*this) raw_.epoch = 0;
@@ -134,7 +135,8 @@ class GateRef {
   bool check(uint64_t* epoch = nullptr) const noexcept {
     return tenure_gate_check(cell_, epoch) == TENURE_REASON_NONE;
   }
-  /// Fences a received record. Returns 0 if its epoch is current, or else the highest epoch seen.
+  /// Checks the epoch of a received record. Returns 0 if that epoch is current. Otherwise returns
+  /// the highest epoch seen, and the caller must reject the record.
   uint64_t check_epoch(uint64_t epoch) const noexcept {
     return tenure_gate_check_epoch(cell_, epoch);
   }
@@ -161,28 +163,31 @@ class GateRef {
 ///       return scope.finish() == tenure::Verdict::Held ? status : unknown_outcome();
 ///     }
 ///
-/// A thread's outermost scope takes the permit, and nested scopes share it or its rejection,
-/// so the storage layer can open a scope for every write. That also covers background work and
-/// commands that are not known to write.
+/// A thread's outermost scope takes the permit, and nested scopes share that permit. If the
+/// outermost scope was rejected, so are the nested scopes. The storage layer can therefore open a
+/// scope for every write. Its scope also protects writes that have no enclosing scope, such as
+/// those of background work.
 ///
-/// A scope that names no class inherits the class of the enclosing scope. A scope that names one
-/// never shares a Replication or Bootstrap permit: it takes its own, and gets its own verdict.
+/// A scope that names no WriteClass inherits the class of the enclosing scope. A scope that names a
+/// class never shares a Replication or Bootstrap permit, because those classes do not require the
+/// lease. It takes its own permit, and gets its own verdict.
 ///
 /// With shards, the outermost scope names every shard that the command may write. Neither a
 /// switchover nor a cutover can then interrupt the command. A nested scope for any other shard is
-/// rejected if that shard is fenced. If the shards are not known in advance, use
-/// Shards::scope_all().
+/// rejected if a cutover has already paused writes to that shard. If the shards are not known in
+/// advance, use Shards::scope_all().
 ///
 /// In a replica group, finish the outermost scope with Replica::finish_at() or Shards::finish_at(),
 /// which wait for replicas.
 ///
-/// A scope lives on one thread's stack. Do not keep one while waiting for a client, or in fibers or
-/// coroutines that can change threads; pass a Permit instead.
+/// A scope lives on one thread's stack. Do not keep a scope while waiting for a client, or in
+/// fibers or coroutines that can change threads; pass a Permit instead.
 class Scope {
  public:
   /// Shares the enclosing scope's permit, or else requests one for a client write.
   explicit Scope(GateRef gate) noexcept : Scope(gate, WriteClass::Client, find(gate.cell())) {}
-  /// Shares the enclosing scope's permit only if its class requires the lease.
+  /// Shares the enclosing scope's permit if that permit's class requires the lease. Otherwise
+  /// requests a permit of `write_class`.
   explicit Scope(GateRef gate, WriteClass write_class) noexcept
       : Scope(gate, write_class, find_leased(gate.cell())) {}
   /// Shares the permit of an enclosing scope of the shard's group, or else requests one for a
@@ -201,7 +206,8 @@ class Scope {
   Scope(const Scope&) = delete;
   Scope& operator=(const Scope&) = delete;
   static void* operator new(size_t) = delete;
-  /// Releases the permit of an unfinished scope that owns one. Its writes must not be acknowledged.
+  /// Releases the permit if this scope owns it and is unfinished. The scope's writes must then not
+  /// be acknowledged.
   ~Scope() { unlink(); }
 
   /// Returns whether writes are admitted.
@@ -225,7 +231,8 @@ class Scope {
  private:
   friend class Shards;
   friend struct detail::WriteFinisher;
-  // The shards that a routed scope has named. `shards` is read only if `count` is above 1.
+  // The shards that were passed to the constructor, if it took a RouteRef. `shards` is read only if
+  // `count` is above 1.
   struct Routed {
     const tenure_routes* routes;
     const uint32_t* shards;
@@ -242,8 +249,9 @@ class Scope {
     routed_.routes = nullptr;
     if (outer == nullptr) link();
   }
-  // Shares the permit of `outer` if there is one. Otherwise it owns `own`, which covers all shards
-  // of the group whose gate is `cell`, or nothing if `cell` is null.
+  // Shares the permit of `outer` if `outer` is not null. Otherwise the scope owns the permit `own`,
+  // which covers all shards of the group whose gate is `cell`. If `cell` is null, `own` covers
+  // nothing.
   Scope(Permit own, const tenure_gate_cell* cell, Scope* outer) noexcept
       : outer_(outer),
         cell_(cell),
@@ -256,7 +264,8 @@ class Scope {
   // Defined in tenure/route.hpp.
   inline Scope(const tenure_routes* routes, uint32_t first, const uint32_t* shards,
                size_t count) noexcept;
-  // Returns the owner of the innermost scope that has named the shard or was rejected.
+  // Finds the innermost scope that has named the shard or was rejected. Returns the scope that owns
+  // that scope's permit.
   static inline Scope* find_routed_by_name(const tenure_routes* routes, uint32_t shard) noexcept;
   // Returns the scope whose permit or rejection covers the shard.
   static inline Scope* find_routed(const tenure_routes* routes, uint32_t shard) noexcept;

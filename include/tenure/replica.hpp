@@ -62,17 +62,18 @@ struct Location {
 };
 
 /// A database that replicates its own log. #tenure_replica_host describes each callback, its thread
-/// rules and its statuses. Return `Error(Status::Again)` for "not yet". An exception counts as a
-/// failure.
+/// rules and its statuses. Return `Error(Status::Again)` if the operation is not complete yet; the
+/// library then repeats the call. If a callback throws, the call counts as failed.
 ///
-/// The library keeps the host alive until its Replica or Shards is destroyed, so the host must not
-/// own that object.
+/// The library keeps the host alive until its Replica or Shards is destroyed. The host must
+/// therefore not own that object, or neither would ever be destroyed.
 class ReplicaHost {
  public:
   virtual ~ReplicaHost() = default;
   /// Returns the end of the local log.
   virtual Result<Position> position(std::string_view group) = 0;
-  /// Starts replicating from `primary`. Without one, stops accepting and serving records.
+  /// Starts replicating from `primary`. If `primary` is empty, stops receiving and sending log
+  /// records.
   virtual Result<void> follow(std::string_view group, const std::optional<Upstream>& primary,
                               uint64_t epoch) = 0;
   /// Applies everything received, writes a record in `epoch` and starts serving replicas.
@@ -140,7 +141,8 @@ struct ReplicaHostCalls {
     return run_callback(err, [&] { return of(u).promote(view(group), epoch); });
   }
 
-  // Calls `open` with the completed table. The library shares the host if that succeeds.
+  // Fills in the callback table and passes it to `open`. If `open` succeeds, the library keeps a
+  // reference to the host.
   template <class Table, class Open>
   static Result<void> install(std::shared_ptr<Host> host, Table table, Open open) {
     auto user = std::make_unique<std::shared_ptr<Host>>(std::move(host));
@@ -155,7 +157,8 @@ struct ReplicaHostCalls {
   }
 };
 
-// Calls `start` with a C callback and its argument. `done` runs exactly once, even if that fails.
+// Calls `start` with a C callback and its argument. `done` runs exactly once, even if `start`
+// fails.
 template <class F, class Start>
 void with_write_callback(F done, Start start) {
   const tenure_write_fn deliver = [](void* user, int32_t verdict) {
@@ -173,7 +176,8 @@ inline Verdict verdict_of(int32_t status) noexcept {
 
 // Passes a Permit or a Scope to the C functions that consume a permit.
 struct WriteFinisher {
-  // Returns null if there is nothing to wait for, so that finish() gives the verdict.
+  // Returns the C permit, or null if the write need not wait for replicas. After null, the caller
+  // gets the verdict from finish().
   static tenure_gate_permit* take(Permit& permit) noexcept {
     if (!permit || permit.epoch() == 0) return nullptr;
     permit.reason_ = TENURE_REASON_CLOSED;
@@ -209,7 +213,7 @@ struct WriteFinisher {
 /// This node's replica of one group. Destroy it before its node.
 ///
 /// No callback runs before start(). The destructor calls close(), waits for running callbacks and
-/// releases the host, so no callback runs after it returns. See tenure_replica_free().
+/// releases the host. No callback runs after the destructor returns. See tenure_replica_free().
 class Replica {
  public:
   /// @param node The node.
@@ -270,8 +274,8 @@ class Replica {
                                   milliseconds timeout) const noexcept {
     return detail::WriteFinisher::wait(tenure_replica_finish_at, get(), write, offset, timeout);
   }
-  /// Like finish_at(), but returns at once. Calls `done(Verdict)` exactly once, possibly before it
-  /// returns. See #tenure_write_fn.
+  /// Like finish_at(), but returns at once. Calls `done(Verdict)` exactly once, possibly before
+  /// this function returns. See #tenure_write_fn.
   template <class Write, class F>
   void finish_at_async(Write&& write, uint64_t offset, milliseconds timeout, F done) const {
     detail::WriteFinisher::notify(tenure_replica_finish_at_async, get(), write, offset, timeout,
@@ -284,11 +288,12 @@ class Replica {
   }
   /// Reports the group's status as JSON, with each replica's position and lag.
   Result<std::string> status() const { return detail::get_text(tenure_replica_status, get()); }
-  /// Switches over to `to`, or to any in-sync replica if it is empty. Returns the new primary.
+  /// Switches over to `to`, or to any in-sync replica if `to` is empty. Returns the new primary.
   Result<std::string> resign(std::string_view to, milliseconds timeout) {
     return detail::get_text(tenure_replica_resign, get(), to, timeout);
   }
-  /// Leaves gracefully. A primary switches over first, so keep serving replicas until this returns.
+  /// Shuts this replica down gracefully. A primary switches over first, so keep serving replicas
+  /// until this returns.
   Result<void> close(milliseconds timeout = default_close_timeout) {
     return detail::call(tenure_replica_close, get(), timeout);
   }

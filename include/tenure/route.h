@@ -31,7 +31,11 @@
 extern "C" {
 #endif
 
-/* Memory layout shared with the library. Hosts must not use it directly. */
+/* Memory layout shared with the library. Hosts must not use it directly.
+
+   Each shard has one 64-bit routing entry, or word. Bits 0 to 29 hold the index of its gate, bits
+   30 and 31 its state, and the upper 32 bits a version. The states are 0 (unknown), 1 (away: served
+   elsewhere), 2 (open) and 3 (frozen: writes are paused for a cutover). */
 
 #define TENURE_ROUTE_GATE_BITS 30u
 #define TENURE_ROUTE_GATE_MASK ((1u << TENURE_ROUTE_GATE_BITS) - 1u)
@@ -86,7 +90,7 @@ TENURE_GATE_INLINE const tenure_gate_cell *tenure_route_gate(const tenure_routes
   return __atomic_load_n(&routes->gates[(uint32_t)word & TENURE_ROUTE_GATE_MASK], __ATOMIC_ACQUIRE);
 }
 
-/* tenure_route_enter() for a permit of the group's gate. */
+/* Like tenure_route_enter(), but fills in a plain tenure_gate_permit. */
 TENURE_GATE_INLINE int tenure_route_enter_gate(const tenure_routes *routes, uint32_t shard,
                                                tenure_gate_permit *permit) {
   int reason = TENURE_REASON_UNKNOWN_SHARD;
@@ -95,7 +99,8 @@ TENURE_GATE_INLINE int tenure_route_enter_gate(const tenure_routes *routes, uint
     if (TENURE_GATE_UNLIKELY(word == 0)) return reason;
     reason = tenure_gate_enter(tenure_route_gate(routes, word), permit);
     if (TENURE_GATE_UNLIKELY(reason != TENURE_REASON_NONE)) return reason;
-    /* Count the write before rereading the entry. */
+    /* Count the write before rereading the entry. A cutover then either sees the count and waits
+       for this write, or this thread sees the changed entry and retries. */
     __atomic_signal_fence(__ATOMIC_SEQ_CST);
     if (TENURE_GATE_LIKELY(__atomic_load_n(&routes->words[shard], __ATOMIC_ACQUIRE) == word))
       return TENURE_REASON_NONE;
@@ -119,7 +124,8 @@ TENURE_GATE_INLINE int tenure_route_enter(const tenure_routes *routes, uint32_t 
 }
 
 /**
- * Extends a permit to another shard of the same group. The permit stays valid either way.
+ * Extends a permit to another shard of the same group. The permit stays valid even if the new shard
+ * is rejected.
  *
  * @param permit The permit.
  * @param shard Shard number.

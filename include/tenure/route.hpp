@@ -13,8 +13,8 @@
 
 namespace tenure {
 
-/// Permission for one write to shards of one group. A cutover waits until it is finished or
-/// destroyed. Finish it with Shards::finish_at(): finish() does not wait for replicas.
+/// Permission for one write to shards of one group. A cutover waits until the permit is finished or
+/// destroyed. Finish the permit with Shards::finish_at(): finish() does not wait for replicas.
 class RoutePermit : public Permit {
  public:
   /// Extends the permit to another shard of the same group. Returns DenialReason::None on success.
@@ -39,7 +39,7 @@ inline constexpr tenure_routes null_routes{};
 }  // namespace detail
 
 /// A copyable reference to a node's routing table, from Shards::routes(). It never dangles: after
-/// the shards have been closed, it rejects all writes. So does a null reference.
+/// the shards have been closed, it rejects all writes. A null reference also rejects all writes.
 class RouteRef {
  public:
   /// @param table A table from tenure_shards_routes(), or null.
@@ -109,8 +109,9 @@ inline Scope* Scope::find_routed_by_name(const tenure_routes* routes, uint32_t s
 }
 
 inline Scope* Scope::find_routed(const tenure_routes* routes, uint32_t shard) noexcept {
-  // A shard that was named stays writable after it has been fenced, because the cutover waits for
-  // the permit. Any other shard must be open now: its cutover may not be waiting for this permit.
+  // A shard that an enclosing scope has named stays writable even after a cutover has paused new
+  // writes to it, because that cutover waits for the scope's permit. Any other shard must be open
+  // now, because its cutover might not wait for this permit.
   if (Scope* const named = find_routed_by_name(routes, shard)) return named;
   int reason = TENURE_REASON_NONE;
   const uint64_t word = tenure_route_word(routes, shard, &reason);

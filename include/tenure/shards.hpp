@@ -114,8 +114,9 @@ struct ReadDecision {
   LogPosition position;  ///< With ReadAction::Wait, the position to apply first.
 };
 
-/// Permission to write one batch of copied data, from Shards::enter_copy(). Until it is finished or
-/// destroyed, no other batch for the same shards is admitted, and they are not deleted.
+/// Permission to write one batch of copied data, from Shards::enter_copy(). Until the permit is
+/// finished or destroyed, no other batch for the same shards is admitted, and those shards are not
+/// deleted.
 class CopyPermit {
  public:
   /// Returns the target group's epoch, to store with the data.
@@ -229,7 +230,7 @@ inline RouteGroup route_group_from_c(const tenure_route_group& g) {
 /// A node's shards. Destroy them before their node.
 ///
 /// No callback runs before start(). The destructor calls close(), waits for running callbacks and
-/// releases the host, so no callback runs after it returns. See tenure_shards_free().
+/// releases the host. No callback runs after the destructor returns. See tenure_shards_free().
 class Shards {
  public:
   /// @param node The node.
@@ -275,7 +276,8 @@ class Shards {
     tenure_shards_enter_all(get(), detail::bytes(group), &permit.raw_, &permit.reason_, nullptr);
     return permit;
   }
-  /// Like enter_all(), for a scope that nested scopes of any of the group's shards share.
+  /// Like enter_all(), but returns a Scope. A nested scope for any shard of the group shares that
+  /// scope's permit.
   Scope scope_all(std::string_view group) const noexcept {
     const auto found = gate(group);
     const tenure_gate_cell* const cell = found ? found->cell() : nullptr;
@@ -283,12 +285,14 @@ class Shards {
     if (outer != nullptr && outer->covers_all_shards_) return Scope(Permit(), cell, outer);
     Permit permit = enter_all(group);
     if (outer == nullptr || !permit) return Scope(std::move(permit), cell, nullptr);
-    // No shard is migrating, and a migration that starts later waits for the outer permit.
+    // enter_all() succeeded, so no shard is migrating. A migration that starts later waits for the
+    // outer permit. That permit can therefore cover all shards, and the new permit is not needed.
     outer->covers_all_shards_ = true;
     return Scope(Permit(), cell, outer);
   }
-  /// Requests a permit, on the target of a migration, for a batch that the source has sent with
-  /// ShardCopy::id and ShardCopy::epoch. See tenure_shards_enter_copy().
+  /// Requests a permit for a batch of copied data. Call it on the target of a migration, with the
+  /// ShardCopy::id and ShardCopy::epoch that the source has sent with the batch. See
+  /// tenure_shards_enter_copy().
   Result<CopyPermit> enter_copy(uint64_t migration, uint64_t epoch, milliseconds timeout) const {
     tenure_copy_permit handle{};
     uint64_t target_epoch = 0;
@@ -335,8 +339,8 @@ class Shards {
     if (!done) return done.error();
     return detail::location_from_c(*out.data);
   }
-  /// Returns where to send a request that this node has rejected. Without a location, hold the
-  /// request until the routing version changes. See tenure_shards_redirect().
+  /// Returns where to send a request that this node has rejected. If no location is returned, delay
+  /// the request until the routing version changes. See tenure_shards_redirect().
   Result<std::optional<Location>> redirect(uint32_t shard) const {
     return detail::get_optional(&detail::location_from_c, tenure_shards_redirect, get(), shard);
   }
@@ -350,13 +354,15 @@ class Shards {
                    detail::convert_all<std::vector<RouteGroup>>(r.groups, r.group_count,
                                                                 detail::route_group_from_c)};
   }
-  /// Returns a number that increases with every EventKind::RoutingChanged; 0 if none is known.
+  /// Returns a number that increases with every EventKind::RoutingChanged; 0 if the routing version
+  /// is not known.
   uint64_t routing_version() const noexcept {
     uint64_t version = 0;
     tenure_shards_routing_version(get(), &version, nullptr);
     return version;
   }
-  /// Waits up to `timeout` until the routing version exceeds `version`. Returns the current one.
+  /// Waits up to `timeout` until the routing version exceeds `version`. Returns the current
+  /// version.
   Result<uint64_t> wait_routing(uint64_t version, milliseconds timeout) const {
     return detail::get<uint64_t>(tenure_shards_wait_routing, get(), version, timeout);
   }
@@ -376,7 +382,7 @@ class Shards {
   Result<void> wait_node(std::string_view node, milliseconds timeout) const {
     return detail::call(tenure_shards_wait_node, get(), node, timeout);
   }
-  /// Switches a group over to `to`, or to any in-sync replica if it is empty. Returns the new
+  /// Switches a group over to `to`, or to any in-sync replica if `to` is empty. Returns the new
   /// primary.
   Result<std::string> switchover(std::string_view group, std::string_view to,
                                  milliseconds timeout) {
@@ -418,25 +424,27 @@ class Shards {
     if (!done) return done.error();
     return ReadDecision{static_cast<ReadAction>(action), {position.epoch, position.offset}};
   }
-  /// Builds a request to send to a primary every 200 ms, over the host's own link.
+  /// Builds a read-index request, which queries how far the log of the primary `peer` extends. Send
+  /// one every 200 ms over the host's replication link.
   Result<std::string> read_index_request(std::string_view peer) const {
     return detail::get_text(tenure_shards_read_index_request, get(), peer);
   }
-  /// Builds the primary's response to a request.
+  /// Builds the primary's response to a read-index request.
   Result<std::string> read_index_respond(std::string_view request) const {
     return detail::get_text(tenure_shards_read_index_respond, get(), request);
   }
-  /// Records a primary's response.
+  /// Records a primary's response to a read-index request.
   Result<void> read_index_receive(std::string_view response) {
     return detail::call(tenure_shards_read_index_receive, get(), response);
   }
-  /// Returns a group's closed timestamp: the time, in Unix ms, up to which no write is in flight.
-  /// Returns 0 if it is unknown.
+  /// Returns a group's closed timestamp: no write at or before that time, in Unix ms, is still in
+  /// flight. Returns 0 if the timestamp is unknown.
   Result<uint64_t> closed_time(std::string_view group) const {
     return detail::get<uint64_t>(tenure_shards_closed_time, get(), group);
   }
 
-  /// Leaves gracefully. Primaries switch over first, so keep serving replicas until this returns.
+  /// Shuts this node's replicas down gracefully. Primaries switch over first, so keep serving
+  /// replicas until this returns.
   Result<void> close(milliseconds timeout = default_close_timeout) {
     return detail::call(tenure_shards_close, get(), timeout);
   }

@@ -1,5 +1,6 @@
 /// @file
-/// ThemisDB's maintenance orchestrator API, on top of Tenure's orchestrator.
+/// The maintenance orchestrator API of the ThemisDB database, on top of Tenure's orchestrator. In
+/// ThemisDB's terms, an entry is a schedule's definition, and a job is one run of a schedule.
 ///
 /// Differences from ThemisDB: the host chooses schedule IDs, entries and jobs are JSON text with
 /// ThemisDB's field names, and task types are strings. Schedules belong to the cluster, and each
@@ -14,19 +15,21 @@
 
 namespace tenure {
 
-/// Thread-safe, and callable from a handler. In a handler, stop() does not wait: jobs are signaled
-/// to stop, and resume elsewhere after their leases expire.
+/// All methods are thread-safe, and a task handler may call them. In a handler, stop() does not
+/// wait: jobs are signaled to stop, and resume elsewhere after their leases expire.
 class DatabaseMaintenanceOrchestrator {
  public:
-  /// The node must outlive this object. With `options.lock_only`, the guarantees are only those of
-  /// ThemisDB's own orchestrator.
+  /// The node must outlive this object. With `options.lock_only`, nodes coordinate only through the
+  /// lock of setDistributedLock(), as in ThemisDB's own orchestrator. A tick can then run on
+  /// several nodes.
   explicit DatabaseMaintenanceOrchestrator(const Node& node, OrchestratorOptions options = {})
       : node_(&node), options_(std::move(options)) {}
   ~DatabaseMaintenanceOrchestrator() { stop(); }
   DatabaseMaintenanceOrchestrator(const DatabaseMaintenanceOrchestrator&) = delete;
   DatabaseMaintenanceOrchestrator& operator=(const DatabaseMaintenanceOrchestrator&) = delete;
 
-  /// Starts the orchestrator. Handlers and the lock may be set earlier, but schedules only later.
+  /// Starts the orchestrator. Handlers and the lock may be set before this call. Schedules can be
+  /// created only after it.
   Result<void> start() {
     const std::lock_guard<std::mutex> settings(settings_);
     if (running()) return {};
@@ -102,7 +105,8 @@ class DatabaseMaintenanceOrchestrator {
     return with_running([](Orchestrator& o) { return o.health(); });
   }
 
-  /// Sets a lock to acquire around each job, with a TTL by ThemisDB's formula. Null removes it.
+  /// Sets a lock to acquire around each job, with the same TTL that ThemisDB would choose. Null
+  /// removes the lock.
   Result<void> setDistributedLock(std::shared_ptr<DistributedLock> lock) {
     const std::lock_guard<std::mutex> settings(settings_);
     lock_ = std::move(lock);

@@ -20,7 +20,7 @@ from tenure.types import Duration
 
 
 def as_blocking(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Makes a coroutine function callable from other threads. Others are returned unchanged."""
+    """Makes a coroutine function callable from other threads. Returns other functions as is."""
     return on_loop(function) if inspect.iscoroutinefunction(function) else function
 
 
@@ -46,7 +46,7 @@ class CatalogChange(ChangeSteps):
 
 
 class Catalog(NonCopyable):
-    """A node's catalog. An async context manager that closes it.
+    """A node's catalog. As an async context manager, it closes the catalog.
 
     ``async with node.catalog(...)`` and ``await node.catalog(...)`` open it on a worker thread. See
     :class:`tenure.catalog.Catalog`.
@@ -74,7 +74,7 @@ class Catalog(NonCopyable):
 
     @property
     def position(self) -> bytes | None:
-        """Position of this host, or ``None`` if it has not applied anything yet."""
+        """How far this host has applied the changes, or ``None`` if it has applied none yet."""
         return self._sync.position
 
     def change(self, wait: Duration = 10.0) -> CatalogChange:

@@ -179,7 +179,7 @@ class Election(NonCopyable):
     async def _lead(
         self, leadership: Leadership, work: Callable[[Leadership], Awaitable[object]]
     ) -> bool:
-        """Runs ``work`` and resigns. Returns whether it finished without losing leadership."""
+        """Runs ``work`` and resigns. Returns whether ``work`` ended without losing leadership."""
         grant = leadership.grant
 
         async def run_work() -> None:

@@ -24,7 +24,11 @@ _T = TypeVar("_T")
 
 
 async def _wait_in_slices(wait: Callable[..., _T], timeout: Duration | None) -> _T:
-    """Repeats a short ``wait`` until it succeeds, so that cancellation leaves no thread blocked."""
+    """Calls ``wait`` for up to 0.1 s at a time, until it succeeds or ``timeout`` expires.
+
+    A worker thread cannot be interrupted, so one long wait would keep the thread blocked after the
+    caller was cancelled.
+    """
     if isinstance(timeout, timedelta):
         timeout = timeout.total_seconds()
     clock = asyncio.get_running_loop().time
@@ -210,15 +214,15 @@ class Gate(NonCopyable):
     async def resign(self, *, timeout: Duration = 10.0) -> None:
         """Drains the gate, then releases the lease acquired by :meth:`hold`.
 
-        If the call is cancelled, it continues in the background until ``timeout``. See
-        :meth:`tenure.Gate.resign`.
+        If the call is cancelled, the drain and the release continue in the background until
+        ``timeout``. See :meth:`tenure.Gate.resign`.
         """
         await to_thread(self._sync.resign, timeout=timeout)
 
     async def resign_to(self, node: str, *, timeout: Duration = 10.0) -> None:
         """Like :meth:`resign`, but transfers the lease to ``node``.
 
-        If the call is cancelled, it continues in the background until ``timeout``. See
+        If the call is cancelled, the transfer continues in the background until ``timeout``. See
         :meth:`tenure.Gate.resign_to`.
         """
         await to_thread(self._sync.resign_to, node, timeout=timeout)

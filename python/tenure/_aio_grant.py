@@ -211,7 +211,8 @@ async def release(grant: BaseGrant) -> None:
         release_grant(grant)
         return
     core, loss, request = grant._owner._core, grant._loss_reason(), Request()
-    # Set before the first await, so that another task cannot release the grant a second time.
+    # Set the flag before the first await, so that another task cannot release the grant a second
+    # time.
     grant._released = True
     try:
         request.submit(lambda: core.submit_release(request.tag, grant._key, grant._token))

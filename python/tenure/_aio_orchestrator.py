@@ -1,7 +1,9 @@
 """Orchestrator for asyncio.
 
-It wraps :mod:`tenure.orchestrator`, which defines the terms tick, target, run, attempt, watermark,
-budget and cluster time.
+It wraps :mod:`tenure.orchestrator`, which defines the terms tick, target, run, attempt and
+watermark. A *budget* is a cluster-wide concurrency limit that schedules share. *Cluster time* is
+the median of the nodes' wall clocks. A *worker* is a node that has task handlers. The ``themis``
+methods provide compatibility with the scheduler of the ThemisDB database.
 """
 
 from __future__ import annotations
@@ -330,7 +332,7 @@ class Orchestrator(NonCopyable):
     def journal(self) -> str:
         """Digest of the sequence of all run starts and completions.
 
-        See :attr:`tenure.orchestrator.Orchestrator.journal`.
+        It is a hash, not a log. See :attr:`tenure.orchestrator.Orchestrator.journal`.
         """
         return self._sync.journal
 

@@ -87,7 +87,8 @@ class Shards(NonCopyable):
     def check(self, shard: int) -> int:
         """Returns a version that stays constant while this node may serve reads of the shard.
 
-        See :meth:`tenure.shards.Shards.check`.
+        Call it before and after a read, and compare the two versions. See
+        :meth:`tenure.shards.Shards.check`.
         """
         return self._sync.check(shard)
 
@@ -98,7 +99,8 @@ class Shards(NonCopyable):
     def redirect(self, shard: int | Key) -> ShardLocation | None:
         """Returns where to send a request that this node has rejected, or ``None`` to hold it.
 
-        See :meth:`tenure.shards.Shards.redirect`.
+        To hold a request is to delay it until the routing version changes. See
+        :meth:`tenure.shards.Shards.redirect`.
         """
         return self._sync.redirect(shard)
 

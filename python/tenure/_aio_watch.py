@@ -1,4 +1,8 @@
-"""Watches of locks, elections and peers for asyncio."""
+"""Watches of locks, elections and gossip peers for asyncio.
+
+The *inbox thread* (see ``tenure._inbox``) delivers the native extension's events. It wakes a
+watch's waiting task when a new state is available.
+"""
 
 from __future__ import annotations
 

@@ -12,10 +12,11 @@ from tenure.types import (
     LockOptions,
 )
 
-# The extension's threads never enter the interpreter. A *plug* is a queue of their calls to
-# application callbacks: a Python thread gets a call from `take`, and reports the result under the
-# call's `number`. A `tag` identifies the recipient of an item in the inbox (see `_inbox.py`). A
-# `Claim` holds the locks granted to a request until they are assigned to grant objects.
+# The extension's threads never enter the interpreter. Instead, they put each call to an application
+# callback on a queue, called a *plug*. A Python thread gets a call from `take`, and reports the
+# result under the call's `number`. The *inbox* is the queue of results and events for Python (see
+# `_inbox.py`), and a `tag` identifies the recipient of an item in it. A `Claim` holds the locks
+# granted to a request until they are assigned to grant objects.
 class _Grant(Protocol):
     """The attributes of a grant that the extension sets."""
 

@@ -34,8 +34,8 @@ def check_function(verb: str, function: object) -> None:
 def check_result(verb: str, function: Callable[..., Any], result: object) -> None:
     """Like :func:`check_function`, for a function behind a lambda or another decorator.
 
-    Such a wrapper may run the body itself, for example with ``asyncio.run``. Only its result shows
-    whether it did.
+    Such a wrapper may run the body itself, for example with ``asyncio.run``. Only the wrapper's
+    result shows whether the body has run.
     """
     if inspect.iscoroutine(result):
         result.close()

@@ -166,9 +166,9 @@ class Election(NonCopyable):
         leadership and on shutdown. After a loss, or if the cluster is unavailable, ``run``
         campaigns again.
 
-        ``run`` returns when ``work`` returns while still leader, when ``stop`` is set, on SIGTERM,
-        or when the node is closed. SIGTERM is handled only on the main thread, and only if the
-        application has no handler of its own; otherwise use ``stop``.
+        ``run`` returns once ``work`` has returned without a loss of leadership. It also returns
+        when ``stop`` is set, on SIGTERM, or when the node is closed. SIGTERM is handled only on the
+        main thread, and only if the application has no handler of its own; otherwise use ``stop``.
 
         If ``work`` raises, the leader resigns and the exception propagates. In a server, use
         :meth:`start`, which campaigns again instead.
@@ -210,7 +210,7 @@ class Election(NonCopyable):
         return Candidate(self, work)
 
     def _lead(self, leadership: Leadership, work: Callable[[Leadership], object]) -> bool:
-        """Runs ``work`` and resigns. Returns whether it finished without losing leadership."""
+        """Runs ``work`` and resigns. Returns whether ``work`` ended without losing leadership."""
         grant = leadership.grant
         try:
             check_result("run", work, work(leadership))

@@ -60,7 +60,7 @@ _roots: dict[object, object] = {}
 """Keeps nodes and sessions reachable while they hold locks or run services.
 
 Finalizing a node or session closes it, which would release its locks. Finalizers in a reference
-cycle run in any order, so a reference from the grant alone would not prevent that.
+cycle run in any order, so a reference from the grant alone would not keep the node or session open.
 """
 
 
@@ -86,7 +86,7 @@ class GrantOwner(NonCopyable):
     """Unreleased grants, oldest first, keyed by weak reference.
 
     A value is normally ``None``. If the application drops a grant without releasing it, the value
-    becomes the grant itself, which keeps the grant alive for ``release(key)``.
+    becomes the grant itself. That reference keeps the grant alive for ``release(key)``.
     """
 
     def _unreleased(self, key: Key | None = None) -> list[BaseGrant]:
@@ -247,8 +247,8 @@ class Lost(NonCopyable):
             self._set(reason)
         elif self.is_set():
             # The grant is lost, but the reason has not arrived yet. Submit a release, which has no
-            # effect on a lost grant. Its result is delivered after all queued events, so a loss
-            # event that is still in the queue sets the reason first.
+            # effect on a lost grant. The release's result is delivered after all queued events, so
+            # a loss event that is still in the queue sets the reason first.
             tag = inbox().expect(
                 lambda _claim, _error: self._set(
                     self._owner._core.loss_reason(self._token) or "expired"
@@ -362,7 +362,7 @@ class BaseGrant(NonCopyable):
     def require_ttl(self, minimum: Duration) -> float:
         """Returns the remaining seconds, or raises ``ExpiredError`` if they are below ``minimum``.
 
-        Call it before a step that takes up to ``minimum``. It uses the holder's local view and
+        Call it before a step that takes up to ``minimum``. It uses the holder's local deadline and
         sends no request.
         """
         with self._operation("use", ExpiredError):
@@ -419,9 +419,9 @@ class BaseGrant(NonCopyable):
     def _finish_release(self, loss: LossReason | None, error: Error | None) -> None:
         """Records the outcome of a release, and raises if it failed or the lock had been lost.
 
-        ``loss`` is the reason if the lock was already known to be lost before the release. The loss
-        is then raised even if the release succeeded or got no response, because the lock did not
-        protect the caller's work to the end.
+        ``loss`` is the reason if the lock was already known to be lost before the release. This
+        method then raises an error for the loss even if the release succeeded or got no response,
+        because the lock did not protect the caller's work to the end.
         """
         if isinstance(error, ForkedError):
             raise error
@@ -495,8 +495,8 @@ class Grant(BaseGrant):
     """A held lock. A context manager that releases the lock. Any thread may use it.
 
     The lock is held until it is released or lost, or its session closes. Garbage collection does
-    not release it: a dropped grant emits a ``RuntimeWarning``, and ``node.release(key)`` releases
-    it.
+    not release it: a dropped grant emits a ``RuntimeWarning``, and ``node.release(key)`` can still
+    release the lock.
     """
 
     __slots__ = ()
@@ -562,7 +562,7 @@ class Grant(BaseGrant):
 
 
 def release_grant(grant: BaseGrant) -> None:
-    """Releases a grant of either API, blocking until the release is acknowledged."""
+    """Releases a blocking or asyncio grant, and waits until the release is acknowledged."""
     loss = grant._loss_reason()
     try:
         first = grant._owner._core.release(grant._key, grant._token, grant)

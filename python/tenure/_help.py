@@ -31,7 +31,8 @@ REPLICA_OPTIONS = """\
 - ``labels``: node labels. A group's replicas are spread across distinct values of ``zone``.
 - ``lease_ttl``: TTL of a primary's lease. Default 2 s.
 - ``lag``: the lag limit. A replica that lags further is removed from the in-sync set.
-  Default 1 s in ``sync`` groups, whose writes wait this long, and 5 s in ``async`` groups.
+  Default 1 s in ``sync`` groups and 5 s in ``async`` groups. In a ``sync`` group, writes wait up to
+  this long for a lagging replica.
 - ``callback_timeout``: deadline of a callback, including its repetitions after
   ``AgainError``. Default 10 s.
 - ``switchover_timeout``: a switchover is cancelled if the successor has not caught up within
@@ -47,7 +48,8 @@ SHARD_OPTIONS = f"""\
   suits a host with a single log.
 - ``max_ranges``: maximum number of shard ranges in a migration from or to this node.
   Default 64.
-- ``copies``: maximum concurrent shard copies out of a group, and into a group.
+- ``copies``: maximum concurrent shard copies out of a group. The same limit applies to copies
+  into a group.
 - ``pause``: maximum write pause of the first cutover attempt. The cutover is the step of a
   migration that changes the shards' owner.
 - ``pause_max``: maximum write pause of later cutover attempts.
@@ -58,7 +60,8 @@ SHARD_OPTIONS = f"""\
 - ``balance_start``: load spread (highest minus lowest, as a fraction of the mean) above
   which rebalancing starts. Default 0.2.
 - ``balance_stop``: load spread at which rebalancing stops. Default 0.1.
-- ``balance_max_migrations``: maximum concurrent migrations from a node, and to a node.
+- ``balance_max_migrations``: maximum concurrent migrations from a node. The same limit applies to
+  migrations to a node.
 - ``balance_cooldown``: cooldown after a shard, replica or primary has moved, as a number of
   ``balance`` intervals.
 - ``balance_cpu``: CPU utilization, 0 to 1, above which a node receives no more load.
@@ -87,13 +90,13 @@ SCHEDULE_FIELDS = """\
 - ``jitter``: maximum deterministic delay of a start. Default 0.
 - ``budgets``: units that a run takes from each named budget. A budget is a cluster-wide
   concurrency limit that schedules share.
-- ``priority``: 0 to 255.
+- ``priority``: 0 to 255. A run with a higher priority starts first.
 - ``max_parallel_tasks``: maximum concurrent tasks of a run. Default 1.
 - ``halt_on_failure``: stops the run when a task fails. Default ``False``.
 - ``lease``: TTL of a run's lease. Default 15 s.
 - ``grace``: time that a handler has to stop. Default 30 s.
 - ``max_runtime``: time limit of a run. Default: none.
-- ``lost_retries``: number of retries after a run loses its worker.
+- ``lost_retries``: number of retries after a run loses its worker, the node that executes it.
 - ``requires``, ``min_version``: labels and version that a worker must have.
 - ``placement``: ``rendezvous`` (default) or ``least_loaded``.
 - ``throttle``, ``throttle_windows``: limits that ``Task.pace()`` applies (``intensity`` in

@@ -1,4 +1,9 @@
-"""Runs the callbacks of a replica host or a shard host."""
+"""Runs the callbacks of a replica host or a shard host.
+
+Here a *host* is the application object that implements the callbacks. The *core* is the native
+extension, ``tenure._core``. It puts its calls to the host on a queue, called a *plug*, and receives
+each result under the call's number.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +51,8 @@ def to_json(fields: Mapping[str, Any], durations: frozenset[str]) -> str:
 class HostRunner(CallRunner):
     """Thread pool that calls a host. Subclasses convert the arguments and the results."""
 
-    # Any limit would let slow callbacks delay the others. The core limits the calls per group.
+    # A limit on threads would let slow callbacks delay the others. The pool is still bounded,
+    # because the core limits the concurrent calls for each replica group.
     _max_threads = math.inf
 
     def __init__(self, host: object, methods: Iterable[str]) -> None:
@@ -96,7 +102,10 @@ class HostRunner(CallRunner):
             raise
 
     def join(self, timeout: Duration) -> None:
-        """Rejects further calls, and raises ``OperationTimeout`` unless the running ones return."""
+        """Rejects further calls and waits for running ones.
+
+        Raises ``OperationTimeout`` if a call is still running after the wait.
+        """
         if not self.close(max(milliseconds("timeout", timeout) / 1e3, EXIT_TIMEOUT_S)):
             raise OperationTimeout(
                 "cannot stop the host: a callback is still running; no further callback will start"

@@ -8,9 +8,9 @@ The core's threads never enter the interpreter. They push items onto a native qu
 Python thread consumes. The thread stops at exit, before the interpreter is finalized.
 
 Finalizers and signal handlers can interrupt any code on any thread, so nothing here holds a lock
-while Python code runs. If one of them needed a lock that the interrupted code held, it would
-deadlock. Instead, each update of a shared dict is a single atomic operation, and compound updates
-are posted to the inbox thread.
+while Python code runs. A finalizer or handler would deadlock if it needed a lock that the
+interrupted code held. Instead, each update of a shared dict is a single atomic operation, and
+compound updates are posted to the inbox thread.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class WatchListener(Protocol):
 
 
 class RequestHandler(Protocol):
-    """Handles an orchestrator's calls to a precondition or topology callback."""
+    """Handles an orchestrator's calls to a precondition, or to the callback that lists targets."""
 
     def handle(self, request: _core.HostRequest) -> None:
         """Called on the inbox thread. Must not block."""

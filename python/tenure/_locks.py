@@ -261,8 +261,8 @@ def cancelled(key: Key) -> CancelledError:
 class BaseLock(NonCopyable, Generic[G]):
     """State shared by the blocking and asyncio lock objects.
 
-    There is no mutex, because signal handlers and finalizers may use a lock at any point. Each
-    update is a single dict operation.
+    There is no mutex: a signal handler or finalizer that uses this object would deadlock if the
+    interrupted code held the mutex. Instead, each update is a single dict operation.
     """
 
     __slots__ = ("__weakref__", "_held", "_key", "_options", "_pending", "_timeout", "_ttl")
@@ -402,8 +402,8 @@ class Lock(BaseLock[Grant]):
     def release(self, n: int = 1) -> None:
         """Undoes ``n`` acquisitions made through this object, starting with the caller's latest.
 
-        Any thread may release the lock unless it is re-entrant. Raises ``NotHolderError``, a
-        ``RuntimeError``, if the lock is not held or was lost.
+        Any thread may release the lock unless it is re-entrant. Raises ``NotHolderError`` (a
+        subclass of ``RuntimeError``) if the lock is not held or was lost.
         """
         self._check_release_count(n)
         for _ in range(n):

@@ -1,4 +1,4 @@
-"""Passes log records to :mod:`logging` on a dedicated thread, to isolate slow handlers."""
+"""Passes log records to :mod:`logging` on a dedicated thread, so slow handlers block no caller."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ logger = logging.getLogger("tenure")
 def log(level: int, message: str, *arguments: object, error: BaseException | None = None) -> None:
     """Queues a log message, with the traceback of ``error`` if given.
 
-    Never blocks, so it is safe in finalizers and on the inbox thread.
+    Never blocks, so it is safe in finalizers and on the thread that delivers events.
     """
     if not logger.isEnabledFor(level):
         return

@@ -1,4 +1,7 @@
-"""Permits for writes that wait for replicas. :mod:`tenure.replica` defines the terms."""
+"""Permits for writes that wait for replicas. :mod:`tenure.replica` defines the terms.
+
+The *core* is the native extension, ``tenure._core``. A *block* is the ``with`` block of a permit.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,8 @@ def _caller() -> object:
 def enclosing_scopes(shards: _core.Shards) -> Iterator[WritePermit]:
     """Yields the unfinished permits of the caller's enclosing ``with`` blocks, innermost first."""
     scope = _innermost.get()
-    # A task inherits its creator's context, but may outlive the creator's block.
+    # A task inherits its creator's context, but may outlive the creator's block. The task must
+    # therefore not share the creator's permit, so compare the callers.
     caller = scope and _caller()
     while scope is not None:
         if scope._shards is shards and scope._caller == caller and not scope._has_ended:
@@ -65,7 +69,7 @@ class BasePermit(NonCopyable):
 
         The write must be in the local log up to ``offset``, and on disk if the group is durable. In
         a ``sync`` group, the call waits until every in-sync replica has confirmed that offset. In
-        an ``async`` group, only a copied batch waits.
+        an ``async`` group, only a batch that a migration has copied waits.
 
         Raises ``UncertainError`` after ``timeout``, or if the lease was lost. The write may then
         have taken effect, but must not be acknowledged. Raises ``MisuseError`` on a second call.
@@ -104,7 +108,10 @@ class BasePermit(NonCopyable):
         return None if self._core is None else (self._core, offset)
 
     def _submit(self, offset: int, timeout: Duration, done: Completion) -> bool:
-        """Starts ``finish_at``. Returns true if it is complete, and otherwise calls ``done``."""
+        """Starts ``finish_at`` without blocking. Returns true if there is nothing to wait for.
+
+        Otherwise it returns false, and ``done`` is called later with the result.
+        """
         write = self._end_at(offset)
         if write is None:
             return True
@@ -117,7 +124,10 @@ class BasePermit(NonCopyable):
         return is_complete
 
     def _timeout_error(self) -> UncertainError:
-        """Returns the error for a submitted write. The core notices its timeout only later."""
+        """Returns the error for a write whose wait, started by ``_submit``, has timed out.
+
+        The caller raises this error itself, because the core notices the timeout only later.
+        """
         message = (
             "cannot acknowledge the write: the replicas did not confirm it in time; it may still "
             "take effect"
@@ -149,7 +159,8 @@ class WritePermit(BasePermit):
 
     A client write to the same group that starts inside the block, on the same thread or task, is
     *nested* and shares the permit. A switchover therefore cannot reject the second half of a
-    transaction. A nested :meth:`finish_at` does not wait: the outermost one covers its offset.
+    transaction. A nested :meth:`finish_at` does not wait. The outermost :meth:`finish_at` waits for
+    the nested write's offset too.
     """
 
     def __init__(
@@ -166,7 +177,8 @@ class WritePermit(BasePermit):
         self._outer = outer
         # The shards that have been admitted so far; None if nested writes may not share the permit.
         self._covered = covered
-        # The highest offset that nested writes have passed, until this permit has taken it over.
+        # The highest offset that nested writes have passed to `finish_at`. This permit's own
+        # `finish_at` includes that offset in its wait, and resets the field.
         self._nested_offset: int | None = None
         self._enclosing: WritePermit | None = None
         self._caller: object = None
@@ -190,7 +202,8 @@ class WritePermit(BasePermit):
     def __enter__(self) -> Self:
         if self._covered is not None and self._caller is None:
             self._enclosing, self._caller = _innermost.get(), _caller()
-            # Blocks that end out of order must not make the chain grow without bound.
+            # Skip permits that have ended. Otherwise, blocks that end out of order would make the
+            # chain of enclosing permits grow without bound.
             while self._enclosing is not None and self._enclosing._has_ended:
                 self._enclosing = self._enclosing._enclosing
             _innermost.set(self)
@@ -203,14 +216,15 @@ class WritePermit(BasePermit):
         if kind is None and self._outer is None and self._nested_offset is not None:
             raise MisuseError(
                 "cannot acknowledge the write: a nested write relies on this block to wait for the "
-                "replicas; end it with permit.finish_at(offset)"
+                "replicas; end the block with permit.finish_at(offset)"
             )
 
     def _nest(self, shards: tuple[int, ...] = ()) -> WritePermit | None:
         """Returns a permit that shares this one, or ``None`` if another group owns the shards."""
         if self._permit is None or self._covered is None:
             return None
-        # A cutover waits for this permit, so it remains valid for the shards that it covers.
+        # Check only the shards that the permit does not cover yet. The covered shards stay
+        # writable, because a cutover waits for this permit.
         added = [shard for shard in shards if shard not in self._covered]
         if added and not self._shards.extend(self._permit, added):
             return None
@@ -234,8 +248,9 @@ class WritePermit(BasePermit):
 class CopyPermit(BasePermit):
     """Permission to write one batch of copied data, on the target of a migration.
 
-    Until it ends, no other batch for the same shards is admitted, and they are not deleted. Call
-    :meth:`finish_at` inside its ``with`` block, and only then confirm the batch to the source.
+    Until the permit is finished or released, no other batch for the same shards is admitted, and
+    those shards are not deleted. Call :meth:`finish_at` inside the permit's ``with`` block, and
+    only then confirm the batch to the source.
     """
 
     def __init__(self, shards: _core.Shards, core: _core.CopyPermit) -> None:

@@ -156,7 +156,8 @@ class Network:
         with contextlib.suppress(OSError):
             while not self._closed:
                 data = source.recv(1 << 16)
-                # The first call may read /proc. Under the lock, that would stall every connection.
+                # Call `is_connected` outside the lock first. Its first call may read /proc, and
+                # doing that under the lock would stall every connection.
                 if not is_connected():
                     with self._changed:
                         self._changed.wait_for(is_connected)

@@ -72,7 +72,10 @@ class CallRunner:
             exited.set()
 
     def close(self, timeout: float = EXIT_TIMEOUT_S) -> bool:
-        """Fails all further calls. Returns whether the other threads exit within ``timeout``."""
+        """Fails all further calls, and waits up to ``timeout`` for the pool's threads to exit.
+
+        Returns whether they all exited. It does not wait for the calling thread.
+        """
         self._calls.close()
         current, deadline = native("get_ident")(), now() + timeout
         others = [exited for thread, exited in self._running.copy().items() if thread != current]

@@ -96,7 +96,7 @@ def _unknown(argument: str, prefix: str) -> UnknownOptionError:
 
 
 def settings(options: Mapping[str, Any], prefix: str = "") -> dict[str, str]:
-    """Converts keyword arguments to the core's settings. ``None`` selects the default."""
+    """Converts keyword arguments to settings, as strings. ``None`` selects the default."""
     result: dict[str, str] = {}
     for argument, value in options.items():
         name = prefix + argument

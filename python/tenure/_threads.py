@@ -29,7 +29,8 @@ If a signal arrives just before the thread blocks, Python runs its handler only 
 def now() -> float:
     """Returns the monotonic time in seconds.
 
-    It avoids ``time.monotonic``, which application tests may freeze; timeouts must still expire.
+    It avoids ``time.monotonic``, because an application's tests may freeze that function, and
+    timeouts would then never expire.
     """
     return time.clock_gettime(time.CLOCK_MONOTONIC)
 

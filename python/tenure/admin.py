@@ -61,8 +61,8 @@ class Admin(NonCopyable):
 
         ``gate`` is a lease key or a gate name. The lease goes to the node ``to``, or by default to
         the next candidate. The holder drains its gate first, so the successor need not wait for the
-        lease to expire, and then campaigns again. ``timeout`` covers the whole operation; a request
-        that the holder has not started by then is discarded.
+        lease to expire. The former holder then campaigns again. ``timeout`` covers the whole
+        operation; a request that the holder has not started by then is discarded.
 
         These exceptions mean that nothing was changed:
 
@@ -85,7 +85,7 @@ class Admin(NonCopyable):
         exceptions as :meth:`transfer_leader`.
 
         Removing a healthy voter while another voter is unhealthy raises ``UnsafeError``. ``force``
-        skips that check. The cluster may then be unavailable until the other voter returns.
+        skips that check. The cluster may then be unavailable until the unhealthy voter recovers.
         """
         self._node._open.remove_member(name, force)
 

@@ -1,7 +1,7 @@
 """Replicated schema catalog for objects such as collections and indexes.
 
-A *host* is a process that keeps its own copy of the schema and applies each change to it. Its
-*position* is an opaque value that records which changes it has applied. A transaction reads
+A *host* is a process that keeps its own copy of the schema and applies each change to it. The
+host's *position* is an opaque value that records which changes it has applied. A transaction reads
 definitions through a *catalog lease*, and an object can change at most once while that lease is
 open. A change has *converged* once all hosts have applied it and no transaction uses an older
 version.
@@ -59,7 +59,7 @@ class CatalogEffect:
     former_name: str | None
     """Previous name if the object was renamed, otherwise ``None``."""
     parent: int
-    """Parent ID of a created object. 0 if it has no parent, and for other actions."""
+    """For ``create``, the ID of the object's parent, or 0 if it has none. 0 for other actions."""
     version: int
     """Version of the object, starting at 1. 0 for a dropped object."""
     payload: bytes | None
@@ -176,7 +176,7 @@ class ChangeSteps(NonCopyable):
     def drop(self, kind: str, name: str, *, cascade: bool = False, if_exists: bool = False) -> None:
         """Drops an object.
 
-        Without ``cascade`` the commit raises ``UnsafeError`` if it has children.
+        Without ``cascade``, the commit raises ``UnsafeError`` if the object has children.
         """
         self._core.drop(kind, name, cascade, if_exists)
         self._steps.append(CatalogStep("drop", kind, name))
@@ -203,9 +203,9 @@ class CatalogChange(ChangeSteps):
     """
 
     def commit(self) -> CommittedChange:
-        """Commits the change, and waits up to the change's ``wait`` for it to converge.
+        """Commits the change, and waits for it to converge; see :meth:`Catalog.change`.
 
-        Before committing, it waits for earlier changes to the same objects to converge. A normal
+        The call first waits for earlier changes to the same objects to converge. A normal
         return means that the change is committed, whether or not it has converged.
 
         After ``UnavailableError`` the outcome is unknown; call ``commit`` again, which is
@@ -301,15 +301,16 @@ class Catalog(NonCopyable):
     def lease(self) -> CatalogLease:
         """Acquires a catalog lease for one transaction: ``with catalog.lease() as lease:``.
 
-        It sends no request, and blocks only while this host is catching up, for example at startup.
+        The call sends no request. It blocks only while this host is catching up, as at startup.
         Raises ``UnavailableError`` if the host is still behind after ``request_timeout``.
         """
         return self._core.lease()
 
     def close(self, *, timeout: Duration = 5.0) -> None:
-        """Closes the catalog. Its open leases no longer delay changes, and fail when finished.
+        """Closes the catalog.
 
-        Waits up to ``timeout`` for a running host callback.
+        Open catalog leases no longer delay changes, and finishing such a lease fails. The call
+        waits up to ``timeout`` for a running host callback.
         """
         self._core.close(timeout)
         mark_closed(self._node, self)

@@ -218,8 +218,8 @@ def tokens_increase(p: Parties, key: str) -> None:
 def grant_expires(p: Parties, key: str) -> None:
     """A grant expires, but not before its TTL.
 
-    The old holder sees the loss before another session acquires the lock, and its late release has
-    no effect.
+    The old holder sees the loss before another session acquires the lock. A late release by the old
+    holder has no effect.
     """
     before = time.monotonic()
     grant = p.a.acquire(key, ttl=p.ttl, timeout=TIMEOUT_S, renew="manual")

@@ -1,6 +1,7 @@
 """Enumerations of modes, kinds, states and reasons.
 
-Each member is a ``str`` equal to its name in JSON and logs. Arguments accept either form.
+Each member is a ``str`` equal to its name in JSON and logs. Arguments accept the member or the
+plain string.
 """
 
 import enum
@@ -46,7 +47,7 @@ class LossReason(_StrEnum):
 
     - ``EXPIRED``: the grant was not renewed in time.
     - ``SESSION_EXPIRED``: the session was not renewed in time.
-    - ``NODE_LOST``: the local deadline passed while renewals received no response.
+    - ``NODE_LOST``: renewals received no response, and the holder's own deadline passed.
     - ``CLOCK``: the machine's clocks disagree, for example after a suspend.
     - ``RESTORED``: the virtual machine was restored or cloned.
     - ``REVOKED``: the holder did not release the lock in time after a revocation request.
@@ -203,7 +204,8 @@ class EventKind(_StrEnum):
     - ``SHARD_MIGRATION_CLEANED_UP``: the migration completed.
     - ``SHARD_MIGRATION_ABORTED``: the migration was rolled back; ``reason`` has the details.
     - ``ROUTING_CHANGED``: a shard was paused, resumed or migrated, a group changed its primary, or
-      a group's gate on this node opened or closed. Retry held requests.
+      a group's gate on this node opened or closed. Retry the requests that were waiting for such a
+      change.
     """
 
     AT_RISK = "at_risk"

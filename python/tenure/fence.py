@@ -32,9 +32,11 @@ class EpochAdmission(NamedTuple):
 def admit_epoch(stored: bytes | None, epoch: int) -> EpochAdmission:
     """Checks whether a transactional resource may accept a write in ``epoch``.
 
-    ``stored`` is the resource's epoch record, or ``None`` or ``b""`` if it has never had one. Read
-    it in the same transaction as the write. Raises ``FencedError``, with the higher epoch as
-    ``token``, if the write must be rejected, and ``DataCorruptError`` if ``stored`` is invalid.
+    ``stored`` is the resource's epoch record, or ``None`` or ``b""`` if no record was ever stored.
+    Read the record in the same transaction as the write.
+
+    Raises ``FencedError``, with the higher epoch as ``token``, if the write must be rejected.
+    Raises ``DataCorruptError`` if ``stored`` is invalid.
     """
     return EpochAdmission(*_core.admit_epoch(stored or b"", epoch))
 
@@ -50,8 +52,8 @@ class EpochFence(NonCopyable):
     It is a thread-safe context manager that closes the file. Only one process at a time can open
     the file.
 
-    Raises ``DataLostError`` if the file does not exist. It is never created implicitly, because an
-    empty file would admit writes from old epochs; use :meth:`create`.
+    Raises ``DataLostError`` if the file does not exist. The file is never created implicitly,
+    because an empty file would admit writes from old epochs; use :meth:`create`.
     """
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
@@ -72,7 +74,7 @@ class EpochFence(NonCopyable):
         new epoch is persisted before the call returns.
 
         The first write in a new epoch waits up to ``timeout`` for writes from lower epochs to
-        finish. If they do not, it raises ``OperationTimeout``. Retry in that case: the fence
+        finish. If they do not, the call raises ``OperationTimeout``. Retry in that case: the fence
         already rejects new writes from lower epochs, so only those in flight remain.
         """
         return self._core.enter(epoch, resource, timeout)

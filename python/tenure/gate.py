@@ -34,9 +34,9 @@ class SharedGate:
     owner has a lease. If the owner dies or is paused, the gate closes within
     ``gate.refresh_window_ms``.
 
-    ``slots`` is the maximum number of workers. Each needs its own slot, numbered from 0, which any
-    of its threads or tasks may use. No method blocks. The memory is freed when the last process
-    exits.
+    ``slots`` is the maximum number of workers. Each worker needs its own *slot*, which counts its
+    permits. Slots are numbered from 0, and all threads and tasks of a worker may use its slot. No
+    method blocks. The shared memory is freed when the last process exits.
     """
 
     def __init__(self, slots: int) -> None:
@@ -128,7 +128,7 @@ class Gate(NonCopyable):
     def check(self) -> bool:
         """Returns whether a write would be admitted now.
 
-        It takes no permit, so a drain does not wait for the caller.
+        The call takes no permit, so a drain does not wait for the caller.
         """
         return self._core.is_open()
 
@@ -152,9 +152,9 @@ class Gate(NonCopyable):
 
         ``nonce`` is a value that this gate issued earlier, through :meth:`next_nonce` or a
         heartbeat reply. The lease expires ``ttl`` after the nonce was issued, so a delayed
-        heartbeat cannot extend it too far. A heartbeat without a nonce is accepted only with the
-        unsafe option ``trust_receipt``. If a valid heartbeat does not renew the lease, the reply
-        gives the reason.
+        heartbeat cannot extend the lease too far. A heartbeat without a nonce is accepted only with
+        the unsafe option ``trust_receipt``. If a valid heartbeat does not renew the lease, the
+        reply gives the reason.
 
         Raises ``FencedError`` if the gate has seen a higher epoch, and ``InvalidArgumentError`` if
         ``ttl`` is out of range or the epoch jumps too far ahead.
@@ -162,7 +162,7 @@ class Gate(NonCopyable):
         return HeartbeatReply(*self._core.heartbeat(epoch, ttl, nonce))
 
     def next_nonce(self) -> int:
-        """Returns a nonce for the next heartbeat, whose TTL is measured from this call."""
+        """Returns a nonce for the next heartbeat. That heartbeat's TTL counts from this call."""
         return self._core.next_nonce()
 
     def ping_watchdog(self) -> None:
@@ -218,9 +218,9 @@ class Gate(NonCopyable):
     def wait_for_grant(self, *, timeout: Duration | None = None) -> PendingGrant | None:
         """Blocks until a grant of :meth:`campaign` is pending. Returns ``None`` after ``timeout``.
 
-        The same grant is returned until it is accepted, declined or lost. Its lease is renewed
-        meanwhile, so a successor can replay its log up to the position in the record before it
-        accepts.
+        The same grant is returned until it is accepted, declined or lost. The lease is renewed
+        meanwhile. Before accepting, the application therefore has time to replay its log up to the
+        position in the handover record.
         """
         fields = self._core.wait_for_grant(timeout)
         return None if fields is None else PendingGrant(*fields)
@@ -266,8 +266,9 @@ class Gate(NonCopyable):
     def share(self, shared: SharedGate) -> None:
         """Makes this process the owner of ``shared``, whose workers then write under this lease.
 
-        Drains, grace periods and the status include the workers' permits. Ownership ends when this
-        gate is closed or the process exits. Raises ``BusyError`` if ``shared`` has another owner.
+        :meth:`drain`, :meth:`grace` and :meth:`status` include the workers' permits. Ownership ends
+        when :meth:`close` is called or the process exits. Raises ``BusyError`` if ``shared`` has
+        another owner.
         """
         self._core.share(shared._core)
 
@@ -306,9 +307,9 @@ class Gate(NonCopyable):
     def grace(self, *, timeout: Duration = 10.0) -> None:
         """Waits for the writes that are currently in flight, while still admitting new ones.
 
-        Call it after a change that new writes observe, such as blocking a key range. When it
-        returns, no write that missed the change is still running. It does not wait for
-        ``replication`` or ``bootstrap`` writes.
+        Call it after a change that new writes observe, such as blocking a key range. When the call
+        returns, every write that started before the change has finished. The call does not wait
+        for ``replication`` or ``bootstrap`` writes.
 
         Raises ``OperationTimeout`` if an earlier write is still in flight after ``timeout``, and
         ``UnsafeError`` in the ``disabled`` and ``log-only`` modes, which do not track writes.

@@ -2,7 +2,8 @@
 
 A *controller* is the application's own service that chooses the primary and sends it heartbeats.
 The granter records each lease in the ledger, Tenure's state machine, before the controller sends
-it. A lease's *epoch* is its fencing token, which increases with each new holder.
+the lease to its holder. A lease's *epoch* is its fencing token, which increases with each new
+holder.
 
 A granter acts only while it holds a lock of its own, so that one controller is active at a time.
 Its *term* is the fencing token of that lock, and is unrelated to Raft terms.
@@ -84,8 +85,8 @@ class Granter(NonCopyable):
 
         ``epoch`` defaults to the previous epoch plus one. The promotion alone does not let the new
         holder write: its lease starts with the first :meth:`heartbeat`. Raises ``TooEarlyError``
-        while the previous holder's lease may still be valid; its ``retry_after`` is the maximum
-        wait in seconds.
+        while the previous holder's lease may still be valid. The error's ``retry_after`` is the
+        maximum wait in seconds.
         """
         return self._core.promote(key, holder, epoch)
 

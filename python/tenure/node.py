@@ -4,6 +4,9 @@ A *node* is an instance of Tenure in this process. A *session* is the identity u
 held; each node has one of its own and can open more. Sessions and locks are recorded in the
 *ledger*, the state machine that a cluster replicates. ``docs/concepts/index.md`` defines the other
 terms.
+
+The *inbox thread* is the Python thread that delivers completions and events from the native
+extension.
 """
 
 from __future__ import annotations
@@ -139,9 +142,10 @@ class Session(LocksAndElections):
 class Node(LocksAndElections, BaseNode):
     """A Tenure node embedded in this process. A context manager that closes the node.
 
-    By default the node is in-memory, and its locks are private to this process. It warns if
-    ``TENURE_CONNECT`` is set, because :func:`connect` was probably intended. With ``data_dir`` the
-    node is durable. With ``listen`` and either ``peers`` or ``seeds`` it is also a cluster member::
+    By default the node is in-memory, and its locks are private to this process. Creating such a
+    node warns if ``TENURE_CONNECT`` is set, because :func:`connect` was probably intended. With
+    ``data_dir`` the node is durable. With ``listen`` and either ``peers`` or ``seeds`` it is also a
+    cluster member::
 
         Node(node_id="a", data_dir="/var/lib/db", listen="10.0.0.1:7000",
              peers={"a": "10.0.0.1:7000", "b": "10.0.0.2:7000", "c": "10.0.0.3:7000"})
@@ -366,8 +370,8 @@ class Node(LocksAndElections, BaseNode):
         """
         session = Session(self, self._open.take_over(name, secret, ttl, keep))
         if keep:
-            # The inherited locks have no grant objects yet, so nothing else keeps the session from
-            # being garbage-collected, which would release them.
+            # The inherited locks have no grant objects yet, so nothing else refers to the session.
+            # If the session were garbage-collected, the locks would be released.
             keep_open(self, session)
         return session
 
@@ -402,9 +406,9 @@ class Node(LocksAndElections, BaseNode):
         - ``drive``: whether this node is eligible to assign runs to workers.
         - ``ramp_up``: length of a slow start. For this long after the node begins to assign runs,
           it starts at most ten runs per second per worker.
-        - ``lock_only``: an unsafe option that reproduces ThemisDB's behavior. Schedules are kept in
-          this node's memory and only a lock coordinates the nodes, so a tick can run on several
-          nodes.
+        - ``lock_only``: an unsafe option that reproduces the scheduler of the ThemisDB database.
+          Schedules are kept in this node's memory and only a lock coordinates the nodes, so a tick
+          can run on several nodes.
         - ``wall_offset``: offset added to this node's wall clock to simulate clock skew. It may be
           negative.
         """
@@ -446,7 +450,7 @@ class Node(LocksAndElections, BaseNode):
         """Opens the sharding service on this node; see :mod:`tenure.shards`.
 
         With a ``host``, the node stores replicas once ``start()`` is called or the service's
-        ``with`` block is entered. Without one, it can only run commands and queries.
+        ``with`` block is entered. Without a host, the node can only run commands and queries.
 
         Raises ``MisuseError`` if the node already has a host or uses a lock service.
         """
@@ -471,8 +475,8 @@ class Node(LocksAndElections, BaseNode):
         - ``position``: the position that the host has stored, or ``None`` if it has no data.
         - ``check``: validates the steps of a change before they are submitted, and raises to reject
           them. One host validates each change, including changes from clients and SQL statements:
-          the host on the member that receives the change, or else a host on another member. It may
-          be called from several threads at once.
+          the host on the member that receives the change, or else a host on another member.
+          ``check`` may be called from several threads at once.
 
         Raises ``DataForeignError`` if ``position`` belongs to another catalog, ``UnsupportedError``
         if the catalog contains objects of unsupported kinds, and ``MisuseError`` if the node
@@ -523,8 +527,8 @@ class Node(LocksAndElections, BaseNode):
         Closing a closed node does nothing.
 
         Raises ``OperationTimeout`` if closing the sessions is not committed within ``timeout``. The
-        sessions then expire on their own. It is also raised if a callback of a replica host or a
-        shard host is still running after a further ``timeout``.
+        sessions then expire on their own. The same error is raised if a callback of a replica host
+        or a shard host is still running after a further ``timeout``.
         """
         if self._closed:
             return

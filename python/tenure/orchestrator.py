@@ -3,7 +3,8 @@
 A *tick* is one scheduled fire time of a schedule, and a *target* is what the tasks apply to: the
 cluster, a node, or a unit that the application names. A *run* executes the schedule's tasks for one
 tick and one target, and starts once in the whole cluster. An *attempt* is one assignment of a run
-to a *worker*, which is a node that has task handlers.
+to a *worker*, which is a node that has task handlers. A *topology* maps each application-named
+target to the nodes that store it.
 
 A target's *watermark* is the time up to which its ticks have been started, buffered or skipped. A
 tick is due when *cluster time*, the median of the nodes' wall clocks, reaches it. The ``themis``
@@ -116,7 +117,7 @@ class Task(NonCopyable):
 
     @property
     def target(self) -> str:
-        """Name of the node or topology target of the run. Empty for a singleton."""
+        """Name of the run's target. Empty if the schedule has the scope ``singleton``."""
         return self._core.target
 
     @property
@@ -259,7 +260,10 @@ def _with_datetimes(value: Any) -> Any:
 
 
 class _Callback:
-    """Runs an application callback on a new thread per call, so the inbox thread never blocks."""
+    """Runs an application callback on a new thread per call.
+
+    The calls arrive on the inbox thread, which delivers all events and must never block.
+    """
 
     def __init__(self, call: Callable[[_core.HostRequest], None], name: str) -> None:
         self._call = call
@@ -348,12 +352,12 @@ class Orchestrator(NonCopyable):
 
         ``topology(schedule_id)`` returns ``{"target": ["node", ...]}``, mapping each target to the
         nodes that store it. One node at a time assigns runs to workers, and that node calls
-        ``topology`` on a dedicated thread before each tick. The role can move, so set the callback
-        on every node that has ``drive=True``.
+        ``topology`` on a dedicated thread before each tick. Another node can take over that role,
+        so set the callback on every node that has ``drive=True``.
 
         If the callback raises or takes longer than 5 s, the last known targets are used, and
-        ``status()["targets"]`` and ``health()`` report the failure. There are no targets until it
-        first succeeds.
+        ``status()["targets"]`` and ``health()`` report the failure. There are no targets until the
+        callback first succeeds.
         """
         callback = (
             None
@@ -441,9 +445,9 @@ class Orchestrator(NonCopyable):
     ) -> int:
         """Requests a run and returns its ID. It can be called on any node.
 
-        ``key`` is an idempotency key: repeated requests return the same run as long as it is in the
-        schedule's history. ``force`` ignores the schedule's windows, but not blackouts, pauses, the
-        overlap policy, budgets or locks.
+        ``key`` is an idempotency key: repeated requests return the same run as long as that run is
+        in the schedule's history. ``force`` ignores the schedule's time windows. Blackouts, pauses,
+        the overlap policy, budgets and locks still apply.
         """
         text = params if params is None or isinstance(params, str) else json.dumps(params)
         return self._core.run_now(
@@ -483,10 +487,12 @@ class Orchestrator(NonCopyable):
     def reset(self, schedule_id: str | None = None) -> None:
         """Reschedules the ticks that were processed too early because cluster time was ahead.
 
-        While the clocks are ahead, watermarks move into the future, and they block new ticks once
-        the clocks are corrected. Call this method after the correction. Ticks that started too
-        early then start a second time. Without ``schedule_id`` it applies to all schedules.
-        ``health()`` lists the schedules that are blocked for this reason.
+        While the clocks are ahead, watermarks move into the future. Once the clocks are corrected,
+        those watermarks block new ticks. ``health()`` lists the schedules that are blocked for this
+        reason.
+
+        Call this method after the correction. Ticks that started too early then start a second
+        time. Without ``schedule_id``, the call applies to all schedules.
         """
         self._core.reset(schedule_id)
 
@@ -575,7 +581,7 @@ class Orchestrator(NonCopyable):
     def close(self, *, timeout: Duration = 5.0) -> None:
         """Stops accepting runs, signals the handlers to stop, and waits up to ``timeout``.
 
-        Raises ``OperationTimeout`` if a handler does not stop in time. Called from a handler, it
+        Raises ``OperationTimeout`` if a handler does not stop in time. A call from inside a handler
         raises ``WouldDeadlockError`` immediately and closes nothing.
         """
         scope = _CURRENT_HANDLER.get()

@@ -169,7 +169,7 @@ class Runner(CallRunner):
 
     def _report_acquire(self, number: int, result: object) -> None:
         if result is None:
-            # The lock is already held, and 0 means that the holder's token is unknown.
+            # The lock is already held. The argument 0 means that the holder's token is unknown.
             self.plug.held(number, 0)
         elif isinstance(result, int) and not isinstance(result, bool) and 0 <= result < 1 << 63:
             self.plug.acquired(number, result)

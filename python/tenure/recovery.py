@@ -68,9 +68,9 @@ def recover(
     ``last_token``, pass it as ``tokens_above``. Recovery is atomic: after a crash the directory is
     either unchanged or recovered.
 
-    Raises ``MisuseError`` if the member needs no recovery, was already recovered, or another member
-    responds at its recorded address. ``others_may_run`` skips that last check, for addresses that
-    have been reassigned.
+    Raises ``MisuseError`` if the member needs no recovery or was already recovered. The same error
+    is raised if another member responds at the address recorded for that member. ``others_may_run``
+    skips this last check; use it if the addresses have been reassigned.
     """
     survivor: Survivor = json.loads(
         _core.recover_member(os.fspath(data_dir), tokens_above, others_may_run)

@@ -103,7 +103,7 @@ class Upstream(NamedTuple):
     replica_id: int
     """Identifies this replica's process.
 
-    In a ``sync`` group, send it to the primary, which passes it to :meth:`Replica.confirmed`.
+    In a ``sync`` group, send this ID to the primary, which passes it to :meth:`Replica.confirmed`.
     """
 
 
@@ -132,7 +132,7 @@ class CallbackError(TypedDict):
 
     callback: str
     group: str
-    """The group for which it was called; empty if none."""
+    """The group for which the callback was called; empty if none."""
     message: str
     is_failing: bool
     """``False`` if the callback has succeeded for that group since."""
@@ -151,19 +151,22 @@ class ReplicaStatus(TypedDict):
     """Whether gossip reports the node as unreachable."""
     in_sync: bool
     proven: bool
-    """``False`` after a restart, a resynchronization or a rollback, until it has caught up."""
+    """``False`` after a restart, resynchronization or rollback, until the replica catches up."""
     data: Literal["known", "empty", "resyncing", "unknown", "unreported"]
     """What the replica last reported. If it is ``known``, ``position`` is set."""
     position: PositionStatus | None
     lag_ms: int | None
-    """How long it has been behind the primary; ``None`` if unknown."""
+    """How long the replica has been behind the primary; ``None`` if unknown."""
     lag_offset: int | None
-    """The difference between the primary's offset and its own; ``None`` if unknown."""
+    """The primary's offset minus this replica's offset; ``None`` if unknown."""
     errors: list[CallbackError]
 
 
 class GroupStatus(TypedDict):
-    """The state of a group. Positions are as old as the last report, 250 ms by default."""
+    """The state of a group.
+
+    Each position comes from the replica's last report, and is by default up to 250 ms old.
+    """
 
     name: str
     mode: Literal["sync", "async"]
@@ -205,7 +208,8 @@ class ReplicaHost(Protocol):
 
     Raise ``tenure.errors.AgainError`` for "not yet": the callback is called again within
     milliseconds. Any other exception is logged and shown in the group's status, and the call is
-    retried after a backoff. So is a callback that has not finished within ``callback_timeout``.
+    retried after a backoff. A callback that has not finished within ``callback_timeout`` is treated
+    in the same way.
     """
 
     def position(self, group: str) -> Position | NoPosition:
@@ -215,20 +219,21 @@ class ReplicaHost(Protocol):
         it, and replicate it with the log. The position must cover every write that was acknowledged
         or confirmed here. In a durable group, it must cover only what has been persisted.
 
-        It is called several times a second, so it must be cheap. Raise if the storage cannot serve:
-        a primary steps down after failing for one lease TTL.
+        This method is called several times a second, so it must be cheap. Raise an exception if the
+        storage is unusable. A primary steps down once this method has failed for one lease TTL.
 
-        A shard host that belongs to no group is called with an empty ``group``. It returns
-        ``EMPTY`` only if a group may replace its data.
+        A shard host that belongs to no group is called with an empty ``group``. Such a host may
+        return ``EMPTY`` only if its local data may be overwritten when it joins a group.
         """
 
     def follow(self, group: str, primary: Upstream | None, epoch: int) -> None:
-        """Starts replicating from ``primary``, and discards the records that it does not have.
+        """Starts replicating from ``primary``, and discards local records that the primary lacks.
 
-        It need not wait for the connection. ``epoch`` is that primary's epoch.
+        The method need not wait for the connection. ``epoch`` is that primary's epoch.
 
-        With ``None``, *detaches*: stops accepting records and stops serving them. After that, the
-        position must not change, and the host must not confirm any record.
+        If ``primary`` is ``None``, the host *detaches*: it stops accepting records and stops
+        serving them. After that, the position must not change, and the host must not confirm any
+        record.
         """
 
     def promote(self, group: str, epoch: int) -> None:
@@ -309,9 +314,10 @@ class Replica(NonCopyable):
     def confirmed(self, replica_id: int, position: Position) -> None:
         """Records, on the primary of a ``sync`` group, that a replica has the log to ``position``.
 
-        ``replica_id`` comes from the replica's :class:`Upstream`. Call this for every
-        acknowledgement, and once when a replica connects and its log has been verified as a prefix
-        of this one. It completes the ``finish_at`` calls that were waiting for it.
+        ``replica_id`` comes from the replica's :class:`Upstream`. Call this method for every
+        confirmation from a replica. Also call it when a replica connects, after verifying that the
+        replica's log is a prefix of the primary's log. The ``finish_at`` calls that were waiting
+        for this confirmation then complete.
         """
         self._shards.confirmed(self.group, replica_id, position)
 
@@ -345,7 +351,8 @@ class Replica(NonCopyable):
         """Leaves the group gracefully. No callback runs after this returns.
 
         A primary first switches over, so keep serving replicas during the call. If no replica
-        catches up within ``timeout``, none is elected without the primary's last writes.
+        catches up within ``timeout``, the primary records its final position and releases its
+        lease. Only a replica that has reached that position can then be elected.
 
         Raises ``OperationTimeout`` if a callback is still running after a further ``timeout``.
         """

@@ -107,7 +107,8 @@ class ShardCopy:
     epoch: int
     """This node's epoch.
 
-    Send it and ``id`` with each batch of copied data. The target passes both to ``enter_copy()``.
+    Send ``epoch`` and ``id`` with each batch of copied data. The target passes both to
+    ``enter_copy()``.
     """
     to: str
     """Target group."""
@@ -129,8 +130,8 @@ class CopyProgress(NamedTuple):
     offset: int | None = None
     """Offset in the source's log up to which the target has confirmed all writes to the shards.
 
-    It is ``None`` until the target has the existing data. It must also advance over the records of
-    other shards.
+    It is ``None`` until the target has the existing data. The offset must also advance past log
+    records that belong to other shards.
     """
     reachable: bool = True
     """Whether the target is reachable."""
@@ -165,11 +166,11 @@ class RouteReplica(NamedTuple):
 
     node: str
     address: str
-    """Address at which the application's clients reach it."""
+    """Address at which the application's clients reach the replica."""
     in_sync: bool
-    """Whether it is in sync and has not restarted since, so that it may serve reads."""
+    """Whether the replica may serve reads: it is in sync, and has not restarted since it synced."""
     reachable: bool
-    """Whether it has a session and gossip does not report it as unreachable."""
+    """Whether the node has a session and gossip does not report it as unreachable."""
 
 
 class RouteGroup(NamedTuple):
@@ -245,9 +246,10 @@ class ShardHost(ReplicaHost, Protocol):
     def copy_finish(self, copy: ShardCopy, offset: int) -> None:
         """Returns once the target has confirmed all writes to the shards up to ``offset``.
 
-        Raise ``AgainError`` until then. The target confirms a batch after its permit's
-        ``finish_at`` has returned. Writes to the shards are paused meanwhile, so send the remaining
-        ones at once. Any other exception abandons this cutover attempt.
+        Raise ``AgainError`` until then. Any other exception abandons this cutover attempt.
+
+        The target confirms a batch after ``finish_at`` has returned on the batch's permit. Client
+        writes to the shards are paused during the cutover, so send the remaining data immediately.
         """
 
     def copy_end(self, copy: ShardCopy, outcome: CopyOutcome) -> None:
@@ -259,12 +261,15 @@ class ShardHost(ReplicaHost, Protocol):
     def drop_shards(self, group: str, shards: tuple[range, ...]) -> None:
         """Deletes the data of shards that the group does not own, through the group's log.
 
-        It is called on the primary; see :meth:`Shards.enter_group`. No copy writes to these shards
-        during the call.
+        This method is called on the primary; see :meth:`Shards.enter_group`. During the call, no
+        migration copies data into these shards.
         """
 
     def drop_group(self, group: str) -> None:
-        """Deletes all data of a group that no longer has a replica here. The host is detached."""
+        """Deletes all data of a group that no longer has a replica on this node.
+
+        The host has already detached from the group.
+        """
 
 
 SHARD_METHODS = (
@@ -404,10 +409,11 @@ class Shards(NonCopyable):
         return ShardLocation(*self._core.locate(_shard_number(shard)))
 
     def redirect(self, shard: int | Key) -> ShardLocation | None:
-        """Returns where to send a request that this node has rejected, or ``None`` to hold it.
+        """Returns where to send a request that this node has rejected.
 
-        It never blocks, and never sends a client back and forth between two nodes. To miss no
-        change, read the routing version before the attempt::
+        ``None`` means that the request should wait here until the routing changes. The call never
+        blocks, and never sends a client back and forth between two nodes. Read the routing version
+        before attempting the write, so that no routing change is missed::
 
             version = shards.routing_version()
             try:
@@ -491,8 +497,8 @@ class Shards(NonCopyable):
     def closed_time(self, group: str) -> datetime | None:
         """Returns the group's closed timestamp: no write at or before it is still in flight.
 
-        It is measured on the primary's clock and intended for multi-version storage. Returns
-        ``None`` if it is unknown.
+        The timestamp is measured on the primary's clock, and is intended for multi-version storage.
+        Returns ``None`` if the timestamp is unknown.
         """
         closed_ms = self._core.closed_ms(group)
         return EPOCH + timedelta(milliseconds=closed_ms) if closed_ms else None
@@ -589,7 +595,8 @@ class Shards(NonCopyable):
     def groups(self) -> list[GroupStatus]:
         """Returns the status of all groups, with each replica's position, lag and callback errors.
 
-        It reads from the ledger. While that is unavailable, the positions are ``unreported``.
+        The positions are read from the ledger. While the ledger is unavailable, they are
+        ``unreported``.
         """
         result: list[GroupStatus] = json.loads(self._core.query("groups", "", 0))
         return result

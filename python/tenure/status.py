@@ -46,12 +46,15 @@ class GateStatus(TypedDict):
     renewals: int
     rejected_grants: int
     trusted_receipts: int
-    """Heartbeats without a nonce that were accepted because of ``trust_receipt``."""
+    """Heartbeats accepted because of ``trust_receipt``, although they had no nonce.
+
+    A *nonce* is a value that the gate issues so that it can tell how old a heartbeat is.
+    """
     losses: int
     drains: int
     clock_fallbacks: int
     forced_closes: int
-    """Leases dropped because of a clock fault, suspend, restore or watchdog timeout."""
+    """Leases dropped because of a clock fault, a suspend, a VM restore or a watchdog timeout."""
     permits: int
     in_flight: int
     rejected: list[tuple[DenialReason, int]]
@@ -163,7 +166,7 @@ class NodeStatus(_OptionalNodeStatus):
     """Number of grants and waiting requests."""
     last_token: int
     clock_clamped: int
-    """Times that the lease clock's advance between two log entries was capped at its maximum."""
+    """How often the ledger clock's advance between two log entries was capped at its maximum."""
     skipped_entries: int
     """Unreadable log entries skipped since the node was opened. It should be 0."""
     clock: ClockStatus
@@ -189,7 +192,7 @@ class OrchestratorStatus(TypedDict):
     clocks: dict[str, int]
     """Offset of each node's wall clock from cluster time (the median clock), in milliseconds."""
     future_watermarks: dict[str, int]
-    """Schedules whose ticks are marked as processed up to a far future time, in Unix ms."""
+    """Schedules whose watermark is far in the future, each with that watermark in Unix ms."""
     journal: str
     """Digest of the sequence of all run starts and completions."""
     node: str

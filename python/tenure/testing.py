@@ -59,10 +59,11 @@ with tenure.Node(**json.loads(sys.argv[1])) as node:
 def lose_lease(
     holder: BaseGrant | BaseLock[Any] | Leadership | aio.Leadership | Gate | aio.Gate,
 ) -> None:
-    """Makes a grant, lock object, leadership or gate lose its lease. Blocks until it has.
+    """Makes a grant, lock object, leadership or gate lose its lease. Blocks until the loss.
 
-    A lock is forcibly released, for all of its holders. On return ``lost`` is set, with the reason
-    ``FORCED``, and its callbacks have run. Callbacks of the asyncio API run at the next ``await``.
+    A lock is forcibly released, for all of its holders. On return, the grant's ``lost`` event is
+    set with the reason ``FORCED``, and the event's callbacks have run. Callbacks of the asyncio API
+    run at the next ``await``.
 
     A gate is notified of a higher epoch, as after a failover. It then rejects new writes, and
     writes in flight become uncertain. It stays closed until the next ``hold()`` or a heartbeat with
@@ -80,7 +81,7 @@ def lose_lease(
 
 
 def lose_lock(holder: node.Node | node.Session | aio.Node | aio.Session, key: Key) -> None:
-    """Like :func:`lose_lease`, for a lock or election whose grant is inside the code under test."""
+    """Like :func:`lose_lease`, but finds the grant by key, for tests that cannot access it."""
     owner = holder if isinstance(holder, (node.Node, node.Session)) else holder._sync
     grants = [grant for grant in owner._unreleased(key) if grant.held]
     if not grants:

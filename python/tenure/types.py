@@ -122,7 +122,7 @@ class LocalHolder:
 
 @dataclasses.dataclass(frozen=True)
 class LockState:
-    """State of a lock, from a watch. Of several holders, it shows the one with the lowest token."""
+    """State of a lock, from a watch. It shows only the holder with the lowest token."""
 
     key: bytes
     held: bool
@@ -143,7 +143,7 @@ class Leader:
     node: str
     """Name of the leader's session. For a node's own session, this is the node ID."""
     token: int
-    """The leader's term, greater than that of every earlier leader."""
+    """The leader's fencing token, greater than that of every earlier leader."""
     value: bytes
     """The leader's published value."""
 
@@ -184,7 +184,7 @@ class Peer:
     state: PeerState
     """State according to gossip."""
     incarnation: int
-    """Incarnation number. It increases when the peer restarts or refutes a suspicion."""
+    """A counter that increases when the peer restarts, or refutes a suspicion that it is dead."""
     since: float
     """Seconds since this node learned of the current state."""
     breaker: Literal["closed", "open"]
@@ -319,7 +319,7 @@ class HeartbeatReply:
     remaining: float
     """Seconds until the lease expires."""
     next_nonce: int
-    """Nonce for the next heartbeat, whose TTL is measured from this reply."""
+    """Value to send in the next heartbeat. That heartbeat's TTL counts from this reply."""
     reason: HeartbeatRejection | None
     """Why the heartbeat was rejected."""
     closed: DenialReason | None

@@ -1,4 +1,8 @@
-"""Blocking watches of locks, elections and peers."""
+"""Blocking watches of locks, elections and peers.
+
+The *core* is the native extension, ``tenure._core``. The *inbox* is the queue through which the
+core delivers events to a Python thread. An item's *tag* selects the listener that receives it.
+"""
 
 from __future__ import annotations
 

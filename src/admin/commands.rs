@@ -169,7 +169,7 @@ fn decommission_rows(name: &str, plan: &ShardPlan) -> Vec<Row> {
     rows
 }
 
-/// Returns a lock's current holders. Call it before the command that removes them.
+/// Returns a lock's current holders. Call this before the command that removes the holders.
 fn holders(node: &Node, key: &[u8]) -> Result<Vec<Row>> {
     let holders = node.session().contenders(key)?.holders.into_iter().map(|holder| {
         vec![SqlValue::bytes(key), SqlValue::integer(holder.token.0), SqlValue::text(holder.node)]
@@ -187,8 +187,8 @@ fn check_held(node: &Node, lock: &NamedLock, had_holders: bool) -> Result<()> {
         return Ok(());
     }
     let name = escape(&lock.key);
-    // Most typos are near the end of a name. Each scan is limited, so also scan the locks that
-    // share the first half of the name.
+    // Most typos are near the end of a name. A scan of all locks may reach its limit before it
+    // finds the intended name, so also scan the locks that share the first half of the name.
     let scan = |prefix| node.locks(prefix, SUGGESTION_SCAN_LIMIT).unwrap_or_default();
     let held = [scan(&lock.key[..lock.key.len() / 2]), scan(b"")].concat();
     let held = held.iter().filter(|entry| !entry.holders.is_empty());
@@ -197,7 +197,7 @@ fn check_held(node: &Node, lock: &NamedLock, had_holders: bool) -> Result<()> {
 }
 
 /// Temporary session for one orchestrator command. A session can have only one orchestrator, and
-/// the host's own session may already have one.
+/// the node's default session may already have an orchestrator.
 struct CommandSession(Session);
 
 impl Drop for CommandSession {

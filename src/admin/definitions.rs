@@ -93,7 +93,7 @@ impl TransactionBlock {
     ///
     /// # Errors
     /// [`SqlState::InvalidSavepoint`] if the savepoint does not exist;
-    /// [`SqlState::InFailedTransaction`] if a `COMMIT` is in doubt, because that cannot be undone.
+    /// [`SqlState::InFailedTransaction`] if a `COMMIT` is in doubt: it may have taken effect.
     pub fn rollback_to(
         &mut self,
         name: &str,
@@ -180,7 +180,7 @@ fn schedule(id: &str, payload: &[u8]) -> Result<Schedule> {
 }
 
 /// Commits a catalog change. Returns a notice if some hosts still use older definitions after
-/// `wait`, or if no host is running to apply a new object.
+/// `wait`, or if no host is running to validate the kind of a new object.
 ///
 /// # Errors
 /// - [`SqlState::CannotConnectNow`] if there is no quorum. The change had no effect.

@@ -1,7 +1,7 @@
 //! SQL-style administrative statements, such as `SHOW LOCKS` and `DRAIN NODE db-1`.
 //!
-//! [`Statement`] defines the grammar and [`Table`] lists the system tables. Wildcard match arms are
-//! denied, so a new variant does not compile until every consumer handles it. The user guide is
+//! [`Statement`] defines the grammar and [`Table`] lists the system tables. A lint forbids wildcard
+//! match arms, so every `match` must handle a new statement or table explicitly. The user guide is
 //! `docs/reference/statements.md`.
 //!
 //! | module | purpose |
@@ -130,7 +130,7 @@ impl Statements {
         Statements { node: node.downgrade(), class, state: Mutex::default() }
     }
 
-    /// Calls [`Node::poison`] on the underlying node.
+    /// Permanently disables the underlying node; see [`Node::poison`].
     pub fn poison_node(&self, reason: &str) {
         if let Some(node) = self.node.upgrade() {
             node.poison(reason);
@@ -149,7 +149,8 @@ impl Statements {
             self.check(&statement)?;
             self.execute_parsed(&node, &statement)
         });
-        // Parse errors also abort the transaction, or it could commit with a statement missing.
+        // A parse error also aborts the transaction, which could otherwise commit without the
+        // statement.
         if result.is_err() {
             self.fail_block();
         }
@@ -398,8 +399,8 @@ impl Statements {
         })
     }
 
-    /// Commits the transaction block. An aborted block is rolled back and returns the tag
-    /// `ROLLBACK`, as in PostgreSQL.
+    /// Commits the transaction block. An aborted block is rolled back instead, and the result has
+    /// the tag `ROLLBACK`, as in PostgreSQL.
     fn commit(&self, node: &Node) -> Result<StatementResult, StatementError> {
         let result = |tag, notice| StatementResult { tag, columns: &[], rows: Vec::new(), notice };
         let (block, wait) = {

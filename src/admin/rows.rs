@@ -14,8 +14,8 @@ use crate::node::shards::{GroupStatus, ReplicaStatus};
 use crate::node::{LevelReader, Node, NodeCallbackError, PeerState, RangeOverview, next_ticks};
 use crate::ops;
 
-/// Page size range for lock scans. The page size follows the statement's `LIMIT`. It has a minimum
-/// because a lock may yield no rows, so a small `LIMIT` could otherwise need many tiny pages.
+/// Page size range for lock scans. The page size follows the statement's `LIMIT`. A lock may yield
+/// no rows, so without a minimum page size, a small `LIMIT` could need many tiny pages.
 const LOCK_PAGE_SIZE: std::ops::RangeInclusive<usize> = 64..=1_024;
 /// Page size for schedule scans.
 const SCHEDULE_PAGE_SIZE: u32 = 200;
@@ -83,7 +83,7 @@ pub(super) fn rows(
 ///
 /// # Errors
 /// [`SqlState::UndefinedObject`] if the shard does not exist; [`SqlState::FeatureNotSupported`] for
-/// a key if only the host knows the key-to-shard mapping.
+/// a key if the shard count differs from Redis Cluster's, because only the host can then map keys.
 pub(super) fn routing(
     reader: &LevelReader<'_>,
     key: &RoutingKey,
@@ -214,7 +214,7 @@ fn alerts(node: &Node) -> Vec<Row> {
 
 fn gates(node: &Node) -> Result<Vec<Row>> {
     let status = ops::status::view(node, true);
-    // An empty result would claim that there are no gates.
+    // If the ledger is unreadable, an empty result would wrongly suggest that there are no gates.
     if status.gates.is_empty() && status.is_cluster() && !status.ledger_known {
         let message = "cannot list the gates: the ledger is not readable; check that the cluster \
                        has a quorum, and that this client may read all keys";
@@ -252,7 +252,7 @@ fn members(node: &Node) -> Vec<Row> {
     ops::status::view(node, true).members.iter().map(row).collect()
 }
 
-/// Returns the other processes: probed members, merged with the peers known through gossip.
+/// Returns one row per other process: the cluster members, and the peers known through gossip.
 fn peers(node: &Node) -> Result<Vec<Row>> {
     let gossip = match node.peers() {
         // Gossip is disabled.

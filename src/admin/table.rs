@@ -52,7 +52,7 @@ pub enum SqlValue {
 }
 
 /// Returns whether `text` must be hex-encoded. PostgreSQL text cannot contain NUL, and text that
-/// looks like the hex format would be confused with the bytes that it spells.
+/// looks like the hex format would be mistaken for hex-encoded bytes.
 fn needs_hex(text: &str) -> bool {
     text.contains('\0') || text.starts_with("\\x")
 }
@@ -305,7 +305,7 @@ const ALERTS: &[Column] = &[
 const CALLBACK_ERRORS: &[Column] = &[
     text("node", "node on which the callback failed"),
     text("callback", "callback name, such as `follow` or `drop_shards`"),
-    text("group_id", "group for which it was called; null if none"),
+    text("group_id", "group for which the callback was called; null if none"),
     boolean("failing", "false if the callback has succeeded since"),
     text("message", "error message"),
 ];
@@ -317,7 +317,7 @@ const EVENTS: &[Column] = &[
     text("name", "lock or schedule; `tenure/group/NAME` for a replica group"),
     text("holder", "former holder or primary, or the node that executed the run"),
     text("successor", "new or intended holder or primary"),
-    integer("max_loss_ms", "for a failover, upper bound on the lost writes; null if unbounded"),
+    integer("max_loss_ms", "for a failover, longest span of lost writes; null if unbounded"),
     text("text", "description"),
 ];
 
@@ -332,7 +332,7 @@ const GROUPS: &[Column] = &[
     boolean("durable", "whether replicas confirm only what they have persisted"),
     integer("floor_epoch", "epoch of the floor: no replica behind it is elected automatically"),
     integer("floor_offset", "offset of the floor"),
-    integer("max_loss_ms", "upper bound on the writes that are lost if the primary fails"),
+    integer("max_loss_ms", "longest time span of writes that can be lost if the primary fails"),
     integer("shards", "number of shards that the group owns"),
     text("unsafe_options", "unsafe options that are enabled"),
     text("problems", "what keeps the group from being healthy; null if nothing does"),
@@ -401,7 +401,7 @@ const MIGRATIONS: &[Column] = &[
     text("shard", "shards being moved; null if a whole replica moves to another node"),
     text("source", "group that the shards leave, or node that the replica leaves"),
     text("target", "group that receives the shards, or node that receives the replica"),
-    text("step", "`copy`, `fence`, `cleanup`, `catch_up`, `replace` or `rollback`"),
+    text("step", "`copy`, `fence` (cutover), `cleanup`, `catch_up`, `replace` or `rollback`"),
     integer("copied", "amount of data copied, in the host's unit"),
     integer("total", "estimated amount of data to copy; null if unknown"),
     integer("age_ms", "time since the migration was requested"),

@@ -1,5 +1,5 @@
-//! Injectable clocks, so that tests and simulations control time. The only other code that reads
-//! the system clocks is the gate's write path and the network and cluster timeouts.
+//! Injectable clocks, so that tests and simulations control time. Outside this module, only the
+//! gate's write path and the network and cluster timeouts read the system clocks directly.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -61,8 +61,8 @@ impl Moment {
 }
 
 /// Returns how long a holder may rely on a lease, in the same unit as `ttl`. The holder measures
-/// this from the time it sent the request. The lease then expires for the holder before it expires
-/// in the ledger, even if each side's clock drifts by up to 1%.
+/// this duration from the time it sent the request. The lease then expires for the holder before it
+/// expires in the ledger, even if each side's clock drifts by up to 1%.
 #[inline]
 pub fn holder_ttl(ttl: u64) -> u64 {
     // ttl * (1 - e) / (1 + e) with the clock drift e = 1/100, split to avoid overflow.

@@ -68,7 +68,7 @@ impl Drop for CloseOnFork {
 
 /// Closes the registered descriptors in a newly forked child. Each descriptor is redirected to
 /// `/dev/null` instead of being freed. Objects inherited from the parent may still close that
-/// descriptor number, and would otherwise close an unrelated file that had reused it.
+/// descriptor number. If the number were free, an unrelated file could reuse it and be closed.
 pub(super) fn close_in_child() {
     let mut null = None;
     for (fd, file) in (0..).zip(&FILES[..END.load(Acquire)]) {
@@ -121,7 +121,7 @@ mod tests {
         unsafe { libc::waitpid(child, &mut code, 0) };
         assert!(
             libc::WIFEXITED(code) && libc::WEXITSTATUS(code) < 2,
-            "the descriptor must stay open"
+            "the descriptor number must stay in use in the child"
         );
         libc::WEXITSTATUS(code) == 1
     }

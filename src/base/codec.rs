@@ -303,8 +303,8 @@ pub fn decode_large<T: Decode<()>>(kind: EnvelopeKind, bytes: &[u8], cap: usize)
 }
 
 /// Decodes a value from the log. Returns `None` if the checksum is valid but the body is
-/// undecodable or longer than `cap`. A valid checksum means that every member has the same bytes,
-/// so every member gets `None` for this value.
+/// undecodable or longer than `cap`. A valid checksum means that every member has the same bytes.
+/// Every member therefore gets `None`, and can skip the value without diverging from the others.
 ///
 /// # Errors
 /// [`Status::DataCorrupt`] for corrupted bytes; [`Status::DataVersion`] for data from a newer

@@ -76,7 +76,8 @@ pub const SETTINGS: &[Setting] = &[
         default: "0",
         description: "Number of initial members to wait for before bootstrapping a cluster from \
                       `seeds`, which may then be one DNS name for all nodes. Use the same value on \
-                      all nodes. It has no effect on a node that belongs to a cluster or finds one.",
+                      all nodes. It has no effect on a node that belongs to a cluster or finds \
+                      one.",
     },
     Setting {
         name: "breaker_cooldown_ms",
@@ -160,8 +161,8 @@ pub const SETTINGS: &[Setting] = &[
         name: "election_min_ms",
         value_type: SettingType::Number(30, 60_000),
         default: "120",
-        description: "Minimum election timeout; see `election_max_ms`. Must be greater than \
-                      `heartbeat_ms`.",
+        description: "Lower bound of the random part of the election timeout; see \
+                      `election_max_ms`. Must be greater than `heartbeat_ms`.",
     },
     Setting {
         name: "etcd",
@@ -182,8 +183,9 @@ pub const SETTINGS: &[Setting] = &[
         default: "0",
         description: "For disaster recovery: the last known fencing token of a cluster that has \
                       lost all its data directories. The newly bootstrapped cluster issues tokens \
-                      from this value plus 4294967296, so fenced resources accept them. 0 means \
-                      there was no previous cluster. Must be the same on all initial members.",
+                      from this value plus 4294967296 (2^32), so that fenced resources accept the \
+                      new tokens. 0 means there was no previous cluster. Must be the same on all \
+                      initial members.",
     },
     Setting {
         name: "gate.clock",
@@ -205,9 +207,9 @@ pub const SETTINGS: &[Setting] = &[
         value_type: SettingType::Number(1, 1 << 62),
         default: "1099511627776",
         description: "Maximum epoch increase in one heartbeat. A larger increase is rejected with \
-                      an error. Keep it above 549755813888, because `tenure recover` can raise \
-                      epochs by that much. Epochs from 2^50 to 2^53, which follow `tenure snapshot \
-                      restore`, are exempt.",
+                      an error. Keep this setting above 549755813888 (2^39), because `tenure \
+                      recover` can raise epochs by that much. The limit does not apply to epochs \
+                      from 2^50 to 2^53, which a cluster issues after `tenure snapshot restore`.",
     },
     Setting {
         name: "gate.mode",
@@ -244,8 +246,8 @@ pub const SETTINGS: &[Setting] = &[
         default: "false",
         description: "Unsafe option: accept heartbeats without a nonce, and count their TTL from \
                       receipt. The nonce is a value that the gate issues so that it can tell how \
-                      old a heartbeat is. Without it, a delayed heartbeat extends the lease too \
-                      far.",
+                      old a heartbeat is. Without a nonce, a delayed heartbeat extends the lease \
+                      too far.",
     },
     Setting {
         name: "gate.ttl_max_ms",
@@ -337,8 +339,8 @@ pub const SETTINGS: &[Setting] = &[
         value_type: BOOL,
         default: "false",
         description: "Unsafe option: a granter may issue leases without a nonce (see \
-                      `gate.trust_receipt`), whose TTL the holder counts from receipt. The \
-                      holder's lease can then outlast the granter's record of it by the message \
+                      `gate.trust_receipt`). The holder counts the TTL of such a lease from \
+                      receipt, so the lease can outlast the granter's record by the message \
                       delay.",
     },
     Setting {
@@ -414,9 +416,9 @@ pub const SETTINGS: &[Setting] = &[
         name: "memory_stripes",
         value_type: SettingType::Number(0, 65_536),
         default: "0",
-        description: "Number of stripes in an in-memory node's lock table, rounded up to a power \
-                      of two. More stripes reduce contention between threads but use more CPU \
-                      cache. 0 means 512 per CPU.",
+        description: "Number of stripes (independently locked partitions) in an in-memory node's \
+                      lock table, rounded up to a power of two. More stripes reduce contention \
+                      between threads but use more CPU cache. 0 means 512 per CPU.",
     },
     Setting {
         name: "net_bytes",
@@ -455,9 +457,10 @@ pub const SETTINGS: &[Setting] = &[
         value_type: SettingType::Text("path"),
         default: "",
         description: "File that contains the bearer token for `ops_listen`: at least 16 bytes, \
-                      inaccessible to other users. The token is required for /health/drain, and \
-                      for /status except on loopback in a cluster without TLS, a secret or an \
-                      ACL; see `docs/operations/probes.md`. The file is read on each such request.",
+                      inaccessible to other users. /health/drain always requires the token. \
+                      /status requires it too, except on loopback in a cluster that has no TLS, no \
+                      secret and no ACL; see `docs/operations/probes.md`. The file is read on \
+                      each such request.",
     },
     Setting {
         name: "peers",
@@ -479,8 +482,8 @@ pub const SETTINGS: &[Setting] = &[
         value_type: SettingType::Text("path"),
         default: "",
         description: "File that contains a secret shared by all members and clients: at least 16 \
-                      bytes, inaccessible to other users. Without TLS, it prevents other users on \
-                      the machine from connecting.",
+                      bytes, inaccessible to other users. Without TLS, the secret prevents other \
+                      users on the machine from connecting.",
     },
     Setting {
         name: "seeds",
@@ -514,7 +517,8 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "snapshot_bytes",
-        // Must fit the journal's 12 MiB cache, so that a snapshot need not read the log from disk.
+        // The maximum must fit in the 12 MiB in-memory cache of Raft log entries, so that writing a
+        // snapshot need not read the log from disk.
         value_type: SettingType::Number(1 << 16, 8 << 20),
         default: "8388608",
         description: "Log growth, in bytes, after which a durable node writes a snapshot and \
@@ -684,7 +688,8 @@ fn check(setting: &Setting, value: &str) -> Result<()> {
             Err(Error::invalid(setting.name, "must not contain a NUL byte"))
         }
         // An empty string often comes from an unset variable in the host, and would silently
-        // disable persistence or TLS. `gate.*` settings allow it, to override the node's value.
+        // disable persistence or TLS. `gate.*` settings may be empty, so that a gate can clear a
+        // value that is set on the node.
         SettingType::Text(_)
             if value.is_empty()
                 && setting.default.is_empty()

@@ -1,8 +1,9 @@
 //! File descriptors that are validated before each use, because the host may have closed them.
 //!
 //! Some hosts close every descriptor above 2 when they daemonise or spawn a program. The next file
-//! they open reuses a closed number, so the library would write into the host's file. Each use
-//! therefore checks the device and inode first. This costs one fstat(2), under a microsecond.
+//! that the host opens reuses one of those descriptor numbers, so the library would write into the
+//! host's file. Each use therefore checks the device and inode first. The check costs one fstat(2),
+//! which takes under a microsecond.
 
 #![allow(unsafe_code)]
 

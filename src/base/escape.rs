@@ -22,7 +22,8 @@ pub fn escape(name: &[u8]) -> String {
                 '\\' => text.push_str(r"\\"),
                 '\'' => text.push_str(r"\x27"),
                 '-' if text.is_empty() => text.push_str(r"\x2d"),
-                // Tables pad and separate their columns with spaces.
+                // Tables pad and separate their columns with spaces, which would hide a leading,
+                // trailing or repeated space.
                 ' ' if text.is_empty() || text.ends_with(' ') || remaining == 0 => {
                     text.push_str(r"\x20");
                 }
@@ -68,7 +69,8 @@ fn push_visible(text: &mut String, c: char) {
         ' '..='~' => text.write_char(c),
         _ if c.is_ascii() => write!(text, "{}", (c as u8).escape_ascii()),
         _ if BLANKS.contains(&c) => write!(text, "{}", c.escape_unicode()),
-        // This includes combining marks, with which two spellings of a letter would look alike.
+        // `escape_debug` also escapes combining marks. Otherwise a letter with a combining accent
+        // would look the same as the precomposed letter.
         _ => write!(text, "{}", c.escape_debug()),
     };
 }

@@ -59,15 +59,16 @@ impl DurationSummary {
         self.buckets.iter().map(|(_, count)| count).sum()
     }
 
-    /// Returns the upper bound of the bucket containing quantile `p`, or the lower bound for the
-    /// last bucket. Returns `None` if there are no samples.
+    /// Returns the upper bound of the bucket containing quantile `p`. The last bucket is unbounded,
+    /// so its lower bound is returned instead. Returns `None` if there are no samples.
     #[cfg(test)]
     pub fn quantile_s(&self, p: f64) -> Option<f64> {
         self.nth_s((self.count() as f64 * p).ceil() as u64)
     }
 
-    /// Returns the upper bound of the bucket containing the `nth` smallest sample, or the lower
-    /// bound for the last bucket. Returns `None` if there are too few samples.
+    /// Returns the upper bound of the bucket containing the `nth` smallest sample. The last bucket
+    /// is unbounded, so its lower bound is returned instead. Returns `None` if there are too few
+    /// samples.
     pub fn nth_s(&self, nth: u64) -> Option<f64> {
         let (mut cumulative, mut lower_bound) = (0, 0.0);
         for (bound, count) in &self.buckets {

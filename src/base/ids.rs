@@ -56,8 +56,8 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// The tokens and epochs of clusters that were restored from a snapshot: the Unix times in
-/// microseconds from 2005 to 2255.
+/// The range of tokens and epochs in a cluster that was restored from a snapshot. A restore derives
+/// the next token from the Unix time in microseconds, and this range covers the years 2005 to 2255.
 pub const RESTORED_TOKENS: std::ops::Range<u64> = 1 << 50..1 << 53;
 
 /// A fencing token. Tokens strictly increase across all grants of a ledger, and are in the range

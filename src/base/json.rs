@@ -1,7 +1,7 @@
-//! Strict parsing of JSON requests. Every entry point that accepts JSON from a caller uses it.
+//! Strict parsing of JSON requests. Every entry point that accepts JSON uses this module.
 //!
 //! `serde_json` alone keeps the last value of a duplicate key, and its type errors do not name the
-//! field. Here both are [`Status::InvalidArgument`] errors that do.
+//! field. This module reports both cases as [`Status::InvalidArgument`] errors that name the field.
 
 use std::collections::HashSet;
 use std::fmt;

@@ -203,7 +203,8 @@ fn word(bytes: &[u8]) -> u64 {
     if len == 0 { 0 } else { at(0) | at(len / 2) | at(len - 1) }
 }
 
-/// Compares fixed-size arrays to avoid a call to `memcmp`.
+/// Returns whether `name` starts with `RESERVED`. Compares fixed-size arrays to avoid a call to
+/// `memcmp`.
 #[inline]
 fn is_reserved(name: &[u8]) -> bool {
     name.first_chunk() == Some(RESERVED)

@@ -4,9 +4,9 @@ use std::fmt::{self, Write};
 
 use tracing::field::Field;
 
-/// Returns the effective level of a log record. openraft reports every election and missed
-/// heartbeat, which matters only when debugging: its errors therefore become `INFO`, and its other
-/// records become `TRACE`.
+/// Returns the effective level of a log record. The Raft library, openraft, reports every election
+/// and missed heartbeat. These reports matter only when debugging, so openraft's errors become
+/// `INFO`, and its other records become `TRACE`.
 pub fn record_level(metadata: &tracing::Metadata<'_>) -> tracing::Level {
     match *metadata.level() {
         tracing::Level::ERROR if metadata.target().starts_with("openraft") => tracing::Level::INFO,

@@ -1,7 +1,8 @@
 //! Switches for mutation testing (`make mutants`).
 //!
-//! `mutant!("name")` marks a deliberate bug that the tests must catch. It is the constant `false`
-//! unless the crate has the `mutants` feature; then it is true if `TENURE_MUTANT=name` is set.
+//! `mutant!("name")` marks a deliberate bug that the tests must catch. In a normal build, the macro
+//! is the constant `false`. With the `mutants` feature, it is true if the environment has
+//! `TENURE_MUTANT=name`.
 
 #[cfg(all(feature = "mutants", not(debug_assertions)))]
 compile_error!("the `mutants` feature adds deliberate bugs and cannot be used in a release build");
@@ -24,10 +25,11 @@ macro_rules! mutant {
 
 pub(crate) use mutant;
 
-/// Returns whether the mutant is enabled, and appends its name to the file `TENURE_MUTANT_LOG`.
+/// Returns whether the mutant is enabled, and appends its name to the log file that the environment
+/// variable `TENURE_MUTANT_LOG` names.
 ///
-/// A test that never reaches a mutant cannot catch it, so the log tells the runner which tests to
-/// try.
+/// A test that never reaches a mutant cannot catch it. The mutation test runner therefore uses the
+/// log to select the tests that reach each mutant.
 #[cfg(feature = "mutants")]
 pub(crate) fn reach(name: &str) -> bool {
     use std::io::Write;

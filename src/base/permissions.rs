@@ -5,8 +5,9 @@
 //! assigns a volume to one of the pod's groups and adds group permissions to everything in it,
 //! again at every mount. The rules for secrets extend PostgreSQL's rules for its private key.
 //!
-//! Each check examines an open file, not a path. It therefore follows the symbolic links of a
-//! Kubernetes Secret volume, and the file cannot be swapped between the check and the read.
+//! Each check examines an open file, not a path. So it sees the target of a symbolic link, which
+//! Kubernetes Secret volumes require. Also, the file cannot be swapped between the check and the
+//! read.
 
 use std::fs::{File, Metadata};
 use std::io::Read;
@@ -73,8 +74,9 @@ fn read_error(path: &Path, cause: &std::io::Error) -> Error {
 /// Checks the data directory at the canonical `path`.
 ///
 /// A world-writable directory is accepted only if it looks like a volume, such as a Kubernetes
-/// `emptyDir`: root owns it, and it is a mount point or this process cannot change its mode. The
-/// caller must also check the files in it with [`check_data_file`].
+/// `emptyDir`. Root must own the directory. In addition, the directory must be a mount point, or
+/// this process must be unable to change its mode. The caller must also check the directory's files
+/// with [`check_data_file`].
 ///
 /// # Errors
 /// [`Status::InvalidArgument`], naming the directory and the remedy.
@@ -140,7 +142,7 @@ impl Access {
     fn check_data(self, path: &Path, process: &Credentials) -> Result<()> {
         let reason = if self.user != process.user && self.user != ROOT {
             format!(
-                "owned by user {}, but the process runs as user {}; run it as the owner",
+                "owned by user {}, but the process runs as user {}; run the process as the owner",
                 self.user, process.user
             )
         } else if let Some(cause) = self.violation(Protection::Integrity, process) {

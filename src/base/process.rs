@@ -43,8 +43,8 @@ pub fn generation() -> u64 {
 pub fn watch_forks() {
     REGISTER.call_once(|| {
         // SAFETY: the handler makes only async-signal-safe calls. If registration fails with
-        // ENOMEM, forks are not detected here, but the kernel still zeroes the gates' memory in the
-        // child, so they reject writes.
+        // ENOMEM, the generation does not detect forks. The kernel still zeroes the gates' memory
+        // in the child, so the gates reject writes.
         unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
     });
 }

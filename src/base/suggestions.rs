@@ -36,7 +36,7 @@ pub fn did_you_mean_name(
 }
 
 /// Returns the word that is most similar to `input`, if any is similar. A one-letter word matches
-/// only if it differs in case alone.
+/// only the same letter in the other case.
 fn nearest<'a>(input: &str, words: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let near = |word: &'a str| {
         let (short, long) = (word.len().min(input.len()), word.len().max(input.len()));

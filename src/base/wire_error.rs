@@ -30,8 +30,8 @@ impl From<&Error> for WireError {
 
 impl From<WireError> for Error {
     /// An unknown status from a newer version maps to [`Status::Unavailable`], which tells the
-    /// caller that the operation may or may not have taken effect. So does [`Status::Ok`], which is
-    /// not valid in an error.
+    /// caller that the operation may or may not have taken effect. [`Status::Ok`] is not valid in
+    /// an error, and also maps to `Unavailable`.
     fn from(wire: WireError) -> Error {
         match Status::from_code(wire.status) {
             Some(Status::Ok) | None => Error::new(

@@ -1,5 +1,5 @@
 //! Work counter for the cost tests. Data structures call [`count`] on each element access, so a
-//! test can check how an operation scales without measuring time. Other builds compile it out.
+//! test can check how an operation scales without measuring time. Non-test builds omit the counter.
 
 #[cfg(test)]
 thread_local! {

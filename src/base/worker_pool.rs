@@ -29,8 +29,9 @@ struct PoolQueue {
 pub struct WorkerPool {
     name: &'static str,
     max_threads: usize,
-    /// The fork generation in which the pool was created. It detects use in a forked child, which
-    /// has none of the pool's threads and may find the mutex locked forever.
+    /// The fork generation (a counter that increases in a forked child) when the pool was created.
+    /// A child must not use the pool: it has none of the pool's threads, and may find the mutex
+    /// locked forever.
     generation: u64,
     queue: Mutex<PoolQueue>,
     changed: Condvar,
@@ -59,8 +60,8 @@ impl WorkerPool {
     /// Queues a job. A stopped pool silently drops it.
     ///
     /// # Errors
-    /// [`super::Status::Io`] if a thread cannot be created and the pool is empty or unbounded;
-    /// [`super::Status::Forked`] in a forked child.
+    /// [`super::Status::Io`] if a thread cannot be created and the pool has no threads or is
+    /// unbounded; [`super::Status::Forked`] in a forked child.
     pub fn submit(self: &Arc<WorkerPool>, job: PoolJob) -> Result<()> {
         process::check_generation(self.generation)?;
         let mut queue = self.lock();
@@ -95,7 +96,8 @@ impl WorkerPool {
         loop {
             if let Some(job) = queue.jobs.pop_front() {
                 drop(queue);
-                // The panic hook has already reported it. Unwinding would leave `threads` too high.
+                // Ignore a panic in the job, which the panic hook has already reported. If the
+                // panic ended this thread, `threads` would never be decremented.
                 drop(catch_unwind(AssertUnwindSafe(job)));
                 queue = self.lock();
                 continue;

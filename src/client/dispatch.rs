@@ -19,9 +19,10 @@
 //! ignored. An operation that reaches its deadline fails with `Unavailable`, and its outcome is
 //! unknown.
 //!
-//! Before it uses a connection, the client *attaches* its sessions to it by presenting the secrets
-//! with which it opened them. Events are accepted only from the attached connection. Events may be
-//! lost during a switch, so [`SessionListener::reconnected`] is called after each one.
+//! Before the client uses a connection, it *attaches* its sessions to that connection by presenting
+//! their session secrets. The member pushes the sessions' events, such as a granted or lost lock,
+//! and the client accepts them only from the attached connection. Events may be lost while the
+//! client switches connections, so [`SessionListener::reconnected`] is called after each switch.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -47,7 +48,7 @@ const BATCH_BYTES: usize = 256 << 10;
 /// Normal limit on in-flight batches. At the limit, operations accumulate into the next batch.
 pub(super) const BATCHES_IN_FLIGHT: usize = 4;
 /// Minimum interval between extra batches. Each normal batch occupies one of [`BATCHES_IN_FLIGHT`]
-/// *slots*. If no slot becomes free within the interval, an extra batch is sent without one,
+/// *slots*. If no slot becomes free within the interval, an extra batch is sent without a slot,
 /// because waiting longer would add up to a round trip to each operation.
 const BATCH_INTERVAL: Duration = Duration::from_millis(3);
 /// How long a request waits for an address to connect before trying the next one. The connection
@@ -123,8 +124,8 @@ pub(super) struct RequestDispatcher {
     pub submitted: Notify,
     pub targets: Mutex<MemberTargets>,
     pub net: OnceLock<Net>,
-    /// ID of the connection whose events are accepted, or 0 for none. It is set when attaching
-    /// starts, whereas `ready` is set when attaching has finished.
+    /// ID of the connection whose events are accepted, or 0 for none. This field is set when
+    /// attaching starts, whereas `ready` is set when attaching has finished.
     pub attached: AtomicU64,
     /// ID of the connection to which all sessions are attached, or 0 for none. Must be reset before
     /// `attached` switches to another connection, because the old connection's events are dropped
@@ -143,7 +144,7 @@ pub(super) struct RequestDispatcher {
 
 /// A failure to obtain a usable connection.
 pub(super) struct ConnectError {
-    /// The address to fail over from, or `None` if the member may be healthy.
+    /// The member address (*target*) to fail over from, or `None` if the member may be healthy.
     pub target: Option<TargetId>,
     /// `None` if the connection attempt is still in progress.
     pub cause: Option<Error>,
@@ -217,7 +218,8 @@ impl RequestDispatcher {
         *latency = sample.max((*latency * 7 + sample) / 8);
     }
 
-    /// Returns the current target and its connection, attaching all sessions to it if necessary.
+    /// Returns the current target (the member address in use) and its connection. Attaches all
+    /// sessions to the connection if necessary.
     pub async fn connection(
         self: &Arc<RequestDispatcher>,
     ) -> std::result::Result<(TargetId, Connection), ConnectError> {
@@ -230,8 +232,9 @@ impl RequestDispatcher {
         };
         let connection = connected.map_err(|error| ConnectError::at(target, error))?;
         if self.ready.load(SeqCst) != connection.id() {
-            // Attach in a separate task. The caller drops this future if an earlier attempt
-            // succeeds, and a half-finished attach would lose the events of both connections.
+            // Attach in a separate task. The caller drops this future if an earlier attempt of its
+            // request succeeds. A half-finished attach would lose the events of both the old and
+            // the new connection.
             let (dispatcher, connection) = (self.clone(), connection.clone());
             let attached =
                 tokio::spawn(async move { dispatcher.attach(target, &connection).await });
@@ -298,8 +301,8 @@ impl RequestDispatcher {
                 self.reconnect();
                 return Err(ConnectError::at(target, error));
             }
-            // Repeat if a session was opened on another connection meanwhile: it may have been
-            // missing from the list just sent.
+            // Repeat if a session was opened on another connection meanwhile. That session may have
+            // been missing from the list just sent.
             if self.opened_elsewhere.load(SeqCst) == opened_before {
                 break;
             }
@@ -339,7 +342,7 @@ impl RequestDispatcher {
                 ..
             }) = response
             {
-                // The cache is not refreshed when a member's health changes.
+                // Do not cache health: the cache is not refreshed when a member's health changes.
                 members.iter_mut().for_each(|member| member.health = net::MemberHealth::Unknown);
                 if !members.is_empty() {
                     dispatcher
@@ -351,8 +354,9 @@ impl RequestDispatcher {
         }));
     }
 
-    /// Makes each record of the configured DNS names a target. A connection to the name itself
-    /// reaches only one record, whose node may accept connections but be unable to serve them.
+    /// Resolves the configured DNS names, and adds each resulting address as a target. A connection
+    /// to the name itself reaches only one of these addresses, and the node there may accept
+    /// connections but be unable to serve requests.
     pub async fn resolve_targets(&self) {
         let Some(net) = self.net.get() else { return };
         let configured = self.targets().configured();
@@ -413,8 +417,8 @@ impl RequestDispatcher {
 
     /// Sends and retries a batch until every operation has completed or reached its deadline.
     pub async fn send_batch(self: Arc<RequestDispatcher>, batch: Vec<PendingOperation>) {
-        // Each attempt is tagged with its operations' positions. Completed operations become
-        // `None`.
+        // Each attempt is tagged with the indexes in `batch` of the operations that it sends. A
+        // completed operation is replaced by `None`.
         let mut batch: Vec<Option<PendingOperation>> = batch.into_iter().map(Some).collect();
         let mut call = HedgedCall::<Vec<usize>>::new(self.clone());
         let mut was_sent = false;
@@ -427,8 +431,8 @@ impl RequestDispatcher {
                 }
                 Progress::Connected(connection) => {
                     self.reject_unsupported(&mut batch, &connection);
-                    // Never resend an operation that is unsafe to retry. It waits for its first
-                    // attempt.
+                    // Never resend an operation that is unsafe to retry. Such an operation keeps
+                    // waiting for the response to its first attempt.
                     let selected = batch.iter().enumerate().filter_map(|(position, pending)| {
                         let pending =
                             pending.as_ref().filter(|p| !was_sent || p.request.is_idempotent())?;
@@ -493,8 +497,9 @@ impl RequestDispatcher {
             let Some(PendingOperation { request, .. }) = &batch[position] else { continue };
             let result = match result.map_err(Error::from) {
                 // `OutcomeEvicted` means that the ledger has discarded the result of the first
-                // attempt, and is normally an error. A waiting acquire and a release are
-                // exceptions: the session recovers by cancelling the wait or repeating the release.
+                // attempt, and is normally an error. For an acquire that may wait and for a
+                // release, the outcome is passed on unchanged, because the session can recover by
+                // cancelling the wait or repeating the release.
                 Ok(Outcome::Rejected(Rejection::OutcomeEvicted))
                     if !may_wait(request) && !matches!(request.op, Op::Release { .. }) =>
                 {
@@ -516,7 +521,7 @@ impl RequestDispatcher {
         completed.into_iter().for_each(|(pending, result)| pending.complete(result));
         if opened && self.ready.load(SeqCst) != from.id() {
             // The link has switched connections, and the new session is not attached to the current
-            // one.
+            // connection.
             self.opened_elsewhere.fetch_add(1, SeqCst);
             self.ready.store(0, SeqCst);
             self.reconnect();
@@ -527,8 +532,8 @@ impl RequestDispatcher {
         retry
     }
 
-    /// Fails operations that are too new for the member's feature level. A single undecodable
-    /// operation would make the member reject the whole batch.
+    /// Fails operations that are too new for the member's release (its feature level). A single
+    /// undecodable operation would make the member reject the whole batch.
     fn reject_unsupported(&self, batch: &mut [Option<PendingOperation>], to: &Connection) {
         let level = to.remote().hello.level();
         let newest = batch.iter().flatten().map(|p| p.request.op.feature_level()).max();

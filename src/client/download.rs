@@ -9,10 +9,11 @@ use crate::base::{Error, Result, Status};
 use crate::ledger::Query;
 use crate::net::Connection;
 
-/// Timeout of each request. The first one waits until the member has built the snapshot, which
+/// Timeout of each request. The first request waits until the member has built the snapshot, which
 /// takes time in proportion to the size of the ledger.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(600);
-/// Number of times that a download starts. It starts again if its member fails.
+/// Maximum number of download attempts. A download restarts from the beginning if the member that
+/// serves it fails.
 const ATTEMPTS: usize = 3;
 
 impl RequestDispatcher {

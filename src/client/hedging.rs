@@ -2,9 +2,9 @@
 //!
 //! An unresponsive member may be partitioned, or may just have a slow disk. After a delay, the
 //! client therefore sends the request to the next member as well, but keeps waiting for the first.
-//! The first *conclusive* response, one that does not call for a retry, wins. Attempts share the
-//! request's deadline and have no timeout of their own. The caller must hedge only requests that
-//! are safe to retry.
+//! The first *conclusive* response wins. A response is conclusive if it does not require a retry.
+//! Attempts share the request's deadline and have no timeout of their own. The caller must hedge
+//! only requests that are safe to retry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub(super) struct HedgedCall<T> {
     steps: FuturesUnordered<BoxFuture<'static, Step<T>>>,
     /// IDs of the connections that have an attempt in flight.
     busy: Vec<u64>,
-    /// Target of the latest attempt.
+    /// The member address to which the latest attempt was sent.
     target: Option<TargetId>,
     /// When to start the next attempt. `None` while waiting for a connection.
     next_attempt: Option<Instant>,

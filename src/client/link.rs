@@ -38,7 +38,7 @@ pub struct ClusterLinkOptions {
     pub cluster: String,
     /// Client name of this process.
     pub name: String,
-    /// Random instance ID of this link.
+    /// Random ID that distinguishes this link from others with the same client name.
     pub instance_id: u128,
     /// Initial member addresses. Must not be empty.
     pub addresses: Vec<String>,
@@ -311,7 +311,7 @@ impl ClusterLink {
 
     /// Queries every member individually, with a timeout of `timeout` each, and returns the reports
     /// by address. Members discovered in the responses are queried too. Each member also receives
-    /// `payload` as a [`ClientQuery::Call`]. Blocks.
+    /// `payload` as a [`ClientQuery::Call`]. Blocks until all queries have finished.
     ///
     /// # Errors
     /// [`Status::Closed`].
@@ -342,8 +342,8 @@ impl ClusterLink {
     }
 
     /// Like [`ClusterLink::query`], but also returns the query's duration. The member read the
-    /// result at some point during the query, so the result has aged by at most that much on its
-    /// way here.
+    /// result at some point during the query, so the duration is an upper bound on the time since
+    /// that read.
     ///
     /// # Errors
     /// Same as [`ClusterLink::query`].

@@ -93,7 +93,8 @@ impl RequestDispatcher {
                 }
             }
             match in_flight.join_next().await {
-                // No node has listed any members, but another DNS record may lead to one that does.
+                // No node has listed any members, but another DNS record may lead to a node that
+                // knows them.
                 None if std::mem::take(&mut may_resolve) => self.resolve_targets().await,
                 None => return reports,
                 Some(Err(_)) => {}

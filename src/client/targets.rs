@@ -112,8 +112,9 @@ impl MemberTargets {
         }
     }
 
-    /// Replaces the learned addresses with those of the current members. The address of a removed
-    /// member may be reassigned to an unrelated process.
+    /// Replaces the addresses learned from the cluster with those of the current members. The
+    /// address of a removed member must be forgotten, because it may be reassigned to an unrelated
+    /// process.
     pub fn set_members(&mut self, addresses: Vec<String>) {
         let in_use = self.current_id();
         self.all.retain(|t| t.is_configured || t.id == in_use || addresses.contains(&t.address));

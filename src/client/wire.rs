@@ -39,8 +39,8 @@ pub enum ClientRequest {
         /// How long the client waits for the response, in milliseconds.
         timeout_ms: u64,
     },
-    /// Attaches sessions to the connection, which can then use them and receives their events. The
-    /// secret that a session was opened with proves that the client owns it.
+    /// Attaches sessions to the connection, which can then send their operations and receives their
+    /// events. The secret that a session was opened with proves that the client owns it.
     Attach {
         /// The sessions, each with its secret.
         sessions: Vec<(SessionId, u128)>,
@@ -56,7 +56,7 @@ pub enum ClientRequest {
     Admin(AdminCommand),
     /// Like [`ClientRequest::Query`], but allows a chunked response larger than 1 MiB.
     LongQuery(ClientQuery),
-    /// Reads the next chunk of a snapshot of the replicated state. Requires `admin`.
+    /// Reads the next chunk of a snapshot of the replicated state. Requires the `admin` permission.
     SnapshotChunk {
         /// Starts a new snapshot, which is at least as recent as this request.
         is_first: bool,
@@ -91,8 +91,8 @@ pub struct Member {
     pub leader: bool,
     /// One past the index of the member's last persisted log entry. Known only to the leader.
     pub log_end: Option<u64>,
-    /// Whether the member replicates the log. Known only to the leader. See
-    /// [`MemberHealth::observed`].
+    /// Whether the member replicates the log. Known only to the leader. A caller can combine this
+    /// value with its own check through [`MemberHealth::observed`].
     pub health: MemberHealth,
 }
 
@@ -129,9 +129,10 @@ pub struct ClientResponse {
 /// A session or watch event.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum SessionEvent {
-    /// See [`Event::Granted`].
+    /// See [`Event::Granted`]. The fields are the session, request ID, token, and remaining TTL in
+    /// milliseconds.
     Granted(SessionId, u64, Token, u64),
-    /// See [`Event::WaitEnded`].
+    /// See [`Event::WaitEnded`]. The fields are the session, request ID and reason.
     WaitEnded(SessionId, u64, WaitAbortReason),
     /// See [`Event::Lost`].
     Lost(SessionId, Key, Token, TerminationReason),
@@ -141,8 +142,8 @@ pub enum SessionEvent {
     /// and the milliseconds until the lock is forcibly revoked.
     RevokeRequested(SessionId, Key, Token, String, String, Option<u64>),
     /// One chunk of a watch's initial state. The flag is `true` for the last chunk. The client
-    /// ignores the revisions in these entries and assigns its own, because revisions from different
-    /// members are not comparable.
+    /// ignores the revisions (sequence numbers of changes) in these entries and assigns its own,
+    /// because revisions from different members are not comparable.
     WatchInitialState(KeyPattern, Vec<HolderChange>, bool),
     /// Changes to the watched keys after the initial state.
     WatchChanges(KeyPattern, Vec<HolderChange>),

@@ -1,22 +1,26 @@
 //! Address changes: a member may restart with its data directory at any address.
 //!
-//! The Raft membership records each member's addresses, but changing it requires a quorum, which
-//! does not exist if most members have moved. So addresses are first learned outside the log:
+//! The Raft membership records each member's addresses, but changing the membership requires a
+//! quorum. If most members have moved, they cannot reach each other to form that quorum. So
+//! addresses are first learned outside the log:
 //!
 //! 1. Every peer message carries its sender's current addresses. A member that has moved reaches
-//!    the others at their recorded addresses or, if they have moved too, through its `peers` or
-//!    `seeds`; see [`search`].
-//! 2. A member that receives a message from a new address probes the old one. Unless another
-//!    process responds there with the same data directory, it notes the new address in its
-//!    [`AddressBook`], which overrides the membership.
+//!    the others at their recorded addresses. If they have moved too, it finds them through its
+//!    `peers` or `seeds` setting; see [`search`].
+//! 2. A member that receives a message from a new address probes the sender's old address. If
+//!    another process responds there with the same data directory, the sender is a copy and is
+//!    rejected. Otherwise the receiver notes the new address in its [`AddressBook`], which
+//!    overrides the membership.
 //! 3. The leader copies its address book into the membership, from which the remaining members and
 //!    the clients learn the address.
 //!
-//! An address only routes requests. Raft identifies a member by its disk ID, and every response is
-//! checked against that ID, so a wrong address cannot violate safety. To keep an address from being
-//! hijacked, only a sender that passes the roster checks in [`super::admission`] may change it.
-//! Those checks cannot distinguish a recent copy of a data directory from a restart, which is why
-//! step 2 looks for the original process.
+//! An address only routes requests. Raft identifies a member by its *disk ID*, the random
+//! identifier of its data directory. Every response is checked against that ID, so a wrong address
+//! cannot violate safety. To keep an address from being hijacked, only a sender that passes the
+//! roster checks in [`super::admission`] may change it. (The *roster* is the replicated record of
+//! each node's data directory and latest start, or *instance*.) Those checks cannot distinguish a
+//! recent copy of a data directory from a restart, which is why step 2 looks for the original
+//! process.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -39,7 +43,8 @@ use crate::base::sync::lock;
 /// Interval between searches for members that do not respond.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a copy of a running member is rejected before the original is probed again. The copy
-/// must receive the rejection from most members within this time, so that it stops.
+/// stops only when most members have rejected it, so this time must be long enough for it to
+/// contact them.
 const COPY_REJECTION_TTL: Duration = Duration::from_secs(5);
 
 /// State of the probe of a member's old address.
@@ -78,7 +83,8 @@ impl MemberCore {
     }
 }
 
-/// Adopts the addresses of a sender that is known not to be a copy.
+/// Adopts the addresses of a sender. The caller must have verified that the sender does not run on
+/// a copy of a member's data directory.
 pub(super) fn adopt(core: &MemberCore, sender: &SenderIdentity) {
     if core.moved_from(sender).is_some() {
         lock(&core.addresses.moved).insert(raft_id_of(sender.instance.disk_id), sender.clone());
@@ -167,8 +173,9 @@ pub(super) fn maintain(core: &Arc<MemberCore>) {
     }
 }
 
-/// Drops the address of a member that has restarted or was removed since. The member may have
-/// moved again without contacting this node, in which case the membership is more recent.
+/// Drops a learned address if its member has since restarted or been removed. A restarted member
+/// may have moved again without contacting this node. The membership then has a more recent address
+/// than the address book.
 fn forget_replaced_instances(core: &MemberCore) {
     let learned = lock(&core.addresses.moved).clone();
     for (raft_id, sender) in learned {
@@ -180,9 +187,10 @@ fn forget_replaced_instances(core: &MemberCore) {
 }
 
 /// On the leader: records the members' current addresses. The caller must hold the membership lock,
-/// because this would add a member back if it were removed concurrently.
+/// because this change would otherwise add back a member that is being removed concurrently.
 async fn record_addresses(core: &MemberCore) -> Result<()> {
-    // A standalone node has no address. Others can join as soon as it has one.
+    // A standalone node has no address. Other nodes can join as soon as its address is recorded, so
+    // require join tokens first.
     let was_standalone = core.recorded_members().iter().any(|member| member.address.is_empty());
     if was_standalone && core.options.tokens_required {
         core.write_roster_change(&RosterChange::RequireTokens).await?;
@@ -223,7 +231,8 @@ async fn unknown_addresses(core: &MemberCore) -> Vec<String> {
     addresses
 }
 
-/// Probes nodes concurrently. The responses matter only for what admission learns from them.
+/// Probes nodes concurrently. The responses are discarded, but the admission checks on each
+/// response record the responder's address and health.
 pub(super) async fn probe_all(core: &Arc<MemberCore>, nodes: Vec<MemberIdentity>) {
     let request = PeerRequest::Probe;
     let probe = |node| core.send_request(node, MessageLane::Control, &request, &[], PROBE_TIMEOUT);

@@ -9,11 +9,11 @@
 //!    A member at a new address must also pass the check in [`super::addresses`].
 //! 2. Any node may send [`PeerRequest::Probe`], [`PeerRequest::Discover`] and
 //!    [`PeerRequest::Join`]. All other requests require membership. A member is identified by its
-//!    name and data directory.
+//!    name and its *disk ID*, the random identifier of its data directory.
 //! 3. A member that was offline may not know the current leader or a candidate, if that node joined
 //!    in the meantime. It rejects Raft messages from an unknown node until a known member *vouches*
 //!    for that node, that is, confirms its membership. As an exception, a node that has no
-//!    membership yet accepts such messages, because it needs the log to learn the membership.
+//!    membership yet accepts such messages, because it can learn the membership only from the log.
 //! 4. A message may raise the term by at most `TERM_STEP_MAX`, once the membership is known.
 //!
 //! To Raft a rejected message is a lost message, so rejections cannot violate its safety.
@@ -51,7 +51,8 @@ const VOUCH_TTL: Duration = Duration::from_secs(60);
 const VOUCH_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Timeout of one membership query.
 const VOUCH_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of unknown nodes tracked at once. Others are rejected until a slot is free.
+/// Maximum number of unknown nodes tracked at once. Further unknown nodes are rejected until fewer
+/// are tracked.
 const UNKNOWN_NODES_MAX: usize = 16;
 
 impl MemberCore {
@@ -66,7 +67,7 @@ impl MemberCore {
     ) -> Result<PeerResponse> {
         let (sender, response) =
             self.send_request_unverified(to, lane, request, records, timeout).await?;
-        // Disk ID 0 denotes a seed or an initial member whose disk ID is not known yet.
+        // Disk ID 0 means unknown: `to` is only a configured address (a seed or an initial member).
         let is_expected_disk = to.disk_id == 0 || sender.instance.disk_id == to.disk_id;
         if !is_expected_disk && !mutant!("any-voter-counts") {
             return Err(NodeRejection::DiskMismatch.error(&sender.name));
@@ -106,12 +107,13 @@ impl MemberCore {
         }
         let (sender, response) = wire::decode_response(bytes)?;
         if let PeerResponse::Removed(failure) = response {
-            // One member's report suffices, because a removal is committed and irreversible.
-            // Waiting for more reports is unsafe. After a recovery from quorum loss (see
-            // `recovery`), only the recovered member knows of the removal. The removed members
-            // would never get a second report, and would keep running as a separate cluster.
-            // The roster is not checked first, because a member that was restored from a snapshot
-            // has a new data directory.
+            // The responder reports that this node was removed. One member's report suffices,
+            // because a removal is committed and irreversible. Waiting for more reports is unsafe.
+            // After a recovery from quorum loss (see `recovery`), only the recovered member knows
+            // of the removal. The removed members would never get a second report, and would keep
+            // running as a separate cluster. The responder is not checked against the roster first.
+            // If it was restored from a snapshot, it has a new data directory and would fail that
+            // check.
             let error = Error::from(failure);
             self.shared.observer.removed(&error);
             self.stop(&error);
@@ -130,8 +132,8 @@ impl MemberCore {
         Err(error)
     }
 
-    /// Checks a responder against the roster. Its response counts toward the health of `to` only if
-    /// it really is that member, and not another node at the member's address.
+    /// Checks a responder against the roster. The response counts toward the health of member `to`
+    /// only if the responder really is `to`, and not another node at the same address.
     fn admit_responder(
         self: &Arc<MemberCore>,
         to: &MemberIdentity,
@@ -211,9 +213,10 @@ impl MemberCore {
     /// Slow path of [`MemberCore::admit`], for a node instance that is not the latest one in the
     /// roster. On the leader, also proposes a member's new instance for the roster.
     ///
-    /// `remember` adds the instance to the set of admitted instances, whose log end at startup is
-    /// no longer compared with the leader's match index. It is false for requests from non-members,
-    /// so that they cannot grow that set.
+    /// The leader detects lost entries by comparing an instance's log end at startup with its match
+    /// index. `remember` adds the instance to the set of admitted instances, which skip this
+    /// comparison from then on. `remember` is false for requests from non-members, so that they
+    /// cannot grow that set.
     fn admit_instance(
         self: &Arc<MemberCore>,
         sender: &SenderIdentity,
@@ -244,7 +247,7 @@ impl MemberCore {
         drop(live);
         if let Err(rejection) = checked {
             // The sender may have rejoined with a new disk while this member was offline, which
-            // makes the local roster stale. Query the other members before rejecting it.
+            // makes the local roster stale. Query the other members before rejecting the sender.
             let replaced = rejection == NodeRejection::DiskMismatch
                 && term.is_none()
                 && is_vouched_for(self, sender);

@@ -84,8 +84,9 @@ impl ReplicatedState {
     /// because decoding depends only on the bytes, so every member skips the same commands.
     ///
     /// # Errors
-    /// [`Status::DataCorrupt`] if the bytes differ from those proposed. [`Status::DataVersion`] for
-    /// a command in a newer format, which must not be skipped because other members may apply it.
+    /// [`Status::DataCorrupt`] if the bytes were corrupted after they were proposed.
+    /// [`Status::DataVersion`] for a command in a newer format, which must not be skipped because
+    /// other members may apply it.
     pub fn apply(
         &mut self,
         at: RaftPosition,
@@ -125,8 +126,8 @@ impl ReplicatedState {
     }
 
     fn apply_roster_change(&mut self, change: RosterChange) {
-        // The bootstrap command's parameters override the local configuration, so that all members
-        // start from the same state.
+        // The bootstrap command initializes a new cluster. Its parameters override the local
+        // configuration, so that all members start from the same state.
         if let RosterChange::Bootstrap { params, .. } = &change
             && self.roster.incarnation() == 0
             && self.ledger.applied() == ledger::LogId::default()

@@ -2,9 +2,9 @@
 //!
 //! A separate message for every commit is wasted on a follower where no caller is waiting, because
 //! the next append carries the commit index anyway. Each follower reports in its append responses
-//! whether it *can wait*, meaning that no caller on it is waiting for a commit. If so,
-//! [`CoalescedCommits`] defers its updates until the next append or heartbeat. This only delays
-//! when the follower applies entries, so it does not affect safety.
+//! whether it *can wait*, meaning that no caller on it is waiting for a commit. If it can wait,
+//! [`CoalescedCommits`] defers the follower's commit index updates until the next append or
+//! heartbeat. This only delays when the follower applies entries, so it does not affect safety.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -32,7 +32,8 @@ struct FollowerDemand {
     requested_at: Option<Instant>,
 }
 
-/// This member's own demand as a follower, and its followers' demand as the leader.
+/// Tracks who needs immediate commit updates. A follower tracks its own need, and the leader tracks
+/// the need of each follower.
 #[derive(Default)]
 pub(super) struct CommitDemand {
     used_at: Mutex<Option<Instant>>,
@@ -76,10 +77,10 @@ impl CommitDemand {
 /// An append without entries only carries the commit index. While the follower can wait, such a
 /// request is deferred until a later append supersedes it or the next heartbeat is due.
 ///
-/// A deferred request that is not superseded must eventually be sent. There are two reasons. While
-/// the follower is busy, its responses to these requests keep the leader lease (see
-/// [`super::election`]) from expiring. Also, openraft backs off if a stream closes with
-/// unacknowledged requests.
+/// A deferred request that is not superseded must eventually be sent, for two reasons. First, the
+/// leader rejects proposals if no quorum has responded recently (see the leader lease in
+/// [`super::election`]), and a busy follower's responses to these requests count toward that
+/// quorum. Second, openraft backs off if a stream closes with unacknowledged requests.
 pub(super) struct CoalescedCommits<S> {
     input: Fuse<S>,
     core: Arc<MemberCore>,

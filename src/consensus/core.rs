@@ -2,7 +2,9 @@
 //!
 //! A node *instance* is one start of a node, and the *roster* is the replicated record of each
 //! node's latest instance; see [`super::roster`]. The *bootstrap command* is the log entry that
-//! initializes a new cluster; see [`super::members`].
+//! initializes a new cluster; see [`super::members`]. A *disk ID* is the random identifier of a
+//! node's data directory, and a member's *Raft ID* is derived from it. The *observer* is the set of
+//! callbacks through which the member reports events to the rest of the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -115,8 +117,8 @@ pub(super) struct MemberCore {
     acknowledged: Mutex<(u64, BTreeMap<u64, u64>)>,
     /// Raft ID and instance ID of each admitted node instance. To detect a lost log, the leader
     /// compares the entries that a node has acknowledged with the log end that the node reported at
-    /// startup. It must do so only once per instance, because entries acknowledged later lie beyond
-    /// that log end.
+    /// startup. The leader must compare them only once per instance. Entries that the node
+    /// acknowledges later lie beyond that log end, and would wrongly appear to be lost.
     admitted: Mutex<BTreeSet<(u64, u64)>>,
     /// Errors with which peers currently reject this node, by peer name.
     rejections: Mutex<BTreeMap<String, Error>>,
@@ -264,7 +266,8 @@ impl MemberCore {
             return None;
         }
         // Register before reading the ledger. A release is unregistered only after it is applied,
-        // so a duplicate is detected either here or by the ledger check below.
+        // so a second release of the same grant either fails to register or fails the ledger check
+        // below.
         let release = self.early_releases.register(*token)?;
         let live = self.shared.live();
         let ledger = &live.state.ledger;
@@ -414,8 +417,9 @@ impl MemberCore {
         }
     }
 
-    /// On the leader: excludes other membership changes. A change must hold this lock from before
-    /// it reads the membership, or two changes that are each safe could together cost the quorum.
+    /// On the leader: excludes other membership changes. A change must take this lock before it
+    /// reads the membership. Otherwise two changes that are each safe could together cause a loss
+    /// of quorum.
     ///
     /// # Errors
     /// [`Status::Unavailable`] while another change is in progress.
@@ -437,8 +441,8 @@ impl MemberCore {
     /// Stops this member's participation in the cluster until it is reopened. If it is called more
     /// than once, the first `reason` is kept.
     pub fn stop(&self, reason: &Error) {
-        // Report a log failure directly: openraft wraps it in a long message, and C callers see
-        // only the first 256 bytes.
+        // If the Raft log failed, report its original error. openraft wraps that error in a long
+        // message, and C callers see only the first 256 bytes of a message.
         let failure =
             (reason.status() == Status::Poisoned).then(|| self.shared.log.failure()).flatten();
         let failure = failure.map(|cause| {

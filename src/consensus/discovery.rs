@@ -1,8 +1,9 @@
 //! Bootstrap from seeds that do not list the initial members, such as one DNS name for all nodes.
+//! *Seeds* are the configured addresses that a new node contacts.
 //!
 //! As in Consul, the setting `bootstrap_expect` gives the minimum number of initial members. That
 //! number alone is not enough. DNS may give each node a different subset of the records, more nodes
-//! may start than expected, and some of them may already belong to a cluster.
+//! may start than expected, and some nodes may already belong to a cluster.
 //!
 //! Each node without a log keeps a set of *candidates*: itself, and every node with which it has
 //! exchanged a [`PeerRequest::Discover`]. It repeatedly queries all seeds and candidates for their
@@ -12,15 +13,19 @@
 //! 2. every candidate has reported the same set, of at least `bootstrap_expect` nodes; and
 //! 3. its own name sorts first in that set.
 //!
-//! No node takes part in two bootstraps. Suppose that X bootstraps with the set S and Y with T, and
-//! that one node has reported both. A node's set only grows, so say that S is a subset of T. If the
-//! two are equal, X is Y by rule 3. Otherwise X is in T, so it has reported T to Y. But before X
-//! bootstrapped its set was at most S, and afterwards it reports that it has a log.
+//! No node takes part in two bootstraps. Suppose that node X bootstraps with the set S, node Y
+//! bootstraps with the set T, and some node is in both sets. By rule 2, that node has reported both
+//! S and T. A node's set only grows, so one set contains the other; assume that T contains S. If S
+//! equals T, then X and Y are the same node by rule 3. Otherwise T is larger than S and includes X,
+//! so by rule 2 X has reported T to Y. That is impossible: before X bootstrapped, its set was no
+//! larger than S, and afterwards X reports that it has a log instead of a set.
 //!
-//! A set shrinks only if the node restarts, or a candidate is silent for [`CANDIDATE_TTL`], as a
-//! deleted machine must not block the bootstrap forever. A second cluster thus requires
-//! `bootstrap_expect` nodes without a log that neither find any other node in their seeds nor have
-//! had recent contact with one. No protocol can tell such nodes from a new cluster.
+//! There are two exceptions to the rule that a set only grows. A node forgets its set when it
+//! restarts. It also drops a candidate that is unreachable for [`CANDIDATE_TTL`], so that a deleted
+//! machine cannot block the bootstrap forever. A second cluster can thus form only from
+//! `bootstrap_expect` nodes that have no log and are isolated: their seeds list no outside node,
+//! and they have had no recent contact with an outside node. No protocol can tell such nodes from a
+//! new cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -101,7 +106,8 @@ pub(super) async fn bootstrap(core: Arc<MemberCore>) {
 
 async fn try_bootstrap(core: &Arc<MemberCore>) -> Result<()> {
     let reports = collect_reports(core).await?;
-    // Nothing may be awaited from here until the flag is set, or the set could grow in between.
+    // Nothing may be awaited from here until `is_bootstrapping` is set. Otherwise another task
+    // could add a candidate after the check.
     let candidates = candidates(core);
     check_candidates(core, &candidates, &reports)?;
     core.candidates.is_bootstrapping.store(true, Relaxed);
@@ -110,8 +116,8 @@ async fn try_bootstrap(core: &Arc<MemberCore>) -> Result<()> {
     core.raft()?.initialize(members).await.map_err(|e| unavailable(e.to_string()))
 }
 
-/// Queries the seeds, and then every node that this node or a seed knows, at its advertised
-/// address. Fails unless all of them respond and are ready to bootstrap.
+/// Queries the seeds. Then queries each candidate of this node or of a seed, at the candidate's
+/// advertised address. Succeeds only if all these nodes respond and are ready to bootstrap.
 async fn collect_reports(core: &Arc<MemberCore>) -> Result<Vec<Report>> {
     let mut from_seeds = Vec::new();
     for seed in seeds::resolve(core).await {
@@ -167,7 +173,7 @@ async fn query(core: &Arc<MemberCore>, address: String) -> Result<Report> {
              the same value on all nodes"
         ))),
         _ => Err(unavailable(format!(
-            "node {name} already belongs to one; waiting for its leader to admit this node"
+            "node {name} already belongs to a cluster; waiting for its leader to admit this node"
         ))),
     }
 }
@@ -212,7 +218,9 @@ fn check_candidates(
         )));
     }
     match candidates.first().filter(is_other) {
-        Some(first) => Err(unavailable(format!("waiting for node {} to do so", first.name))),
+        Some(first) => {
+            Err(unavailable(format!("waiting for node {} to perform the bootstrap", first.name)))
+        }
         None => Ok(()),
     }
 }

@@ -29,7 +29,8 @@ const PREALLOCATION_RETRY_DELAY: Duration = Duration::from_millis(500);
 struct DiskSpaceState {
     created_at: Instant,
     reserve: Mutex<SpaceReserve>,
-    /// When segment preallocation last failed for lack of space. Cleared by a successful one.
+    /// When segment preallocation last failed for lack of space. A successful preallocation clears
+    /// it.
     preallocation_failed_at: Mutex<Option<Instant>>,
     /// When this member last started a leadership transfer because its disk was full.
     last_transfer_at: Mutex<Option<Instant>>,
@@ -165,8 +166,9 @@ impl DiskSpace {
         }
     }
 
-    /// Returns whether the last segment preallocation failed for lack of space. This triggers an
-    /// early snapshot, so that the log can recycle an old segment.
+    /// Returns whether the last segment preallocation failed for lack of space. Such a failure
+    /// triggers an early snapshot. The snapshot makes old entries obsolete, so the log can reuse
+    /// their segment file.
     pub(super) fn preallocation_failed(&self) -> bool {
         self.0.as_ref().is_some_and(|inner| lock(&inner.preallocation_failed_at).is_some())
     }

@@ -1,12 +1,13 @@
 //! Early acknowledgement of lock releases.
 //!
 //! Waiting for a release to commit would add a quorum round trip and a disk sync to every unlock.
-//! So the leader acknowledges a release as soon as it is queued, provided that it frees the lock
-//! in the applied state and a quorum has responded recently. [`EarlyReleases`] tracks each such
-//! release until it is applied or lost.
+//! So the leader acknowledges a release as soon as it is queued, under two conditions: the session
+//! holds the lock according to the entries applied so far, and a quorum has responded recently.
+//! [`EarlyReleases`] tracks each such release until it is applied or lost.
 //!
-//! - Mutual exclusion holds, because the lock is granted again only after the release is applied.
-//!   A release that is lost with its leader leaves the lock held, and the caller must retry it.
+//! - Mutual exclusion holds, because the lock is granted again only after the release is applied. A
+//!   release is *lost* if the leader fails before the release commits. The lock then stays held,
+//!   and the caller must retry the release.
 //! - The release is queued before it is acknowledged, so later acquisitions are ordered after it.
 //! - A linearizable read waits for the releases that were pending when it started, so it observes
 //!   every acknowledged release that was not lost. See [`super::serve::read_index`].
@@ -35,8 +36,9 @@ pub(super) struct EarlyRelease {
 }
 
 impl EarlyReleases {
-    /// Registers the release of a grant. Returns `None` if one is already pending: the duplicate
-    /// must go through the log to report that the session no longer holds the lock.
+    /// Registers the release of a grant. Returns `None` if a release of that grant is already
+    /// pending: the duplicate must go through the log to report that the session no longer holds
+    /// the lock.
     pub fn register(self: &Arc<EarlyReleases>, token: Token) -> Option<EarlyRelease> {
         let is_new = lock(&self.tokens).insert(token) || mutant!("duplicate-release-acknowledged");
         is_new.then(|| EarlyRelease { releases: self.clone(), token })

@@ -12,17 +12,17 @@
 //! The steps are as follows. `election_min` and `election_max` are fields of [`ElectionTiming`].
 //!
 //! 1. The leader sends periodic heartbeats. openraft waits for each response before it sends the
-//!    next heartbeat, so on a slow link heartbeats become rare. The leader then also sends
-//!    *keepalives*, which show that it is alive and report the round-trip time that it has
+//!    next heartbeat, so on a slow link heartbeats become rare. On such a link the leader also
+//!    sends *keepalives*, which show that it is alive and report the round-trip time that it has
 //!    measured.
-//! 2. A follower *suspects* the leader (presumes that it has failed) once it has received no
-//!    message from it for `election_max` plus three round trips.
+//! 2. A follower *suspects* the leader (presumes that it has failed) once it has received no leader
+//!    message for `election_max` plus three round trips.
 //! 3. After a further random delay, the follower requests *pre-votes*: it asks whether the others
 //!    would vote for it, without raising the term (Ongaro's dissertation, section 9.6). A member
 //!    grants a pre-vote if it also suspects the leader and its log is not ahead of the requester's.
-//! 4. With a quorum of pre-votes the follower starts an election. A voter that also suspects the
-//!    leader marks the vote request as a leadership transfer, which makes openraft ignore the
-//!    leader lease.
+//! 4. With a quorum of pre-votes the follower starts an election. When a voter that also suspects
+//!    the leader receives the vote request, it marks the request as a leadership transfer. This
+//!    mark makes openraft ignore the leader lease.
 //!
 //! None of this affects safety: reads confirm leadership with a quorum and never rely on the leader
 //! lease.
@@ -47,8 +47,9 @@ use crate::base::{Rng, SeededRng};
 
 /// Minimum duration of openraft's leader lease. The lease also limits the leader, which rejects
 /// proposals once the last request that a quorum acknowledged is this old. That age counts from
-/// when the request was sent, so just before the next response arrives it reaches two round trips.
-/// This value therefore supports round trips of up to about 500 ms.
+/// when the request was sent. It is one round trip when the response arrives, and grows to two
+/// round trips before the next response arrives. This value therefore supports round trips of up to
+/// about 500 ms.
 const LEADER_LEASE: Duration = Duration::from_millis(1_200);
 /// How long the round-trip time from a keepalive stays valid. Keepalives stop when the link becomes
 /// fast again, so the value is ignored once other leader messages arrive this long after the last
@@ -67,7 +68,7 @@ pub(super) fn leader_lease(timing: ElectionTiming) -> Duration {
 pub(super) struct ElectionState {
     /// When the last message from the leader was accepted.
     last_leader_message_at: Option<Instant>,
-    /// The last round-trip time that the leader reported, and when.
+    /// The last round-trip time that the leader reported, and when the report arrived.
     reported: Option<(Duration, Instant)>,
     /// The term that this member was in when it last started an election, and the time of that
     /// start. openraft reports the new term only after persisting the vote. Until then, this field
@@ -146,8 +147,8 @@ impl MemberCore {
         self.may_elect() && self.shared.log.ends().0 <= last
     }
 
-    /// Returns whether this leader is withholding its heartbeats so that others can elect a new
-    /// one.
+    /// Returns whether this leader is withholding its heartbeats so that the other members can
+    /// elect a new leader.
     pub fn is_yielding(&self) -> bool {
         lock(&self.election).is_yielding
     }
@@ -179,8 +180,8 @@ struct ElectionTimer {
     /// Time of the last change of term or role.
     since: Instant,
     /// Number of term changes since the last stable leader. Each change doubles the election
-    /// backoff, because the elections may be failing only because voting takes longer than
-    /// `vote_latency` suggests.
+    /// backoff, in case the elections fail only because voting takes longer than `vote_latency`
+    /// suggests.
     failed_terms: u32,
     /// End of the backoff that gives a candidate or a new leader time to finish.
     backoff_end: Instant,
@@ -251,7 +252,7 @@ impl ElectionTimer {
     }
 }
 
-/// Sends heartbeats while this member is the leader, and starts elections while there is none.
+/// Sends heartbeats while this member is the leader, and starts elections while there is no leader.
 /// Exits when the member stops.
 pub(super) async fn run(core: Arc<MemberCore>) {
     let Ok(raft) = core.raft() else { return };
@@ -271,9 +272,9 @@ pub(super) async fn run(core: Arc<MemberCore>) {
                 }
                 send_keepalives(&core);
             }
-            // Wake the proposer task (see `proposer`). If it has a non-urgent entry that only
-            // advances the ledger clock, it sends that entry together with this heartbeat, so that
-            // followers wake once instead of twice.
+            // Wake the proposer task, which appends entries to the log. It may be waiting to
+            // propose a non-urgent entry that only advances the ledger clock. That entry then goes
+            // out together with this heartbeat, so followers wake once instead of twice.
             core.queue.wakeup.notify_one();
             core.record_heartbeat()
         } else {

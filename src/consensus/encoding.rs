@@ -38,7 +38,8 @@ impl From<RaftPosition> for RaftEntryId {
     }
 }
 
-/// A Raft vote for `node` in `term`. `elected` is set once that node has been elected.
+/// A Raft vote in `term` for the member whose Raft ID is `node`. `elected` is set once that node
+/// has been elected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct StoredVote {
     pub term: u64,

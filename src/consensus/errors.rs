@@ -8,7 +8,8 @@ pub(super) fn fatal(error: impl std::fmt::Display) -> Error {
 }
 
 /// Translates a local error for peers and clients. A failure of this member alone becomes
-/// [`Status::Unavailable`], so that they treat the outcome as unknown and try another member.
+/// [`Status::Unavailable`], so that peers and clients treat the outcome as unknown and try another
+/// member.
 pub(crate) fn error_for_peers(error: Error) -> Error {
     match error.status() {
         Status::Unavailable
@@ -32,8 +33,9 @@ pub(crate) fn undecodable(error: Error) -> Error {
     )
 }
 
-/// Translates the error of a request to the leader for callers. Between members, [`Status::Io`]
-/// means that the request was never sent. Callers get [`Status::Unavailable`] instead.
+/// Converts the error of a request to the leader into the error that the local caller sees. Between
+/// members, [`Status::Io`] means that the request was never sent. Callers get
+/// [`Status::Unavailable`] instead.
 pub(super) fn error_for_callers(error: Error) -> Error {
     if error.status() == Status::Io { unavailable(error.message().to_owned()) } else { error }
 }

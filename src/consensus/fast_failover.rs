@@ -1,16 +1,16 @@
 //! Fast failover: starts an election as soon as a quorum finds the leader's port closed.
 //!
 //! Detecting a crashed leader by timeout takes hundreds of milliseconds. But when a process exits,
-//! the kernel immediately closes its connections and refuses new ones. A follower that sees its
-//! connection to the leader close, and a new one refused, asks the other voters to run the same
-//! check. If a quorum agrees, the follower campaigns at once. It does not wait for the election
-//! timeout, or for the leader lease during which followers normally reject vote requests. Followers
-//! take turns, to avoid a split vote.
+//! the kernel immediately closes its connections and refuses new ones. So when a follower's
+//! connection to the leader closes, the follower tries to reconnect. If the new connection is
+//! refused, it asks the other voters to run the same check. If a quorum agrees, the follower
+//! campaigns at once. It does not wait for the election timeout, or for the leader lease during
+//! which followers normally reject vote requests. Followers take turns, to avoid a split vote.
 //!
-//! The election is an ordinary Raft election, so a false positive cannot violate safety. Requiring
-//! a quorum keeps a firewall between one follower and the leader from causing an election. A
-//! machine that loses power or is partitioned refuses no connections, and is detected by the
-//! timeouts in [`super::election`].
+//! The election is an ordinary Raft election, so a false positive cannot violate safety. Because a
+//! quorum must agree, a firewall that blocks only one follower cannot cause an election. A machine
+//! that loses power or is partitioned does not respond at all, not even with a refusal, and is
+//! detected by the timeouts in [`super::election`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,8 +57,8 @@ async fn dead_leader(core: &MemberCore) -> Option<MemberIdentity> {
 
 /// Decides another follower's failover pre-vote. Grants it under three conditions: this member
 /// follows the same leader as the candidate (`ballot` names the term and the leader), the
-/// candidate's log (ending at `last`) is not behind, and the leader is unreachable from this member
-/// too.
+/// candidate's log (ending at `last`) is not behind, and this member also finds the leader's port
+/// closed.
 pub(super) async fn confirms_leader_exit(
     core: &MemberCore,
     ballot: StoredVote,
@@ -131,7 +131,8 @@ async fn campaign(core: &Arc<MemberCore>, leader: &MemberIdentity) -> Result<()>
             leader = leader.name,
             "the leader's process has exited; starting an election"
         );
-        // A leadership transfer to itself starts an election that bypasses the leader lease.
+        // A leadership transfer to this member itself starts an election that bypasses the leader
+        // lease.
         let self_transfer = TransferLeaderRequest::new(vote, core.raft_id, None);
         drop(raft.handle_transfer_leader(self_transfer).await.map_err(fatal)?);
     }

@@ -5,11 +5,13 @@
 //! contacts.
 //!
 //! A response does not show that a member can take part in a quorum: it may acknowledge heartbeats
-//! but receive no entries, or be far behind. So the leader repeatedly notes the end of its log, and
-//! counts a member as healthy only if it persists the log up to that point in time.
+//! but receive no entries, or be far behind. So the leader repeatedly notes the index at which its
+//! log ends. A member is *healthy* if it persists the log up to that index within a time limit, and
+//! *lagging* otherwise.
 //!
-//! Both verdicts lag a failure by seconds. Operations that can cost the quorum therefore do not use
-//! them, and collect fresh evidence with [`wait_for_catch_up`].
+//! It takes seconds until a failed member counts as unreachable or lagging. Operations that could
+//! cause a loss of quorum therefore do not rely on these states, and check the members directly
+//! with [`wait_for_catch_up`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -38,7 +40,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The leader's measurement of one member's replication.
 struct Replication {
     term: u64,
-    /// The leader's log end at `since`, which the member must reach in time.
+    /// The leader's log end at `since`, which the member must persist within the time limit.
     target: u64,
     since: Instant,
     is_overdue: bool,
@@ -52,7 +54,8 @@ impl Replication {
 
     fn update(&mut self, persisted: u64, log_end: u64, limit: Duration) {
         if persisted >= self.target {
-            // An overdue target is old, so reaching it does not show that the member has caught up.
+            // If the member missed the time limit, the log may have grown far beyond `target`. The
+            // member then counts as healthy only if it has the whole log.
             if !self.is_overdue || persisted >= log_end {
                 self.health = MemberHealth::Healthy;
             }
@@ -125,7 +128,8 @@ fn unreachable_after(core: &MemberCore) -> Duration {
     core.options.timing.election_max * UNREACHABLE_FACTOR + core.links.longest_round_trip() * 2
 }
 
-/// Records a response from a member's own data directory.
+/// Records a response from a member. The caller must have verified that the responder uses that
+/// member's data directory.
 pub(super) fn record_response(core: &MemberCore, from: &SenderIdentity) {
     let was_unreachable = core.health.with(raft_id_of(from.instance.disk_id), |peer| {
         (peer.last_response, peer.failing_since) = (Some(now()), None);
@@ -136,7 +140,7 @@ pub(super) fn record_response(core: &MemberCore, from: &SenderIdentity) {
     }
 }
 
-/// Records a failed request, unless the member has responded to another one since `sent_at`.
+/// Records a failed request, unless the member has responded to another request since `sent_at`.
 pub(super) fn record_failure(
     core: &MemberCore,
     to: &MemberIdentity,
@@ -210,9 +214,9 @@ fn measure_follower(core: &MemberCore, term: u64, member: &MemberIdentity) -> Me
     })
 }
 
-/// On the leader: waits for `members` to persist the log up to `log_end`, and returns those that
-/// have done so and still respond. Returns as soon as they satisfy `is_enough`, the others are all
-/// unreachable, or `limit` has elapsed.
+/// On the leader: waits for `members` to persist the log up to `log_end`, and returns the members
+/// that have caught up and still respond. The wait ends when that set satisfies `is_enough`, when
+/// all remaining members are unreachable, or when `limit` has elapsed.
 ///
 /// # Errors
 /// [`crate::base::Status::Unavailable`] if this member is no longer the leader.

@@ -1,4 +1,5 @@
-//! [`JournalIndex`]: in-memory index of the journal, the [`LogStore`] that backs the Raft log.
+//! [`JournalIndex`]: in-memory index of the journal, the append-only [`LogStore`] that stores the
+//! Raft log on disk.
 //!
 //! The journal contains log entries and state records. A state record holds the vote, the commit
 //! position and the bounds of the log, and supersedes all earlier state records. Truncating or
@@ -7,8 +8,11 @@
 //! are purged.
 //!
 //! Each record has a *record number*, its sequence number in the journal. This is not the Raft
-//! index, because state records and truncated entries use up numbers too. [`JournalIndex`] has one
-//! *slot* per entry of the Raft log, which holds the entry's record number and may cache its bytes.
+//! index, because state records and truncated entries use up numbers too. [`JournalIndex`] holds
+//! the record number of each entry of the Raft log, and caches the bytes of recent entries.
+//!
+//! In the tests, an ID such as I-15 names an invariant in `docs/internals/testing.md`, and F25 is a
+//! failure scenario in `docs/internals/evidence.md`.
 
 use std::collections::VecDeque;
 
@@ -97,7 +101,7 @@ impl JournalIndex {
                 return Ok(());
             }
             let position = encoding::decode_position(bytes)?;
-            // Purged entries stay in the journal until their segment is deleted, so the first
+            // Purged entries stay in the journal until their segment file is deleted, so the first
             // entry may have any index.
             let expected = index.end();
             if index.entries.is_empty()
@@ -263,7 +267,7 @@ impl JournalIndex {
                 break;
             }
             let entry = &self.entries[(at - self.first) as usize];
-            // An uncached record costs a disk read, so count it as at least one block.
+            // An uncached record costs a disk read, so count it as at least one 4 KiB block.
             bytes += if entry.record.is_some() { entry.bytes } else { entry.bytes.max(4096) };
             locations.push(
                 entry

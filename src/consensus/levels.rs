@@ -4,8 +4,8 @@
 //! The ledger's level is the highest level of any operation that it has applied.
 //!
 //! An operation introduced by a new release is proposed only once every member can decode it.
-//! Applying it raises the ledger's feature level. From then on, nodes below that level are rejected
-//! when they connect.
+//! Applying the operation raises the ledger's feature level. From then on, nodes below that level
+//! are rejected when they connect.
 //!
 //! A disconnected member could restart with any release, so the first operation of a new level is
 //! rejected while any member is disconnected. Later operations of that level are accepted even
@@ -37,8 +37,9 @@ pub(super) fn check_node(core: &MemberCore, name: &str, level: FeatureLevel) -> 
     ))
 }
 
-/// Rejects the operations in `batch` that would raise the ledger's feature level, unless all
-/// `readers` are connected and support the new level.
+/// Rejects the operations in `batch` that would raise the ledger's feature level, if any of
+/// `readers` is disconnected or does not support the new level. `readers` returns the members that
+/// must decode the batch.
 pub(super) fn reject_unsupported(
     core: &MemberCore,
     batch: &mut OperationBatch,

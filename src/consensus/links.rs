@@ -35,7 +35,7 @@ struct Link {
     round_trips: TimeHistogram,
     /// Time for the member to persist and acknowledge log entries.
     append: PeakLatency,
-    /// Send time of the first request after the last direct response.
+    /// Send time of the first request since the last response over the direct link.
     waiting_since: Option<Instant>,
     /// Member through which requests are relayed while the direct link is down.
     relay: Option<u64>,
@@ -102,8 +102,9 @@ impl Links {
         self.with(member, |link| link.relay)
     }
 
-    /// Sets the relay, unless the direct link has responded in the meantime. Only unresponsive
-    /// links are probed, so a relay set after a response might never be cleared.
+    /// Sets the relay, unless the direct link has responded in the meantime. Only a direct response
+    /// clears the relay. While a relay is set, only probes use the direct link, and a link that has
+    /// responded is not probed. So a relay that is set after a response might never be cleared.
     pub fn set_relay(&self, member: u64, relay: Option<u64>) {
         self.with(member, |link| link.relay = relay.filter(|_| link.waiting_since.is_some()));
     }

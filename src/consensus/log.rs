@@ -110,9 +110,9 @@ fn to_io(e: &Error) -> io::Error {
 }
 
 impl RaftLog {
-    /// Loads the log and starts its writer thread, which waits and retries through `disk_space`
-    /// when a write fails because the disk is full. With `inline`, jobs run on the calling thread
-    /// instead.
+    /// Loads the log and starts its writer thread. If the disk is full, the writer uses
+    /// `disk_space` to wait for space and retry the write. With `inline`, jobs run on the calling
+    /// thread instead.
     pub fn open(
         store: Box<dyn LogStore>,
         disk_space: DiskSpace,
@@ -482,9 +482,10 @@ impl LogWriterState {
         self.finish_sync();
     }
 
-    /// Writes the sync marker, which lets recovery tell corruption from a torn write.
+    /// Writes the *sync marker*, which records that the preceding records were synced. After a
+    /// crash, damage before the marker is corruption, whereas damage after it may be a torn write.
     /// [`LogStore::sync_data`] has already made the records durable but has not written the marker.
-    /// This runs after the callbacks, so that it adds no commit latency.
+    /// The marker is written after the callbacks, so that it adds no commit latency.
     fn finish_sync(&mut self) {
         if self.failure.get().is_none() && !mutant!("replica-acknowledges-before-sync") {
             let result = self.store.sync();

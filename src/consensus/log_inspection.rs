@@ -1,5 +1,8 @@
-//! Read-only views of a member's log and votes, for the simulation's invariant checks. They also
-//! work on the disk of a stopped member.
+//! Read-only views of a member's log and votes, for the simulation's invariant checks. The views
+//! also work on the disk of a stopped member.
+//!
+//! On disk, the log is a sequence of numbered *records*. Each record holds either a Raft entry or
+//! the Raft state (the vote, the commit position and the bounds of the log).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -113,7 +116,8 @@ impl ObservedVote {
     }
 }
 
-/// A member's self-reported state. Log positions are exclusive end indexes.
+/// A member's self-reported state. Each field from `purged` to `end` is the index after the last
+/// entry of that kind.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ObservedMember {
     pub raft_id: u64,

@@ -7,12 +7,13 @@
 //! # Bootstrap
 //!
 //! Nodes start in any order, and a node with a wiped disk must not create a second cluster. So only
-//! the initial member whose name (or, with seeds, address) sorts first initializes Raft, and only
-//! after all the others have responded that they have no log. If any of them is unreachable or has
-//! a log, it does not proceed. The first leader then commits the bootstrap command,
-//! [`RosterChange::Bootstrap`], which fixes the *cluster incarnation* (a random ID that
-//! distinguishes clusters of the same name) and the ledger parameters before any operation is
-//! proposed.
+//! one initial member initializes Raft: the one whose name sorts first (or whose address does, if
+//! the members are given as seeds). It waits until all other initial members have responded that
+//! they have no log.
+//!
+//! The first leader then commits the bootstrap command, [`RosterChange::Bootstrap`]. This command
+//! sets the *cluster incarnation* (a random ID that distinguishes clusters of the same name) and
+//! the ledger parameters before any operation is proposed.
 //!
 //! With `bootstrap_expect`, [`super::discovery`] determines the initial members instead.
 //!
@@ -22,16 +23,17 @@
 //! new voters and so rules out two disjoint quorums. The leader completes a change that was
 //! abandoned in the joint configuration.
 //!
-//! A new node sends join requests to its seeds; see [`super::seeds`]. The leader checks its join
-//! token, adds it as a learner, and promotes it once it has caught up.
+//! A new node sends join requests to its seeds; see [`super::seeds`]. The leader checks the node's
+//! join token, adds the node as a learner, and promotes it once it has caught up.
 //!
-//! To remove a voter, the leader demotes it, drops it from the membership, and finally retires its
-//! disk ID in the roster, so that it cannot return with the same data directory. A leader that is
-//! to be removed transfers leadership first.
+//! To remove a voter, the leader demotes it, drops it from the membership, and finally marks its
+//! disk ID as *retired* in the roster, so that the node cannot return with the same data directory.
+//! A leader that is to be removed transfers leadership first.
 //!
-//! Raft keeps these changes safe, but not available: it lets a promotion, a removal or a leadership
-//! transfer rely on a member that is down. So each of them first waits until the members that it
-//! relies on have persisted the current log; see [`super::health::wait_for_catch_up`].
+//! Raft keeps these changes safe, but does not keep the cluster available: it lets a promotion, a
+//! removal or a leadership transfer rely on a member that is down. So each of these operations
+//! first waits until the members that it relies on have persisted the current log; see
+//! [`super::health::wait_for_catch_up`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -145,8 +147,8 @@ fn progress_to_record(
 }
 
 /// On the leader: completes a membership change that is stuck in joint consensus, because the
-/// previous leader or the caller failed after the first step. Until the second step commits, the
-/// cluster needs a majority of both the old and the new voters.
+/// previous leader or the caller failed after it proposed the joint configuration. Until the final
+/// configuration commits, the cluster needs a majority of both the old and the new voters.
 pub(super) async fn finish_membership_changes(core: Arc<MemberCore>) {
     let mut stopped = core.stopped();
     let mut previous = None;
@@ -223,8 +225,8 @@ async fn try_bootstrap(
     for (name, address) in initial_members.iter().filter(|(name, address)| !is_self(name, address))
     {
         // Stop trying only once this node is in the membership. Having a log is not enough: a node
-        // with a wiped disk may receive entries meant for its previous disk before it learns that
-        // it is rejected.
+        // with a wiped disk may receive entries from a leader that has not noticed the wipe. Such a
+        // node must keep probing to learn that it is rejected.
         if core.member(core.raft_id).is_some() {
             return Ok(true);
         }
@@ -303,9 +305,9 @@ async fn probe(
     }
 }
 
-/// Probes the leader until the roster records this node instance, so that even an idle node learns
-/// if it is rejected. A successful response is not enough, because a leader that has not applied
-/// its whole log may have a stale roster.
+/// Probes the leader until the roster records this node instance (this start of the node), so that
+/// even an idle node learns whether the leader rejects it. A successful response is not enough,
+/// because a leader that has not applied its whole log may have a stale roster.
 pub(super) async fn announce_instance(core: Arc<MemberCore>) {
     let Ok(raft) = core.raft() else { return };
     let mut roles = raft.server_metrics();
@@ -389,7 +391,7 @@ pub(super) async fn admit_member(
 }
 
 /// On the leader: promotes a learner once it has caught up. A voter that receives no entries would
-/// raise the quorum without contributing to it.
+/// raise the quorum size without helping to commit anything.
 async fn promote(core: &MemberCore, member: &MemberIdentity) -> Result<()> {
     let learner = BTreeSet::from([raft_id_of(member.disk_id)]);
     // The second round covers the entries that were appended during the first, which may have
@@ -491,7 +493,7 @@ async fn remove_member(core: &Arc<MemberCore>, name: String, force: bool) -> Res
     let member = match find_member(core, &name) {
         Ok(member) => member,
         Err(unknown) => {
-            // An earlier attempt may have failed before its last step.
+            // An earlier attempt may have removed the member but failed to retire its disk ID.
             let disk_id = core.shared.live().state.roster.disk_of(&name).ok_or(unknown)?;
             return core.write_roster_change(&RosterChange::Retired { name, disk_id }).await;
         }
@@ -520,14 +522,16 @@ async fn remove_member(core: &Arc<MemberCore>, name: String, force: bool) -> Res
     }
 }
 
-/// On the leader: rejects the removal of a voter while another voter is unhealthy, unless the
-/// removed voter is unhealthy too and the healthy ones remain a quorum.
+/// On the leader: checks that removing the voter `member` does not endanger the quorum. The removal
+/// is allowed if all remaining voters are healthy. It is also allowed if `member` is unhealthy and
+/// a majority of the remaining voters is healthy.
 async fn check_removal(
     core: &MemberCore,
     member: &MemberIdentity,
     voters: &BTreeSet<u64>,
 ) -> Result<()> {
-    // A voter that failed a moment ago still has the whole log, so append an entry that it lacks.
+    // A voter that failed a moment ago still has the whole log, and would look healthy. So append a
+    // no-op entry, which only live voters can persist.
     let (no_op, timeout) = (RosterChange::Progress { ends: Vec::new() }, core.options.timeout);
     let written = tokio::time::timeout(timeout, core.write_roster_change(&no_op)).await;
     written.map_err(|_| unavailable("the leader has lost its quorum"))??;
@@ -560,13 +564,14 @@ async fn remove(core: &MemberCore, member: MemberIdentity, is_voter: bool) -> Re
         core.change_membership(ChangeMembers::RemoveVoters(removed.clone())).await?;
     }
     core.change_membership(ChangeMembers::RemoveNodes(removed)).await?;
-    // Retire the disk last, because the steps above may need this member's acknowledgements. If
-    // the write fails, repeating the command completes it.
+    // Retire the disk last, because the steps above may need this member's acknowledgements. If the
+    // write fails, repeating the command completes the removal.
     core.write_roster_change(&RosterChange::Retired { name, disk_id }).await
 }
 
 /// On the leader: returns the Raft ID of voter `to`, or of the most up-to-date other voter, once it
-/// has caught up. The leader accepts no writes during a transfer, so it must not start one earlier.
+/// has caught up. The leader accepts no writes during a transfer, so it must not start the transfer
+/// before the successor has caught up.
 async fn wait_for_successor(core: &MemberCore, to: Option<&MemberIdentity>) -> Result<u64> {
     let (_, mut candidates) = members(core)?;
     candidates

@@ -1,4 +1,7 @@
-//! [`Consensus`]: a member's lifecycle, writes, reads and status.
+//! [`Consensus`]: a Raft member's lifecycle, writes, reads and status.
+//!
+//! Each member runs its tasks on one *consensus thread*. The *roster* is the replicated record of
+//! nodes and their data directories.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak, mpsc};
@@ -124,7 +127,8 @@ pub struct ConsensusParts {
     pub state: Arc<dyn StateStore>,
     /// Clock for entry timestamps.
     pub clock: Arc<dyn Clock>,
-    /// The previous process's clock readings, if the data directory has them.
+    /// The clock readings that the previous process saved in the data directory, if any. A
+    /// restarted sole voter uses them to measure its downtime.
     pub clock_marks: Option<ClockMarkFile>,
     /// Free-space monitor of the data directory.
     pub disk_space: DiskSpace,
@@ -256,8 +260,9 @@ fn config(options: &ConsensusOptions) -> Result<Arc<openraft::Config>> {
     let lease = ms(election::leader_lease(options.timing));
     let config = openraft::Config {
         cluster_name: "tenure".to_owned(),
-        // The `election` module drives heartbeats and elections. Only `election_timeout_max` has
-        // an effect, as the leader lease; openraft requires the three values to be increasing.
+        // The `election` module drives heartbeats and elections. Only `election_timeout_max` has an
+        // effect, as the leader lease; openraft requires `heartbeat_interval` <
+        // `election_timeout_min` < `election_timeout_max`.
         enable_tick: false,
         heartbeat_interval: lease - 2,
         election_timeout_min: lease - 1,
@@ -279,7 +284,8 @@ fn config(options: &ConsensusOptions) -> Result<Arc<openraft::Config>> {
 /// openraft exits. Triggers a snapshot when the log has grown enough or disk space is low.
 async fn monitor(core: Arc<MemberCore>) {
     let Ok(raft) = core.raft() else { return };
-    // Watch only the server metrics: the others change several times per entry.
+    // Watch only openraft's server metrics (role, vote and membership). Its other metrics change
+    // several times per entry.
     let mut metrics = raft.server_metrics();
     let mut stopped = core.stopped();
     let (mut last_leader, mut tracker) = (None, ClusterChangeTracker::default());
@@ -351,8 +357,8 @@ impl Consensus {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         metrics::measure_turns(&mut builder, turns.clone());
         let thread = process::spawn("tenure-raft", move || {
-            // Enable tokio's I/O driver only if it is needed. It opens file descriptors, which a
-            // host that calls closefrom(3) would close underneath it.
+            // Enable tokio's I/O driver only if it is needed. The driver opens file descriptors,
+            // and a host that calls closefrom(3) would close them while they are in use.
             if has_network {
                 builder.enable_io();
             }
@@ -494,8 +500,9 @@ impl Consensus {
         self.run(call_members(self.core.clone(), only.map(str::to_owned), payload, timeout))
     }
 
-    /// Notifies the leader that this member now needs immediate commit updates. Otherwise the
-    /// leader learns that from the next heartbeat response. Does not block.
+    /// Asks the leader to send each new commit index to this member immediately. The leader defers
+    /// these updates for an idle follower, and would otherwise learn of the need only from the next
+    /// heartbeat response. Does not block.
     pub fn expect_commits(&self) {
         drop(spawn_on(&self.runtime, expect_commits(self.core.clone())));
     }
@@ -758,7 +765,7 @@ pub(super) fn status(core: &MemberCore) -> ConsensusStatus {
     let has_recent_message =
         core.suspects_leader_at().is_some_and(|at| at + core.options.timing.heartbeat > now());
     status.has_leader = status.is_leader || (!metrics.state.is_leader() && has_recent_message);
-    // openraft still reports the last leader on a partitioned member, so filter it out.
+    // On a partitioned member, openraft still reports the last known leader. Omit that leader.
     let leader = metrics.current_leader.filter(|_| status.has_leader);
     status.leader = leader.and_then(|n| membership.get_node(&n)).map(|m| m.name.clone());
     status.term = metrics.current_term;

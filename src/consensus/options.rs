@@ -13,7 +13,8 @@ pub struct ElectionTiming {
     /// Minimum random delay between suspecting the leader and campaigning.
     pub election_min: Duration,
     /// How long a follower waits for a leader message before it suspects the leader. Also the
-    /// maximum random delay before it campaigns. Both grow with the measured round-trip time.
+    /// maximum random delay before it campaigns. Both delays grow with the measured round-trip
+    /// time.
     ///
     /// A new leader is elected about 1.5 to 2 times `election_max` after the old leader's last
     /// message.
@@ -68,7 +69,8 @@ pub struct ConsensusOptions {
     /// Log growth that triggers a snapshot, in bytes. The size of the last snapshot is used instead
     /// if it is larger.
     pub snapshot_threshold_bytes: u64,
-    /// Number of log entries retained behind a snapshot, for slightly lagging followers.
+    /// Number of log entries that are kept although a snapshot covers them, so that a slightly
+    /// lagging follower can catch up from the log.
     pub retained_entries: u64,
     /// Runs everything on the calling thread. For simulations.
     pub inline: bool,

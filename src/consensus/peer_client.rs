@@ -1,4 +1,7 @@
-//! [`PeerClient`]: sends openraft's requests to other members.
+//! [`PeerClient`]: sends the requests of the Raft library, openraft, to other members.
+//!
+//! Each request travels on a *lane*, a class of traffic with its own connection, so that log
+//! entries and snapshots do not delay heartbeats.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -31,7 +34,8 @@ const APPENDS_IN_FLIGHT: usize = 64;
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum snapshot chunk size, in bytes.
 const CHUNK_BYTES: usize = 512 << 10;
-/// Maximum number of snapshot chunks in flight. One at a time would cost a round trip each.
+/// Maximum number of snapshot chunks in flight. Sending one chunk at a time would cost a round trip
+/// per chunk.
 const CHUNKS_IN_FLIGHT: usize = 16;
 
 type RpcResult<T> = std::result::Result<T, RPCError<TypeConfig>>;

@@ -1,4 +1,5 @@
-//! [`PeerNetwork`]: the peer transport over [`crate::net`].
+//! [`PeerNetwork`]: carries requests between Raft members over the connections of [`crate::net`],
+//! and passes client requests to their handler.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -27,8 +28,9 @@ fn class(lane: MessageLane) -> ConnectionClass {
     }
 }
 
-/// Connection-level admission: accepts nodes whose feature level can read the ledger, and clients
-/// on client-class connections. [`super::admission`] then checks each peer message.
+/// Connection-level admission: accepts a node if its release (feature level) is recent enough to
+/// read the ledger. Accepts a client only on a connection of class `Client`. [`super::admission`]
+/// then checks each peer message.
 struct NodeAdmission(PeerServer);
 
 impl Admission for NodeAdmission {

@@ -23,8 +23,9 @@ pub trait PeerTransport: Send + Sync {
     /// Sends a request to the node at `address`, and waits up to `timeout` for the response. The
     /// node must be named `name`, unless `name` is empty.
     ///
-    /// Requests to the same node on the same lane arrive in order, unless one of them fails.
-    /// [`crate::base::Status::Io`] guarantees that the request was not sent.
+    /// A *lane* is a class of traffic with its own connection. Requests to the same node on the
+    /// same lane arrive in order, unless one of them fails. [`crate::base::Status::Io`] guarantees
+    /// that the request was not sent.
     fn call(
         &self,
         name: &str,
@@ -57,9 +58,10 @@ pub trait PeerTransport: Send + Sync {
         Box::pin(std::future::ready(false))
     }
 
-    /// Called once the cluster incarnation is known. It distinguishes clusters of the same name.
-    /// `retired` contains the IDs that peers may no longer present: the incarnations from before
-    /// each recovery from quorum loss, and the disk IDs of removed members.
+    /// Called once the cluster incarnation is known. The incarnation is a random ID that
+    /// distinguishes clusters of the same name. `retired` contains the IDs that peers may no longer
+    /// present: the incarnations from before each recovery from quorum loss, and the disk IDs (data
+    /// directory identifiers) of removed members.
     fn bootstrapped(&self, incarnation: u128, retired: &BTreeSet<u128>) {
         let _ = (incarnation, retired);
     }

@@ -1,4 +1,5 @@
-//! The proposer task: the leader proposes queued operations, and followers forward them to it.
+//! The proposer task: the leader proposes queued operations, and followers forward their operations
+//! to the leader.
 //!
 //! Operations that accumulate while earlier entries are in flight are batched into one entry. An
 //! entry is *in flight* from when it is proposed until its result is known.
@@ -38,8 +39,8 @@ const MAX_BATCHING_YIELDS: usize = 100;
 /// Normal number of forwarded batches in flight.
 const FORWARD_DEPTH: usize = 4;
 /// Bounds on the ledger clock's tick interval, in ms. Within them, the interval is a quarter of the
-/// time to the next expiry. The interval must be short: if the leader changes, the time since the
-/// last tick is never counted, and every expiry is delayed by that much.
+/// time to the next expiry. The interval must be short: if the leader changes, the ledger clock
+/// never counts the time since the last tick, and every expiry is delayed by that much.
 const TICK_MS: std::ops::RangeInclusive<u64> = 50..=500;
 
 /// Maximum number of ticks in flight during clock catch-up (see [`ClockCatchUp`]). The limit is
@@ -64,7 +65,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_millis(125);
 /// Shortest TTL whose renewal may wait for [`RENEWAL_INTERVAL`], in ms.
 const BATCHED_TTL_MIN_MS: u32 = 5_000;
 
-/// Batches the renewals of idle sessions, which would otherwise cost one sync each.
+/// Batches the renewals of idle sessions, which would otherwise cost one disk sync each.
 #[derive(Default)]
 struct RenewalBatcher {
     /// Proposal time and first session of the last entry, if it contained only renewals.
@@ -77,7 +78,8 @@ impl RenewalBatcher {
             requests.first().filter(|_| !is_for_callers(requests)).map(|r| (now(), r.session));
     }
 
-    /// Returns until when to delay the next entry, if only non-urgent renewals are queued.
+    /// If only non-urgent renewals are queued, returns the time until which the next entry is
+    /// delayed.
     fn hold_until(&self, core: &MemberCore) -> Option<Instant> {
         let (at, previous) = self.last.filter(|(at, _)| at.elapsed() < RENEWAL_INTERVAL)?;
         let sessions = core.queue.only_renewals()?;
@@ -185,9 +187,9 @@ fn may_start_batch(queue: &ProposalQueue, depth: usize, wake: &mut Instant) -> b
     }
 }
 
-/// Yields while operations keep arriving, so that a burst becomes one entry. Callers whose
-/// operations were acknowledged together tend to submit their next ones within about 0.1 ms.
-/// Waiting for them pays off, because the fixed cost of an entry equals that of dozens of
+/// Yields to other tasks while operations keep arriving, so that a burst becomes one entry. Callers
+/// whose operations were acknowledged together tend to submit their next ones within about 0.1 ms.
+/// Waiting for them pays off, because the fixed cost of an entry equals the cost of dozens of
 /// operations.
 async fn fill_batch(queue: &ProposalQueue) {
     let mut before = 0;
@@ -345,7 +347,8 @@ async fn forward(
     let response = tokio::select! {
         biased;
         response = send(&core, leader, requests, early) => response,
-        // A paused or partitioned leader never responds, so give up once it has a successor.
+        // A paused or partitioned leader never responds, so stop waiting once another leader is
+        // elected.
         () = leader_replaced(&core, leader) => Err(unavailable("another leader has been elected")),
     };
     let Some(batch) = core.queue.take_in_flight(batch_id) else { return };

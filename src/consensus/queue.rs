@@ -96,7 +96,8 @@ impl OperationBatch {
         }
     }
 
-    /// Fails and removes the operations that would grow the state.
+    /// Fails and removes the operations that would enlarge the ledger, such as new sessions and
+    /// locks.
     pub fn reject_new_work(&mut self, error: &Error) {
         self.reject(|request| request.op.grows_state().then(|| error.clone()));
     }
@@ -299,8 +300,9 @@ impl ProposalQueue {
     /// Returns when the next batch may start; `None` if it must wait for another one to finish.
     ///
     /// Normally `depth` batches are in flight, and operations accumulate meanwhile. On a slow disk
-    /// or a high-latency link, that wait could delay them by a whole commit. So further batches
-    /// follow at short intervals, as long as they are small.
+    /// or a high-latency link, the accumulated operations could wait for the duration of a whole
+    /// commit. So further batches follow at short intervals, as long as fewer than `BATCH_OPS`
+    /// operations are in flight in total.
     pub fn next_batch_at(&self, depth: usize) -> Option<Instant> {
         let inner = self.lock();
         if inner.in_flight.len() < depth {
@@ -600,7 +602,7 @@ mod tests {
         let uncertain = submit(&queue, request(1, Op::ReleaseAll), 50);
         queue.requeue(queue.take().unwrap(), true);
         let rejected = submit(&queue, request(2, Op::ReleaseAll), 50);
-        // A later rejection does not resolve the first proposal.
+        // The second proposal certainly failed, but the outcome of the first is still unknown.
         queue.requeue(queue.take().unwrap(), false);
         tokio::time::advance(Duration::from_millis(60)).await;
         queue.expire_overdue();

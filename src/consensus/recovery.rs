@@ -5,18 +5,19 @@
 //!
 //! 1. It replays the whole log, including entries not known to be committed. A quorum may have
 //!    persisted them, so a grant or a shard migration may have been acknowledged. Applying an entry
-//!    that never committed is harmless, because of the next step.
-//! 2. It closes all sessions, puts a *lock-delay* on every held lock (a period in which the lock
-//!    cannot be granted, because its holder may still be using it), and advances the fencing token
-//!    past any that the lost members could have granted; see [`crate::ledger::Ledger::recover`].
+//!    that never committed is harmless, because step 2 closes every session anyway.
+//! 2. It closes all sessions. It puts a lock-delay on every held lock, because the holder may still
+//!    be using the lock. It also advances the fencing token past every token that the lost members
+//!    could have granted; see [`crate::ledger::Ledger::recover`].
 //! 3. It picks a new *cluster incarnation*, the random ID that distinguishes clusters of the same
 //!    name. It also retires the IDs of the other members' data directories, so that those members
 //!    are rejected if they return.
 //! 4. It stores the result as a snapshot that is ahead of the log. The next start discards the log,
 //!    as it does after an interrupted snapshot installation.
 //!
-//! The last step is a single state store commit, so a crash leaves either the old or the new state.
-//! Committed entries that the survivor never received are lost.
+//! The last step is a single commit to the *state store*, which holds the snapshot and the node's
+//! metadata, so a crash leaves either the old or the new state. Committed entries that the survivor
+//! never received are lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,8 +52,8 @@ pub struct Survivor {
     disk_id: u128,
 }
 
-/// Summary for choosing between survivors. The most up-to-date one has the highest `last_term`,
-/// with ties broken by `log_end`.
+/// Summary for choosing between survivors. The most up-to-date survivor has the highest
+/// `last_term`, with ties broken by `log_end`.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct SurvivorStatus {
     /// Term of the last log entry.
@@ -100,9 +101,9 @@ impl Survivor {
         }
     }
 
-    /// Closes the log cleanly. Must not be called after a state store failure, because after a
-    /// clean close the next start assumes that the state store is fully on disk too, and does not
-    /// rewrite it.
+    /// Closes the log cleanly. Must not be called after a state store failure. After a clean close,
+    /// the next start assumes that the state store is fully on disk too, and does not rewrite the
+    /// store.
     ///
     /// # Errors
     /// See [`LogStore::close`].

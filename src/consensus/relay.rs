@@ -2,7 +2,7 @@
 //!
 //! In a partial partition a follower cannot reach the leader, although both reach a third member.
 //! Raft keeps its quorum, but the follower can neither renew the leases of its own gates nor learn
-//! of grants. So a member whose direct requests get no response probes the link. If the peer
+//! of grants. So a member whose direct requests get no response probes the direct link. If the peer
 //! responds only through a third member (the *relay*), all requests take that path until the link
 //! recovers.
 //!
@@ -23,8 +23,8 @@ use super::wire::{self, MessageLane, PeerRequest, PeerResponse, raft_id_of};
 use crate::base::Result;
 use crate::base::mutant::mutant;
 
-/// A link is probed after this long without a response. Also the probe timeout and the interval
-/// between probes. [`probe_interval`] adds three round trips.
+/// A link is probed after this long without a response. The same value is the probe timeout and the
+/// interval between probes. [`probe_interval`] adds three round trips to it.
 const PROBE_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Sends an encoded request to a member, directly or through a relay, and returns the encoded
@@ -64,10 +64,12 @@ async fn call_directly(
     body: Vec<u8>,
     timeout: Duration,
 ) -> Result<Bytes> {
-    // A probe can outlive the member, which must send nothing after a storage failure.
+    // A probe task can still run after this member has stopped. The member must then send nothing,
+    // because it may have stopped after a storage failure.
     core.check_running()?;
     let raft_id = raft_id_of(to.disk_id);
-    // openraft keeps the address that a member had when replication to it started.
+    // Look up the current address. openraft passes the address that the member had when replication
+    // to it started, which may be outdated.
     let address = core.member(raft_id).map_or_else(|| to.address.clone(), |member| member.address);
     core.links.record_request(raft_id);
     let response = core.transport.call(&to.name, &address, lane, body, timeout).await?;

@@ -1,7 +1,8 @@
 //! [`Roster`]: the replicated record of nodes and their data directories.
 //!
 //! Raft assumes that a node never loses its vote or an acknowledged entry. A wiped, restored or
-//! cloned data directory breaks that assumption, and openraft's release build does not detect it.
+//! cloned data directory breaks that assumption, and release builds of the Raft library, openraft,
+//! do not detect the loss.
 //!
 //! So every peer message identifies its sender by name, disk ID (a random identifier of the data
 //! directory), open count (the number of times that the directory has been opened), and instance ID
@@ -38,7 +39,8 @@ pub(super) struct NodeInstance {
     /// Index after the node's last log entry at startup.
     pub log_end: u64,
     /// Index after the last entry that the node knew to be committed at startup. Its log must never
-    /// become shorter than this. The roster raises its copy as the node acknowledges entries.
+    /// become shorter than this. In the roster, this value increases as the node acknowledges
+    /// entries.
     pub committed_end: u64,
 }
 
@@ -68,7 +70,7 @@ impl NodeRejection {
             NodeRejection::DiskMismatch => Error::new(
                 Status::DataForeign,
                 format!(
-                    "node {name}: the cluster has it registered with another data directory; \
+                    "node {name}: this node is registered with another data directory; \
                      remove the member before it rejoins"
                 ),
             ),
@@ -94,8 +96,9 @@ impl NodeRejection {
 
 /// Maximum number of nodes in the roster, members or not.
 pub(super) const NODES_MAX: usize = 1024;
-/// Maximum number of retired disk IDs. Together with the other limits, it ensures that a snapshot
-/// header fits into one message.
+/// Maximum number of *retired* disk IDs, which belong to removed nodes and are rejected forever. A
+/// snapshot header contains the roster, and the limits on the roster ensure that the header fits
+/// into one message.
 pub(super) const RETIRED_MAX: usize = 32_768;
 /// Maximum number of unexpired join tokens.
 pub(super) const TOKENS_MAX: usize = 1024;
@@ -116,8 +119,9 @@ pub(super) enum RosterChange {
     Started { name: String, instance: NodeInstance },
     /// An operator has permanently removed a node's disk from the cluster.
     Retired { name: String, disk_id: u128 },
-    /// The bootstrap command. `incarnation` distinguishes clusters of the same name. `params` are
-    /// the ledger parameters for all members. With `tokens`, new nodes need a join token.
+    /// The bootstrap command, which initializes a new cluster. `incarnation`, the *cluster
+    /// incarnation*, is a random ID that distinguishes clusters of the same name. `params` are the
+    /// ledger parameters for all members. With `tokens`, new nodes need a join token.
     Bootstrap { incarnation: u128, params: Params, tokens: bool },
     /// Creates a single-use join token for `node`. It expires after `ttl_ms` on the ledger clock.
     TokenCreated { hash: [u8; 32], node: String, ttl_ms: u64 },
@@ -180,8 +184,8 @@ impl Roster {
                     known_instance.disk_id == instance.disk_id
                         && known_instance.open_count < instance.open_count
                 });
-                // Recheck the log end: a new leader may have proposed this before it applied all
-                // `Progress` changes.
+                // Recheck the log end: a new leader may have proposed this change before it applied
+                // all `Progress` changes.
                 let log_is_complete = known
                     .is_none_or(|known_instance| instance.log_end >= known_instance.committed_end);
                 let has_capacity = known.is_some() || self.known.len() < NODES_MAX;
@@ -256,7 +260,8 @@ impl Roster {
             known.chain(disks).filter(|to_retire| *to_retire != disk_id).collect();
         to_retire.insert(std::mem::replace(&mut self.incarnation, incarnation));
         // Evict earlier retired IDs to stay within the limit. Most nodes with an evicted ID are
-        // still rejected, because they present the previous cluster incarnation.
+        // still rejected, because they present the previous cluster incarnation, which is being
+        // retired here.
         while self.retired.len() + to_retire.len() > RETIRED_MAX
             && self.retired.pop_first().is_some()
         {}
@@ -587,8 +592,8 @@ mod tests {
         };
         roster.apply(RosterChange::Started { name: "a".into(), instance: before }, 0);
         roster.apply(RosterChange::Progress { ends: vec![("a".into(), 1, 200)] }, 0);
-        // Proposed by a leader that had not applied the `Progress` change when it admitted the
-        // node.
+        // Simulate a leader that admitted the restarted node before it had applied the `Progress`
+        // change.
         let old = NodeInstance { open_count: 4, instance_id: 101, ..before };
         roster.apply(RosterChange::Started { name: "a".into(), instance: old }, 0);
         assert_eq!(

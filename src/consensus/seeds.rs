@@ -81,7 +81,8 @@ pub(super) async fn join(core: Arc<MemberCore>) {
     let mut leader = None;
     while core.check_running().is_ok() {
         let Err(cause) = try_to_join(&core, &mut leader).await else { return };
-        // A node that may bootstrap reports why it cannot do that instead.
+        // Skip this message on a node that may bootstrap a cluster. That node reports why it cannot
+        // bootstrap.
         if options.bootstrap_expect == 0 && !options.seeds.contains(&options.address) {
             core.report_wait(format!(
                 "cannot join a cluster yet: {cause}; to bootstrap a new cluster instead, set \
@@ -113,7 +114,7 @@ async fn try_to_join(
             Ok(PeerResponse::Done) => return Ok(()),
             Ok(PeerResponse::NotLeader(Some(address))) => *leader = Some(address),
             Ok(_) => {}
-            // Only the leader checks tokens, so this rejection is final.
+            // Only the leader checks join tokens, so no other seed would admit this node.
             Err(error) if error.status() == Status::Refused => {
                 core.stop(&error);
                 return Ok(());

@@ -1,4 +1,8 @@
-//! [`PeerServer`]: handles incoming peer requests.
+//! [`PeerServer`]: handles the requests that a member receives from other nodes.
+//!
+//! The *roster* is the replicated record of nodes and their data directories. A *disk ID* is the
+//! random identifier of a data directory. A cluster *incarnation* is a random ID that changes when
+//! the cluster is recovered from quorum loss.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -51,9 +55,9 @@ impl PeerServer {
         }
     }
 
-    /// Returns the response for a node that belongs to an incarnation from before a recovery, or
-    /// `None` for any other node. The roster cannot reject such a node by its disk ID if the node
-    /// joined after the recovered state.
+    /// Returns a rejection if the node belongs to an incarnation from before a recovery, and `None`
+    /// otherwise. Checking the disk ID is not enough: the recovery may have used a state from
+    /// before the node joined, and the roster then has no record of the node.
     pub(super) fn reject_former(&self, name: &str, incarnation: u128) -> Option<Result<Bytes>> {
         let core = self.0.get()?.upgrade()?;
         let is_former = core.shared.live().state.roster.is_retired(incarnation);
@@ -190,9 +194,10 @@ async fn handle_request(
         }
         PeerRequest::Vote { ballot, last, transfer, pre: false } => {
             let mut rpc = VoteRequest::new(Vote::from(ballot), last.map(RaftEntryId::from));
-            // openraft rejects vote requests during its leader lease, which outlasts the election
-            // timeout (see `election`). openraft exempts leadership transfers, so mark the request
-            // as a transfer if this member no longer has a live leader.
+            // openraft rejects vote requests for some time after each message from the leader. This
+            // *leader lease* outlasts the election timeout (see `election`), and would delay a
+            // failover. openraft exempts leadership transfers, so mark the request as a transfer if
+            // this member no longer has a live leader.
             rpc.leadership_transfer = transfer || !core.has_live_leader();
             let _in_progress = core.begin_vote();
             let voted = raft.vote(rpc).await;
@@ -236,7 +241,7 @@ async fn handle_request(
                 Some(incoming) if incoming.id == id && incoming.next == number + 1 => {
                     incoming.push(bytes).await
                 }
-                _ => Err(unavailable("unknown snapshot transfer, or a part is missing")),
+                _ => Err(unavailable("cannot receive the snapshot: a part is missing")),
             };
             if pushed.is_err() {
                 *slot = None;
@@ -248,13 +253,14 @@ async fn handle_request(
             let incoming =
                 core.incoming_snapshot.lock().await.take_if(|i| i.id == id && i.next == parts + 1);
             let Some(incoming) = incoming else {
-                return Err(unavailable("unknown snapshot transfer, or a part is missing"));
+                return Err(unavailable("cannot receive the snapshot: a part is missing"));
             };
             let (header, state) = incoming.finish().await?;
             // openraft must not install a snapshot that ends inside the local log: it would lose
             // track of the later entries, and apply them only when another entry arrives. So first
-            // send an empty append that follows the snapshot's last entry. A conflict shows that
-            // the local log lacks that entry, and only then is the snapshot installed.
+            // pass openraft an empty append whose previous entry is the snapshot's last entry. A
+            // conflict shows that the local log lacks that entry, and only then is the snapshot
+            // installed.
             let last = Some(RaftEntryId::from(header.last));
             let probe = AppendEntriesRequest {
                 vote: ballot.into(),
@@ -299,8 +305,8 @@ async fn handle_request(
         PeerRequest::Probe => {
             let has_log = raft.is_initialized().await.map_err(fatal)?;
             if has_log && !core.has_membership() {
-                // openraft's metrics lag the log slightly. Until they catch up, the sender would
-                // wrongly be reported as a non-member.
+                // The membership is read from openraft's metrics, which lag the log slightly. Until
+                // the metrics catch up, the sender would wrongly be reported as a non-member.
                 return Err(unavailable("the node is still loading the membership"));
             }
             PeerResponse::Probed {
@@ -334,7 +340,7 @@ async fn handle_request(
 ///
 /// openraft delays the response to a heartbeat until all earlier entries are persisted, so slow
 /// disks would cost the leader its quorum. An empty append is therefore acknowledged as soon as
-/// openraft has accepted the leader's vote and `prev_log_id` is persisted.
+/// openraft has accepted the leader's vote and the log is persisted up to `prev_log_id`.
 async fn append(
     core: &MemberCore,
     rpc: AppendEntriesRequest<TypeConfig>,
@@ -423,7 +429,8 @@ pub(super) async fn read_index(core: &Arc<MemberCore>) -> Result<u64> {
         .map_err(|e| unavailable(e.to_string()))?;
     // Lock releases may be acknowledged before they commit (see `early_releases`), so Raft's read
     // index may not cover them. Wait for the releases that were pending when the read started. Then
-    // raise the index to cover all applied entries, and the log as it was when the read started.
+    // raise the index so that it covers every applied entry, and every entry that was in the log
+    // when the read started.
     if !mutant!("read-misses-release") {
         core.early_releases.wait_for(&releases).await;
     }

@@ -2,7 +2,7 @@
 //! without threads.
 //!
 //! A task inherits the [`SimulatedMachine`] of the task that spawned it. The tasks of a paused
-//! machine are not polled, as after SIGSTOP. Those of a killed machine are never polled again.
+//! machine are not polled, as after SIGSTOP. The tasks of a killed machine are never polled again.
 //! Tasks without a machine run normally.
 
 use std::future::Future;
@@ -31,7 +31,8 @@ tokio::task_local! {
     static CURRENT_MACHINE: SimulatedMachine;
 }
 
-/// Observes the member on a machine. Each method is called before the step takes effect.
+/// Observes the member on a machine. Each method is called before the member's applied state
+/// changes.
 pub(crate) trait MachineObserver: Send + Sync {
     /// The member is about to apply an entry.
     fn on_apply(&self, entry: &ObservedEntry);

@@ -2,8 +2,8 @@
 //!
 //! A worker thread builds a new snapshot by replaying the log on top of the stored one, so the
 //! member keeps serving while a large state is written. A snapshot from the leader is assembled
-//! part by part into a separate state. It replaces the member's state only once it is complete and
-//! its digest is verified.
+//! part by part into a separate state. That state replaces the member's state only after the
+//! snapshot is complete and its digest is verified.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -26,7 +26,8 @@ use crate::ledger::{Params, Restore};
 use crate::store::{SnapshotHead, StateStore};
 
 const HEADER_CAP: usize = 16 << 20;
-/// Snapshot size, in bytes, from which the memory used to build it is returned to the OS.
+/// After building a snapshot of at least this many bytes, the member returns the freed memory to
+/// the OS.
 const TRIM_THRESHOLD_BYTES: u64 = 16 << 20;
 /// Maximum number of snapshot parts buffered between two threads.
 const BUFFERED_PARTS: usize = 4;
@@ -101,7 +102,7 @@ pub(super) async fn run_on_thread<T: Send + 'static>(
             Err(_) => tokio::time::sleep(SPAWN_RETRY_DELAY).await,
         }
     }
-    // Leave the worker as the sole owner, so that a panic drops the sender and ends the wait below.
+    // Make the worker the sole owner of `work`. A panic then drops `tx`, which ends the wait below.
     drop(work);
     rx.await.unwrap_or_else(|_| Err(Error::new(Status::Panic, "a snapshot job panicked")))
 }
@@ -178,7 +179,7 @@ pub(super) fn stored_header(store: &dyn StateStore) -> Result<Option<ClusterSnap
     }
 }
 
-/// Stores a snapshot of this state, which is durable on return. Returns its size in bytes.
+/// Stores a snapshot of `state` durably. Returns the snapshot's size in bytes.
 pub(super) fn store(
     store: &dyn StateStore,
     state: &ReplicatedState,
@@ -266,8 +267,8 @@ pub(super) fn replay(
 /// Advances the stored snapshot to `upto` by replaying the log, and stores the result. Blocks.
 ///
 /// Returns the header and the size in bytes, or `None` if the stored snapshot already covers
-/// `upto`. That snapshot must be kept, because the log before it may have been purged. `saving`
-/// serializes snapshot writes.
+/// `upto`. In that case the stored snapshot must not be replaced by an older one, because the log
+/// entries that it covers may have been purged. `saving` serializes snapshot writes.
 pub(super) fn rebuild(
     base: &dyn StateStore,
     log: &RaftLog,

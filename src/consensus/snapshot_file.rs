@@ -3,11 +3,13 @@
 //! ```text
 //! magic (8 bytes) | file header | snapshot parts | SHA-256 digest of the preceding bytes
 //! ```
-//! The file header and each part are codec envelopes. The parts are those of a Raft snapshot.
+//! The file header and each part are *envelopes*: encoded values with a length prefix (see
+//! `base::codec`). The parts have the same format as the parts of a Raft snapshot.
 //!
 //! A member builds the parts after a read barrier, so they contain every operation that was
-//! acknowledged before the request. It replays its log on top of its stored snapshot in a worker
-//! thread, and so never holds the lock on its applied state for long.
+//! acknowledged before the request. A worker thread builds a separate copy of the state by
+//! replaying the log on top of the stored snapshot. The member therefore never holds the mutex of
+//! its applied state for long.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -136,8 +138,9 @@ impl SnapshotFile {
         }
     }
 
-    /// Checks that a restore at `now_us` (Unix µs) can choose tokens above all earlier ones.
-    /// `known_token` is the highest token known to have been issued, or 0.
+    /// Checks that a restore at `now_us` (Unix µs) can choose fencing tokens above all earlier
+    /// ones. A restore derives the new tokens from the time since the snapshot was saved, or from
+    /// `known_token`. `known_token` is the highest token known to have been issued, or 0.
     pub(crate) fn check_restore(&self, known_token: u64, now_us: u64) -> Result<()> {
         check_known_token(known_token)?;
         if now_us > self.header.saved_us || known_token != 0 {
@@ -165,8 +168,8 @@ impl SnapshotFile {
     ) -> Result<u64> {
         self.check_restore(known_token, now_us)?;
         self.state.ledger.recover_snapshot(known_token, self.header.saved_us, now_us);
-        // The new member has never voted, so its terms start again. Its first entries must not
-        // have a lower term than the snapshot.
+        // The new member has never voted, so its Raft term restarts at 0. Its first entries must
+        // not have a lower term than the snapshot, so the snapshot also gets term 0.
         let last = RaftPosition { term: 0, leader: 0, index: self.last.index + 1 };
         let membership =
             start_incarnation(&mut self.state, &self.membership, incarnation, member, last)?;
@@ -175,7 +178,8 @@ impl SnapshotFile {
     }
 }
 
-/// Reads a file, but stops after the magic number if that is wrong: the file may be of any size.
+/// Reads a file. Stops after the magic number if the number is wrong, because a file that is not a
+/// snapshot may be very large.
 fn read_if_snapshot(path: &Path) -> std::io::Result<Vec<u8>> {
     let (mut file, mut bytes) = (File::open(path)?, Vec::new());
     (&file).take(MAGIC.len() as u64).read_to_end(&mut bytes)?;
@@ -220,7 +224,8 @@ pub(super) async fn export(core: Arc<MemberCore>) -> Result<Vec<Vec<u8>>> {
         loop {
             let purged = shared.log.purged();
             match build_parts(&shared, params, index) {
-                // A newer stored snapshot has replaced the entries to replay. Start from that one.
+                // A newer stored snapshot has replaced the entries to replay. Retry from the newer
+                // snapshot.
                 Err(_) if shared.log.purged() != purged => {}
                 result => return result,
             }

@@ -13,9 +13,9 @@
 //! Time that cannot be measured, as during a leader change, is not counted. That can only delay an
 //! expiry.
 //!
-//! A sole voter that restarts often would delay expiry indefinitely, so it also counts its
-//! downtime. Each process saves its clock readings in a file next to the log. A saved set of
-//! readings is a *mark* ([`ClockMark`]). If the machine has not rebooted,
+//! Under that rule, a sole voter that restarts often would delay expiry indefinitely. A sole voter
+//! therefore also counts its downtime. Each process saves its clock readings in a file next to the
+//! log. A saved set of readings is a *mark* ([`ClockMark`]). If the machine has not rebooted,
 //! [`Stamper::recover_elapsed`] in the next process computes the time since the last stamp. The
 //! ledger clock must advance by that time before any new grant. Otherwise the downtime would be
 //! deducted from the new grant's TTL.
@@ -32,7 +32,7 @@ use crate::store::{ClockMark, ClockMarkFile};
 #[derive(Debug)]
 pub struct Stamper {
     clock: Arc<dyn Clock>,
-    /// Instance ID of this process.
+    /// Random ID of this start of the process.
     instance_id: u64,
     monotonic_ns: u64,
     raw_ns: u64,
@@ -74,7 +74,8 @@ impl Stamper {
                 boot_id: self.clock.origin_id(),
                 instance_id: self.instance_id,
                 sum_ns: self.sum_ns,
-                // Carried over to the next process if this one exits before it has logged the time.
+                // If this process exits before its stamps include all of the downtime, the next
+                // process adds the rest.
                 uncounted_ns: self.uncounted_ns,
                 monotonic_ns: self.monotonic_ns,
                 raw_ns: self.raw_ns,
@@ -88,10 +89,11 @@ impl Stamper {
     ///
     /// The ledger must have applied the whole log, and this node must be the sole voter.
     pub fn recover_elapsed(&mut self, ledger: &Ledger) -> bool {
-        // The stamp from which the ledger clock measures its next step.
+        // The stamp from which the ledger clock measures its next advance.
         let anchor = ledger.anchor();
-        // An entry stamped in an older term does not advance the ledger clock. If the last entry is
-        // such an entry, the anchor is not the latest stamp, so no time may be added.
+        // An entry does not advance the ledger clock if it was stamped in an older term than the
+        // term in which it was logged. If that applies to the last entry, the anchor is not the
+        // latest stamp, so no time may be added.
         let counted = ledger.applied().term == anchor.term;
         let Some(mark) = self.marks.as_mut().and_then(|marks| marks.mark_of(anchor.instance_id))
         else {
@@ -106,24 +108,25 @@ impl Stamper {
         {
             return false;
         }
-        // The anchor is the sum rounded down to whole milliseconds, so the mark that was saved with
-        // it has a sum at least as large. A smaller sum means that the mark is outdated because a
-        // later write of it failed. The elapsed time is then unknown.
+        // The anchor is the sum rounded down to whole milliseconds, so the sum in the anchor's mark
+        // is at least as large as the anchor. A smaller sum means that writing the anchor's mark
+        // failed, and the file still holds an older mark. The elapsed time is then unknown.
         let Some(since_anchor_ns) = mark.sum_ns.checked_sub(anchor.ticks_ms * NS_PER_MS) else {
             return false;
         };
         self.ticks_ms();
         let since_ns =
             min_interval((mark.monotonic_ns, mark.raw_ns), (self.monotonic_ns, self.raw_ns));
+        // Subtract 1 ms, so that the rounding of stamps cannot put the ledger clock ahead.
         self.uncounted_ns =
             (since_anchor_ns + mark.uncounted_ns + since_ns).saturating_sub(NS_PER_MS);
         self.uncounted_ns >= NS_PER_MS
     }
 
-    /// Adds as much downtime to the next stamp as the ledger accepts in one step. Returns false if
-    /// none is left, or if nothing in the ledger can expire.
+    /// Adds as much downtime to the next stamp as the ledger accepts in one entry. Returns false if
+    /// no downtime is left, or if nothing in the ledger can expire.
     ///
-    /// Call it only after this process's first stamp, which anchors the ledger clock.
+    /// Call it only after this process's first stamp, which becomes the new anchor.
     pub fn add_missed_time(&mut self, ledger: &Ledger) -> bool {
         if self.uncounted_ns < NS_PER_MS || ledger.next_deadline().is_none() {
             // Discard the remaining downtime. The marks saved so far still include it, and the next

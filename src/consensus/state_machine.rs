@@ -36,7 +36,8 @@ pub trait ConsensusObserver: Send + Sync {
     /// Receives the events of an applied entry, in order. Every member gets all events.
     fn events(&self, events: &mut Vec<Event>);
 
-    /// Called once the cluster incarnation is known. It distinguishes clusters of the same name.
+    /// Called once the cluster incarnation is known. The incarnation is a random ID that
+    /// distinguishes clusters of the same name.
     fn bootstrapped(&self, incarnation: u128) {
         let _ = incarnation;
     }
@@ -51,7 +52,7 @@ pub trait ConsensusObserver: Send + Sync {
     /// state from which a watch resumes.
     fn missed_events(&self, start: &dyn Fn(&KeyPattern) -> WatchStart);
 
-    /// Called when this member stops. It stays out of the cluster until it is reopened.
+    /// Called when this member stops. The member stays out of the cluster until it is reopened.
     fn stopped(&self, reason: &Error);
 
     /// Returns whether this process or one of its clients is waiting for commits. If not, this
@@ -98,7 +99,8 @@ pub(super) struct StateMachineContext {
     pub snapshot_bytes: Arc<AtomicU64>,
     /// Number of undecodable entries that were skipped.
     pub skipped_entries: Arc<AtomicU64>,
-    /// Wakes the monitor task on each heartbeat or election timer wakeup, and after bootstrap.
+    /// Wakes the member's background monitor task. It is notified whenever the heartbeat or
+    /// election timer fires, and after bootstrap.
     pub monitor_wakeup: Arc<Notify>,
     /// Serializes snapshot writes: openraft may build one snapshot while it installs another.
     saving: Arc<Mutex<()>>,
@@ -336,7 +338,7 @@ impl RaftSnapshotBuilder<TypeConfig> for LedgerSnapshotBuilder {
         });
         let Some((header, bytes)) = built.await.map_err(|e| to_io_error(&e))? else {
             let later = LedgerStateMachine::new(self.shared.clone()).get_current_snapshot().await?;
-            return later.ok_or_else(|| io::Error::other("the newer snapshot is missing"));
+            return later.ok_or_else(|| io::Error::other("cannot find the newer stored snapshot"));
         };
         self.shared.snapshot_bytes.store(bytes, Relaxed);
         stored_snapshot(&header, &self.shared.store).map_err(|e| to_io_error(&e))

@@ -73,7 +73,7 @@ pub(super) fn check_members<'a>(
 }
 
 /// Returns the maximum encoded size of a membership, in bytes, allowing for the two voter sets of
-/// joint consensus.
+/// joint consensus. Each set takes up to 9 bytes per member.
 #[cfg(test)]
 pub(super) fn members_length() -> usize {
     let member = MemberIdentity {
@@ -88,7 +88,8 @@ pub(super) fn members_length() -> usize {
 /// Payload of a normal log entry.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct RaftCommand {
-    /// An encoded ledger entry or roster change, see [`super::change`].
+    /// An encoded ledger entry, or an encoded change to the roster (the replicated record of nodes
+    /// and their data directories). See [`super::change`].
     pub bytes: Bytes,
 }
 

@@ -11,7 +11,8 @@ pub(super) const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Wraps `R` and raises every relative timeout to at least [`VOTE_TIMEOUT`].
 ///
 /// By default openraft waits only `election_timeout_min` for votes, so a cluster with slow disks
-/// could never elect a leader. Other requests are unaffected, because each has its own timeout.
+/// could never elect a leader. Other requests are unaffected, because this crate applies a separate
+/// timeout to each of them.
 #[derive(Debug)]
 pub(super) struct VoteTimeoutRuntime<R>(R);
 

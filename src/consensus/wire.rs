@@ -68,8 +68,9 @@ pub(super) enum PeerRequest {
         prev: Option<RaftPosition>,
         commit: Option<RaftPosition>,
     },
-    /// RequestVote. `transfer` bypasses the leader lease, and `pre` makes it a pre-vote. With both
-    /// set, it queries whether the process of the leader of `ballot` has exited; see
+    /// RequestVote. `pre` makes the request a pre-vote. `transfer` bypasses the leader lease, the
+    /// period after a leader's message in which a follower rejects vote requests. If both are set,
+    /// the request instead asks whether the leader named in `ballot` has exited; see
     /// [`super::fast_failover`].
     Vote {
         ballot: StoredVote,
@@ -118,7 +119,8 @@ pub(super) enum PeerRequest {
     },
     /// A payload for [`super::ConsensusObserver::handle_call`].
     Call(Vec<u8>),
-    /// Shows that the leader is alive while its heartbeat is still in flight.
+    /// Shows that the leader is alive. The leader sends it on a slow link, while it still waits for
+    /// the response to its last heartbeat.
     Keepalive {
         ballot: StoredVote,
         round_trip_ms: u64,
@@ -131,16 +133,18 @@ pub(super) enum PeerRequest {
     },
     /// Delivers another member's request, which is in the first record.
     Relayed,
-    /// Requests the nodes with which the receiver would bootstrap; see [`super::discovery`].
+    /// Requests the nodes that the receiver would choose as the initial members of a new cluster;
+    /// see [`super::discovery`].
     Discover,
 }
 
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub(super) enum PeerResponse {
-    /// All entries are persisted, and the follower needs commit updates immediately.
+    /// All entries are persisted. The leader must send this follower each new commit index
+    /// immediately.
     Appended,
-    /// The entries are persisted up to this position. If that covers the whole request, commit
-    /// updates to the follower may be deferred.
+    /// The entries are persisted up to this position. If the position covers the whole request, the
+    /// leader may delay sending new commit indexes to this follower.
     AppendedUpTo(Option<RaftPosition>),
     Conflict,
     HigherVote(StoredVote),
@@ -164,7 +168,8 @@ pub(super) enum PeerResponse {
     /// The node is not the leader and did not execute the request. Holds the leader's address, if
     /// known.
     NotLeader(Option<String>),
-    /// `has_log` is set if the node has a log, and `member` if the requester is in its membership.
+    /// `has_log` is set if the node has a log, and `member` is set if the requester is in the
+    /// node's membership.
     Probed {
         has_log: bool,
         member: bool,
@@ -179,7 +184,8 @@ pub(super) enum PeerResponse {
     Removed(WireError),
     /// The encoded response to a relayed request.
     Relayed(Vec<u8>),
-    /// The responder's `bootstrap_expect` setting, and the nodes with which it would bootstrap.
+    /// The responder's `bootstrap_expect` setting, and the nodes that it would choose as initial
+    /// members.
     Candidates {
         expect: u64,
         candidates: Vec<MemberIdentity>,

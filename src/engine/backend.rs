@@ -20,8 +20,8 @@ use crate::ledger::{
 use crate::plug::Capabilities;
 use crate::store::{RedbState, SyncTimes};
 
-/// Maximum grants per [`Backend::query_grants`] call. With maximum-length keys, this many fill half
-/// a message.
+/// Maximum grants per [`Backend::query_grants`] call. With maximum-length keys, this many grants
+/// fill half of a network message.
 pub const GRANTS_PER_QUERY: usize = 512;
 
 /// Receives the status of each queried grant, in the order of the query.
@@ -53,7 +53,8 @@ pub struct StorageStatus {
     pub is_marked: bool,
     /// Number of log entries that could not be decoded since the engine was opened.
     pub skipped_entries: u64,
-    /// Minimum feature level required to read the ledger.
+    /// Minimum feature level that a release needs to read the ledger. A feature level identifies
+    /// the set of operations that a release can decode.
     pub ledger_level: FeatureLevel,
 }
 
@@ -116,7 +117,7 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
         }));
     }
 
-    /// Returns the counts that are available without blocking.
+    /// Returns the numbers of sessions, keys and locks, as far as they are known without blocking.
     fn local_counts(&self) -> Result<LedgerCounts> {
         self.counts()
     }
@@ -151,8 +152,8 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
         None
     }
 
-    /// Returns the handover operations of the host's lock service, if that is the backend and has
-    /// them. Calls have the engine's timeout.
+    /// Returns the handover operations of the host's lock service, if the backend is a lock service
+    /// that supports them. Each call uses the engine's timeout.
     fn handover_service(&self) -> Option<HandoverCalls<'_>> {
         None
     }
@@ -240,7 +241,7 @@ impl Engine {
     }
 
     /// Returns whether each grant has its own deadline, measured from the grant's last renewal
-    /// ([`super::EventSink::renewed`]) rather than the session's.
+    /// ([`super::EventSink::renewed`]) rather than from the session's last renewal.
     pub fn has_per_grant_deadlines(&self) -> bool {
         self.lock_service().is_some()
     }

@@ -1,4 +1,5 @@
-//! Node-to-node RPC. Payloads are opaque to the engine.
+//! Node-to-node RPC. The engine, which executes a node's operations on the ledger, delivers the
+//! payloads without interpreting them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,8 +36,8 @@ impl Engine {
         member.consensus().call(only, payload, timeout)
     }
 
-    /// On a client, calls any member, with retries and hedging until the request timeout. Returns
-    /// `None` on any other engine.
+    /// On a client, calls any member. Until the request timeout, it retries failed calls and also
+    /// sends a slow call to another member. Returns `None` on any other engine.
     pub(crate) fn call_cluster(&self, payload: Vec<u8>) -> Option<Result<Vec<u8>>> {
         Some(self.as_cluster()?.client()?.call(payload))
     }

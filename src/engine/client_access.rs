@@ -1,10 +1,11 @@
 //! Admission control for a member's clients: checks permissions and quotas before an operation is
 //! appended to the log.
 //!
-//! A request's *demand* is the amount of quota that it would use once applied. The ledger's usage
-//! counts cover only applied requests. The member therefore also tracks the demand of the requests
-//! it has admitted but not yet applied, so that a client cannot exceed its quota by pipelining
-//! requests to this member.
+//! A *quota* is the percentage of a cluster or member limit that one client may use. A request's
+//! *demand* is the amount of quota that it would use once applied. The ledger's usage counts cover
+//! only applied requests. The member therefore also tracks the demand of the requests it has
+//! admitted but not yet applied, so that a client cannot exceed its quota by pipelining requests to
+//! this member.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -21,8 +22,8 @@ use crate::ledger::{
 };
 use crate::net::{Connection, ConnectionRejection, ConnectionRejectionReason, Party};
 
-/// Maximum number of concurrent client RPCs. Each occupies one of the runtime's blocking threads,
-/// which RPCs from other members also need.
+/// Maximum number of concurrent client RPCs. Each RPC occupies one of the runtime's blocking
+/// threads. The limit leaves threads for RPCs from other members.
 pub(super) const CALLS_MAX: usize = 128;
 
 /// What one client is using on this member.
@@ -37,7 +38,7 @@ struct ClientLoad {
     pending: Demand,
     /// For each lock, how many of those requests may join its wait queue.
     waiters: HashMap<Key, u64>,
-    /// The client's slots for concurrent RPCs, with the quota that sized them.
+    /// The client's quota in percent, and a semaphore of that size that limits its concurrent RPCs.
     calls: Option<(u32, Arc<Semaphore>)>,
 }
 
@@ -63,11 +64,13 @@ impl ClientLoad {
         }
     }
 
-    /// Checks that one more request fits within the client's quota of the proposal queue.
+    /// Checks that one more request fits within the client's quota of the queue in which operations
+    /// wait to be appended to the log.
     fn check_backlog(&self, client: (&str, u32), op: &Op, bytes: u64) -> Result<()> {
         let bounds = QueueBounds::default().for_op(op);
         check_quota_of(("requests in flight", bounds.ops as u64), client, self.requests, 1)?;
-        // A single request is always admitted, even if it is larger than a small quota.
+        // If the client has no request in flight, admit this request even if its size exceeds the
+        // quota.
         let bytes = if self.requests == 0 { 0 } else { bytes };
         check_quota_of(("bytes in flight", bounds.bytes as u64), client, self.bytes, bytes)
     }
@@ -143,7 +146,8 @@ impl Drop for Reservation {
     }
 }
 
-/// Must be kept alive until the request is applied or fails, because it holds the reservation.
+/// A request that has passed admission. Keep this value alive until the request is applied or
+/// fails, because it holds the quota reservation.
 pub(super) struct AdmittedRequest {
     _reservation: Option<Reservation>,
     /// The limits that the ledger enforces when it applies the request.
@@ -182,7 +186,7 @@ impl AdmittedRequest {
 /// Why a request was not admitted.
 #[derive(Debug)]
 pub(super) enum Denial {
-    /// A quota is exhausted according to the local replica, which may be stale.
+    /// A quota is exhausted according to this member's copy of the ledger, which may be stale.
     OverQuota(Error),
     /// Any other reason.
     Rejected(Error),
@@ -287,7 +291,8 @@ impl ClientAccess {
         Ok(Reservation { loads: self.loads.clone(), client: client.map(str::to_owned), cost })
     }
 
-    /// Returns a connected client's quota of the [`CALLS_MAX`] slots for concurrent RPCs.
+    /// Returns the semaphore that limits a connected client's concurrent RPCs. Its size is the
+    /// client's percentage of [`CALLS_MAX`].
     pub fn call_slots(&self, acl: &AclTable, client: &str) -> Option<Arc<Semaphore>> {
         let (mut loads, percent) = (lock(&self.loads), acl.quota(client));
         let calls = &mut loads.by_client.get_mut(client)?.calls;
@@ -392,7 +397,7 @@ mod tests {
         };
         let admit = |ledger: &Ledger, seq| access.admit(ledger, Some("web"), &acquire(seq));
 
-        // Two locks are 10 % of 20.
+        // The default quota is 10% of `max_locks`, which is two locks.
         let pending = [admit(&ledger, 1).unwrap(), admit(&ledger, 2).unwrap()];
         assert!(matches!(admit(&ledger, 3), Err(Denial::OverQuota(_))), "two are pending");
         drop(pending);
@@ -412,7 +417,9 @@ mod tests {
         let wait =
             Op::Acquire { key: key.clone(), spec: Spec::default(), wait_ms: Some(9), req: 1 };
         let annotate = Op::Annotate { key, token: crate::base::Token(1), metadata: vec![0; 1_017] };
-        // The annotation takes about 1 KiB, so it exhausts the quota of bytes first.
+        // Each number is the default quota (10%) of one limit: waiters per key, requests in flight,
+        // and bytes in flight. An annotation takes about 1 KiB, so annotations exhaust the byte
+        // quota before the request quota.
         for (op, quota) in [(wait, 102), (Op::Tick, 6_553), (annotate, 3_276)] {
             let request = Request { session: SessionId(1), seq: 0, op };
             let admit = |client| access.admit(&ledger, Some(client), &request).ok();
@@ -429,6 +436,7 @@ mod tests {
         lock(&access.loads).by_client.entry("web".into()).or_default().connections = 1;
         let slots = |acl| access.call_slots(&AclTable::parse(acl).unwrap(), "web").unwrap();
         let _in_use = slots("").try_acquire_owned().unwrap();
+        // The default quota is 10% of `CALLS_MAX`, or 12 slots, and one slot is in use.
         assert_eq!(slots("").available_permits(), 11);
         assert_eq!(slots("web quota 50%").available_permits(), 64);
     }

@@ -25,7 +25,8 @@ struct ConnectionQueue {
 
 #[derive(Default)]
 pub(super) struct ReadScheduler {
-    /// Has at most one waiter per connection, which makes its FIFO order a round robin.
+    /// Held during a turn. Each connection has at most one task waiting for this mutex, so the
+    /// mutex's FIFO order serves the connections round-robin.
     turn: FifoMutex<()>,
     connections: Mutex<HashMap<u64, Arc<ConnectionQueue>>>,
 }
@@ -62,8 +63,8 @@ impl ReadScheduler {
         let _connection_turn = queue.turn.lock().await;
         connection.responses_sent().await?;
         let _turn = self.turn.lock().await;
-        // Yield, so that the runtime can poll sockets and timers, and connections over the memory
-        // budget can be closed.
+        // Yield, so that the runtime can poll sockets and timers. This also lets the network layer
+        // close connections that exceed its memory budget.
         tokio::task::yield_now().await;
         if !connection.is_open() {
             return Err(Status::Closed.into());

@@ -67,7 +67,8 @@ pub(super) struct ClientService {
 /// Result of the synchronous admission step for one operation.
 enum ClientOperation {
     Submitted(oneshot::Receiver<Result<Outcome>>),
-    /// Over quota according to the local replica, which may be stale. Will be checked again.
+    /// Over quota according to the local replica, which may be stale. The quota is checked again
+    /// after a linearizable read.
     OverQuota(Request),
     /// The operation names a session that the connection does not own.
     NotOwned(SessionId),
@@ -125,7 +126,8 @@ impl ClientService {
 
     /// Sends each event to the connection that owns its session.
     pub fn send_events(&self, events: &[Event]) {
-        // Watches receive their changes after this call, so they see none that the ACL now hides.
+        // If the ACL has changed, cancel the watches that it forbids. Watches receive their changes
+        // only after this function returns, so a cancelled watch sees no forbidden change.
         if events.iter().any(|event| matches!(event, Event::Changed(_)))
             && let Some((member, _)) = self.member.get()
             && let Ok(acl) = member.read_local(Ledger::acl)
@@ -148,8 +150,9 @@ impl ClientService {
         }
     }
 
-    /// Makes the attached clients fetch the member list. A client that learned new addresses only
-    /// when it fails over would know none that work after a rolling restart.
+    /// Makes the attached clients fetch the member list. Otherwise a client would learn new
+    /// addresses only when it fails over. After a rolling restart that changes every address, the
+    /// client would then know no working address.
     pub fn send_members_changed(&self) {
         for connection in self.sessions.listeners() {
             if let Err(error) = connection.send_event(client::MEMBERS_CHANGED, &[]) {
@@ -159,8 +162,9 @@ impl ClientService {
         }
     }
 
-    /// Closes every connection that has a session, because it may miss events. A connection keeps
-    /// its sessions until the close completes, so in-flight requests are still accepted.
+    /// Closes every connection that has a session. Called when this member may fail to deliver
+    /// events. A connection keeps its sessions until the close completes, so in-flight requests are
+    /// still accepted.
     pub fn close_listeners(&self, reason: &'static str) {
         for connection in self.sessions.listeners() {
             connection.close(Error::new(Status::Unavailable, reason));
@@ -423,8 +427,8 @@ impl ClientService {
             }
             ClientQuery::Ledger(query) => {
                 let _admitted = self.scheduler.admit_read(&from).await?;
-                // Read barrier. The response is built in a later turn, and any state after the
-                // barrier is recent enough for a linearizable read.
+                // Read barrier. The scheduler builds the response later. The read is still
+                // linearizable, because any state after the barrier is recent enough.
                 member.read(|_| ()).await.map_err(error_for_peers)?;
                 let build = || {
                     let result =
@@ -445,8 +449,9 @@ impl ClientService {
     ) -> Result<QueryResult> {
         query.check_page_size()?;
         // A client may always inspect its own sessions. Once a session has terminated, its owner is
-        // unknown, and anyone who knows a key and token may check that grant. Listing the grants is
-        // different: it would reveal the keys that await cleanup.
+        // unknown. So any client may check a grant of that session, if the client knows the key and
+        // token. But listing the session's grants needs permission, because the list would reveal
+        // the keys that the ledger has not yet cleaned up.
         let is_own = |session| self.sessions.owns_all(from, &[session]);
         let has_ended = |session| ledger.authenticate(session, None) == SessionAuth::Terminated;
         let is_about_own_sessions = match query {
@@ -485,7 +490,8 @@ impl ClientService {
         from: Connection,
         is_first: bool,
     ) -> Result<Bytes> {
-        // A snapshot reveals everything, including the gossip keys.
+        // Require the admin permission, because a snapshot contains the whole ledger, including the
+        // secret keys of the gossip protocol.
         let (member, acl) = self.member_and_acl()?;
         acl.require(certified_name(&from), Permission::Admin, b"")?;
         if is_first {
@@ -514,8 +520,8 @@ impl ClientService {
     }
 }
 
-/// Submits an admitted request. The completion owns the quota reservation, so the reservation lasts
-/// until the request is applied even if the client stops waiting.
+/// Submits an admitted request. The result callback owns the quota reservation, so the reservation
+/// lasts until the request is applied even if the client stops waiting.
 fn submit(
     member: &ConsensusHandle,
     request: Request,

@@ -125,7 +125,8 @@ pub(super) fn stored_secret(connection: &Connection, secret: u128) -> u128 {
 /// Checks that a client's operation does not use a name that is reserved for the library.
 ///
 /// # Errors
-/// [`crate::base::Status::InvalidArgument`], the same error that a host would get.
+/// [`crate::base::Status::InvalidArgument`], the same error that the library's API returns for a
+/// reserved name.
 pub(super) fn check_names(op: &Op) -> Result<()> {
     let keys = match op {
         Op::Acquire { key, .. } => std::slice::from_ref(key),

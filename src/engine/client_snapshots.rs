@@ -28,7 +28,8 @@ impl ClientSnapshots {
         Ok(())
     }
 
-    /// Returns the next chunk of a connection's snapshot, or an empty one after the last.
+    /// Returns the next chunk of a connection's snapshot, or an empty chunk when the download is
+    /// complete.
     pub fn next_chunk(&self, to: &Connection) -> Vec<u8> {
         let (mut downloads, mut chunk) = (lock(&self.0), Vec::new());
         let Some(parts) = downloads.get_mut(&to.id()) else { return chunk };

@@ -179,8 +179,8 @@ fn grant_and_loss_are_delivered_after_member_failover() {
     let connected = wait_until("a connection", || other.engine.status().unwrap().member);
     let index = connected.0[1..].parse::<usize>().unwrap();
     members[index].take().unwrap().close();
-    // The lock is granted and another is force-released while the member is down, so there is no
-    // connection to deliver either event.
+    // While the member is down, `k` is granted to the waiter and `kept` is force-released. The
+    // stopped member cannot deliver either event to its clients.
     holder.force_release("kept");
     assert!(matches!(holder.run(Op::Release { key: key("k"), token }).unwrap(), Outcome::Released));
     let Outcome::Granted { token: next, .. } = waiter.recv_timeout(*LIMIT).unwrap().unwrap() else {
@@ -215,8 +215,9 @@ fn operations_apply_once_across_leader_changes() {
             let mut tokens = Vec::new();
             for n in (1..).take_while(|_| !stop.load(SeqCst)) {
                 let name = format!("k{}", n % 7);
-                // No other session takes this lock. It would be held if an acquire had been applied
-                // twice, and a release that was applied twice would be rejected.
+                // No other session takes this lock. If an acquire were applied twice, the second
+                // attempt would find the lock held. If a release were applied twice, the second
+                // attempt would be rejected.
                 let token = client.try_acquire(&name, n).unwrap();
                 tokens.push(token);
                 let released = client.run(Op::Release { key: key(&name), token }).unwrap();
@@ -226,8 +227,8 @@ fn operations_apply_once_across_leader_changes() {
             tokens
         }
     });
-    // Every short-lived term doubles the election backoff, so an unbounded series of transfers
-    // could outlast any request timeout.
+    // Limit the number of transfers. Every short-lived Raft term doubles the election backoff, so
+    // after many transfers an election could outlast the request timeout.
     for _ in 0..4 {
         wait_until("a leadership transfer", || {
             let mut leaders = members.iter().filter(|member| member.status().is_leader);

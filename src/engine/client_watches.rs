@@ -42,8 +42,8 @@ impl ClientWatch {
     }
 
     fn drain(&self, max_changes: usize) -> Vec<HolderChange> {
-        // The error can be ignored: it means that the engine has stopped, which also closes its
-        // connections.
+        // The error can be ignored: it means that this member has stopped, and a stopped member
+        // closes its client connections.
         std::iter::from_fn(|| self.watch.try_next().ok().flatten()).take(max_changes).collect()
     }
 
@@ -134,8 +134,8 @@ impl ClientWatches {
             cancelled: Mutex::new(false),
         });
         let initial_state = client_watch.take_initial_state()?;
-        // Cancel the previous watch on this pattern only now, so that it survives if the new watch
-        // is rejected above.
+        // Cancel the previous watch on this pattern only now, so that the previous watch survives
+        // if the new one is rejected above.
         self.cancel(connection, &pattern);
         client_watch.send_initial_state(&initial_state);
         drop(
@@ -163,8 +163,8 @@ impl ClientWatches {
         }
     }
 
-    /// Records the cluster's current ACL, and returns whether it has been replaced since the last
-    /// call.
+    /// Records the cluster's current ACL, and returns whether the ACL has been replaced since the
+    /// last call.
     pub fn is_new_acl(&self, acl: Arc<AclTable>) -> bool {
         let mut checked = lock(&self.checked_acl);
         let previous = std::mem::replace(&mut *checked, acl);

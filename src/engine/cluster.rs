@@ -1,5 +1,7 @@
 //! [`ClusterEngine`]: operations that members and clients support in addition to
 //! [`super::Backend`].
+//!
+//! An *engine* executes a node's operations on the ledger.
 
 use super::{ClientEngine, RaftEngine};
 use crate::base::Result;
@@ -65,7 +67,8 @@ impl<'a> ClusterEngine<'a> {
         }
     }
 
-    /// Returns the names of the members whose circuit breaker is open.
+    /// Returns the names of the members that are unreachable, as shown by their open circuit
+    /// breakers.
     pub fn unreachable_members(self) -> Vec<String> {
         match self {
             ClusterEngine::Member(engine) => {

@@ -1,5 +1,7 @@
-//! Stateful fuzz target that sends message sequences to a running member. It acts as a client and
-//! as an unknown node over sockets, and as a peer that forwards operations. See [`crate::fuzz`].
+//! Stateful fuzz target that sends message sequences to a running member. The fuzzer connects over
+//! sockets as a client and as an unknown node. It also submits operations directly, as if a peer
+//! had forwarded them. Each fuzzer input encodes a list of *steps*, and each step sends one
+//! request. See [`crate::fuzz`].
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::io::{Read, Write};
@@ -68,8 +70,8 @@ impl FuzzedMember {
 
     fn open(disk: CrashDisk, open_count: u64, address: String) -> FuzzedMember {
         let ms = Duration::from_millis;
-        // A raw connection does not respond to pings, and may sit idle during a slow step on the
-        // other connection.
+        // The fuzzer's two connections do not respond to pings, and either may sit idle during a
+        // slow step on the other. The member must not close them as dead.
         let limits = ConnectionLimits { dead_after: STEP_TIMEOUT, ..Default::default() };
         let member = super::MemberOptions {
             addresses: consensus::NodeAddresses { listen: address.clone(), ..Default::default() },
@@ -368,6 +370,7 @@ fn execute_steps(member: &FuzzedMember, data: &[u8]) {
 /// Returns the seed corpus: every field at and beyond its limit, node names, and sample member and
 /// client messages.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
+    // Each group of three bytes encodes one step; see `steps`.
     let fields: Vec<Vec<u8>> =
         (0..FIELDS.len() as u8).map(|n| vec![0, n, 0, 1, n, 1, 0, n, 5, 1, n, 4]).collect();
     let named = vec![2, 5, 0, 3, 32, 0, 2, 33, 0, 3, 0xb8, 0x88, 5, 0, 1, 4, 0xff, 0xff];

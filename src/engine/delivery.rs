@@ -1,8 +1,9 @@
-//! Delivers an engine's results and events in order, one at a time, with no engine lock held.
+//! Delivers an engine's results and events in order, one at a time, with no engine mutex held.
 //!
-//! Producers append to an outbox while they still hold the lock that orders their changes, and call
-//! `deliver` after releasing it. Only one thread flushes the outbox at a time, so a callback can
-//! call back into the engine without deadlock or reordering.
+//! An *engine* executes a node's operations on the ledger. A thread that changes the ledger appends
+//! the results and events to a queue, the *outbox*, while it still holds the mutex that orders the
+//! changes. The thread calls `deliver` after it releases that mutex. Only one thread flushes the
+//! outbox at a time, so a callback can call back into the engine without deadlock or reordering.
 //!
 //! A *completion* is the callback that receives a request's result. While the request waits for a
 //! lock, its completion is *parked* here until an event ends the wait.
@@ -68,7 +69,7 @@ impl OutcomeDelivery {
     }
 
     /// Appends events to the outbox. To preserve event order, call this before the next change can
-    /// occur. Then release all locks and call [`OutcomeDelivery::deliver`].
+    /// occur. Then release all mutexes and call [`OutcomeDelivery::deliver`].
     pub(crate) fn post(&self, events: Vec<Event>) {
         if events.is_empty() {
             return;
@@ -159,7 +160,7 @@ impl OutcomeDelivery {
 
 impl Outbox {
     /// Pops the next item, or clears `is_flushing` if the outbox is empty. Doing both under one
-    /// lock ensures that no item is added after the last check and left undelivered.
+    /// mutex ensures that no item is added after the last check and left undelivered.
     fn pop(&mut self) -> Option<OutboxItem> {
         let item = self.items.pop_front();
         self.is_flushing = item.is_some();

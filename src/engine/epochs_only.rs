@@ -1,8 +1,9 @@
 //! The engine for a node with a data directory in the *minimal build*, which is compiled without
 //! the `cluster` feature and so has no Raft.
 //!
-//! Gate epochs are stored in the same state store as in the full build. There is no log, so lock
-//! requests are rejected: granting locks from memory would reissue fencing tokens after a restart.
+//! An *engine* executes a node's operations on the ledger. This engine stores gate epochs in the
+//! data directory's state store, as the full build does. There is no log, so lock requests are
+//! rejected: granting locks from memory would reissue fencing tokens after a restart.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -32,7 +33,8 @@ impl EpochsOnlyEngine {
     /// # Errors
     /// Same as [`RedbState::open`].
     pub fn open(dir: DataDir, sessions: MemoryEngine) -> Result<EpochsOnlyEngine> {
-        // Only the log records a clean shutdown, so every start is treated as a crash recovery.
+        // A clean shutdown is recorded only in the log, and this build has no log. So every start
+        // is treated as a crash recovery.
         let state = RedbState::open(dir.disk().as_ref(), dir.identity().disk_id, true)?;
         Ok(EpochsOnlyEngine { sessions, state: Arc::new(state), dir: Mutex::new(Some(dir)) })
     }

@@ -1,5 +1,5 @@
-//! In-memory engine for a node without a data directory. Operations run directly on the caller's
-//! thread.
+//! In-memory engine for a node without a data directory. An *engine* executes a node's operations
+//! on the ledger. Here they run directly on the caller's thread.
 //!
 //! The lock table is partitioned by key hash into *stripes*, each with its own mutex. A single-key
 //! operation locks one stripe. A multi-key or session-wide operation locks all stripes in index
@@ -39,8 +39,9 @@ struct StripeCell(Mutex<Stripe>);
 
 /// A ledger in this process's memory. All methods may be called from any thread.
 ///
-/// Expiry uses CLOCK_MONOTONIC, which never runs ahead of CLOCK_BOOTTIME, the clock that lock
-/// holders use. A lock therefore never expires in the ledger before it expires for its holder.
+/// The ledger measures expiry with CLOCK_MONOTONIC, and lock holders use CLOCK_BOOTTIME.
+/// CLOCK_MONOTONIC never runs ahead of CLOCK_BOOTTIME. A lock therefore never expires in the ledger
+/// before it expires for its holder.
 pub struct MemoryEngine {
     common: CommonState,
     cells: Box<[StripeCell]>,
@@ -170,11 +171,12 @@ impl MemoryEngine {
     }
 
     /// Queues an operation's events while `locks` is still held, to preserve their order, and
-    /// delivers them after releasing it.
+    /// delivers the events after releasing `locks`.
     #[inline]
     fn finish<G>(&self, cx: OpContext<'_>, locks: G) {
         if cx.has_no_effects() {
-            // Skips the drop checks of three empty vectors.
+            // `cx` holds only empty vectors, so forgetting it leaks nothing and saves the cost of
+            // dropping them.
             std::mem::forget(cx);
             return;
         }
@@ -217,8 +219,9 @@ impl MemoryEngine {
         Ok(result)
     }
 
-    /// Executes one operation. If it must wait, `park` is called with the stripe still locked, so
-    /// the wait cannot complete before it is registered.
+    /// Executes one operation. If the operation must wait for a lock, calls `park` to register the
+    /// result callback. The stripe is still locked during that call, so the wait cannot complete
+    /// before the callback is registered.
     fn run(&self, request: &Request, park: &mut dyn FnMut(SessionRequestId)) -> Result<Outcome> {
         self.check_open()?;
         if request.seq == 0 {
@@ -320,8 +323,8 @@ impl MemoryEngine {
         self.try_acquire_with(session, key.borrowed(), spec, req, |outcome| outcome)
     }
 
-    /// Like [`MemoryEngine::try_acquire`], but returns `read(outcome)`. This avoids copying the
-    /// large [`Outcome`], which costs about a third of the operation's time.
+    /// Like [`MemoryEngine::try_acquire`], but returns `read(outcome)`. This avoids a copy of the
+    /// large [`Outcome`]. The copy would cost about a third of the operation's time.
     ///
     /// # Errors
     /// Same as [`MemoryEngine::try_acquire`].
@@ -408,8 +411,8 @@ impl Backend for MemoryEngine {
             None => Ok(outcome),
             Some(receiver) => {
                 if self.state.load(Acquire) != OPEN {
-                    // The engine may have stopped between the state check in `run` and `park`, in
-                    // which case nothing else would fail this wait.
+                    // The engine may have stopped after `run` checked its state but before the wait
+                    // was registered. Nothing else would then fail this wait.
                     self.delivery.fail_waits(&self.stop_error());
                     self.delivery.deliver();
                 }
@@ -466,7 +469,8 @@ impl Backend for MemoryEngine {
     fn watch(&self, pattern: KeyPattern) -> Result<KeyWatch> {
         self.check_open()?;
         self.delivery.watches().open(pattern, |pattern| {
-            // Read the revision before the stripes, so that every later change has a higher one.
+            // Each watched change has an increasing revision number. Read the current revision
+            // before reading the stripes, so that every later change has a higher revision.
             let floor = self.common.watch_registry.revision();
             let cx = OpContext::new(&self.common, OpTime::At(self.now()), false);
             let mut changes = Vec::new();

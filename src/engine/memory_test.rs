@@ -1,3 +1,5 @@
+//! Tests of `MemoryEngine`, the in-memory ledger.
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::*};
 use std::sync::{Arc, Mutex};
 use std::thread;

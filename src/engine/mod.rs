@@ -1,5 +1,6 @@
-//! Executes operations on a ledger: in memory, replicated by Raft, through a connection to a
-//! cluster, or in a lock service that the host provides.
+//! An *engine* executes a node's operations on the ledger. There is one engine for each location of
+//! the ledger: this process's memory, a Raft log, a remote cluster, or a lock service that the host
+//! provides.
 
 mod backend;
 #[cfg(feature = "cluster")]
@@ -91,15 +92,16 @@ pub trait EventSink: Send + Sync {
     /// completion instead.
     fn event(&self, event: Event);
 
-    /// Called when a new deadline is earlier than all existing ones. A thread sleeping until the
-    /// next [`Backend::tick`] is due must call [`Backend::next_tick`] again, and wake earlier.
+    /// Called when a new deadline is earlier than all existing ones. A thread may be sleeping until
+    /// the next [`Backend::tick`], which expires leases. That thread must call
+    /// [`Backend::next_tick`] again, and wake earlier.
     fn earlier_deadline(&self);
 
     /// Called when the lock service acknowledges a grant's renewal. The grant is valid for `ttl_ms`
     /// from `sent_at`, the time the renewal was sent.
     ///
-    /// Only engines for which [`Engine::has_per_grant_deadlines`] is true call this. The calls may
-    /// arrive in any order and are not serialized with event delivery.
+    /// An engine calls this method only if [`Engine::has_per_grant_deadlines`] is true. The calls
+    /// may arrive in any order and are not serialized with event delivery.
     fn renewed(&self, session: SessionId, token: Token, ttl_ms: u32, sent_at: Moment) {
         let _ = (session, token, ttl_ms, sent_at);
     }
@@ -142,7 +144,7 @@ pub trait EventSink: Send + Sync {
     }
 }
 
-/// A value read from one replica, with its staleness.
+/// A value read from one replica (a copy of the ledger), with its staleness.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalRead<T> {
     /// The value.

@@ -1,7 +1,8 @@
-//! The Raft engine: an operation takes effect once a quorum has persisted it.
+//! The Raft engine, which executes a node's operations on a ledger that is stored in a Raft log. An
+//! operation takes effect once a quorum has persisted it.
 //!
 //! A standalone node is a single-member Raft group without networking. It writes the same files as
-//! a cluster member, so it can become one by restarting with a listen address.
+//! a cluster member, so it can become a member by restarting with a listen address.
 //!
 //! Any member accepts operations. If an acquire may have to wait, the member that receives it
 //! *parks* (stores) its result callback. If the lock is granted or rejected at once, the
@@ -61,8 +62,8 @@ pub struct RaftOptions {
     pub node: NodeId,
     /// Network options; `None` for a standalone node.
     pub member: Option<MemberOptions>,
-    /// When bootstrapping a replacement for a lost cluster, that cluster's last known token.
-    /// Otherwise 0.
+    /// If this cluster replaces a lost cluster, the last fencing token that the lost cluster is
+    /// known to have issued. Otherwise 0.
     pub first_token: u64,
     /// The ledger's parameters, which must be the same on all initial members.
     pub params: Params,
@@ -97,7 +98,7 @@ pub struct MemberOptions {
     pub security: TransportSecurity,
     /// Network limits.
     pub net: net::NetSettings,
-    /// Client permissions that apply until the cluster has its own.
+    /// Client permissions that apply until the cluster's ACL defines permissions.
     pub acl: Arc<AclTable>,
 }
 
@@ -180,8 +181,9 @@ impl ConsensusObserver for RaftEngineCore {
     }
 
     fn bootstrapped(&self, incarnation: u128) {
-        // Also stored outside the log. Recovering the incarnation from the log needs a quorum, but
-        // the member needs it before then to reject another cluster with the same name.
+        // Store the incarnation outside the log as well. After a restart, the member needs a quorum
+        // to recover the incarnation from the log. But it must reject nodes of another cluster with
+        // the same name even before it reaches a quorum.
         self.store(INCARNATION, incarnation.to_le_bytes().to_vec());
     }
 
@@ -266,7 +268,7 @@ impl LedgerReader for RaftEngine {
         match query {
             // A local read, so that counts are available without a quorum.
             Query::Counts => Ok(self.consensus.read_local(|ledger| ledger.query(&query))),
-            // Paginated, because a read blocks log entries from being applied.
+            // Read in pages, because no log entry can be applied during a read.
             _ => {
                 read_in_pages(query, |page| self.consensus.read(move |ledger| ledger.query(&page)))
             }
@@ -538,7 +540,7 @@ impl RaftEngine {
         &self.consensus
     }
 
-    /// Returns how stale this replica may be. A standalone node is never stale.
+    /// Returns how stale this member's copy of the ledger may be. A standalone node is never stale.
     fn age(&self) -> Duration {
         self.as_cluster().map_or(Duration::ZERO, |_| self.consensus.applied_age())
     }
@@ -584,8 +586,8 @@ impl Backend for RaftEngine {
             return match &request.op {
                 // A release without a sequence number may be acknowledged before it commits,
                 // because the session later checks that the lock was freed. A release with a
-                // sequence number must wait for the commit: it may be retried by another process,
-                // which could exit before that check.
+                // sequence number must wait for the commit: another process may retry the release,
+                // and that process could exit before making the check.
                 Op::Release { .. } if request.seq == 0 => {
                     self.consensus.submit_early(request.clone(), done);
                 }

@@ -1,4 +1,4 @@
-//! Tests of members that use real threads, disks and sockets.
+//! Tests of cluster members, run with real threads, disks and sockets.
 
 use super::{Backend, LedgerReader};
 use std::net::TcpListener;

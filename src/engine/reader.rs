@@ -1,4 +1,5 @@
-//! Typed ledger queries, shared by all engines.
+//! Typed ledger queries, shared by all engines. An *engine* executes a node's requests against a
+//! ledger, which is local or in a cluster.
 
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Key, Result, SessionId, Status};
@@ -12,7 +13,7 @@ use crate::ledger::{
 };
 
 /// Read access to a ledger. An engine implements [`LedgerReader::query`], and the other methods
-/// wrap it.
+/// wrap `query`.
 pub trait LedgerReader {
     /// Executes a query. In a cluster, reads are linearizable unless a method states otherwise.
     ///
@@ -61,7 +62,7 @@ pub trait LedgerReader {
     }
 
     /// Returns the latest claim of up to `limit` jobs whose names start with `prefix`, ordered by
-    /// name.
+    /// name. A *claim* records which caller won the right to run a job for one tick.
     ///
     /// # Errors
     /// Same as [`LedgerReader::query`].
@@ -95,7 +96,8 @@ pub trait LedgerReader {
         }
     }
 
-    /// Returns the ledger's counts. A cluster member reads its local replica, which may be stale.
+    /// Returns the ledger's counts. A cluster member reads its local copy of the ledger, which may
+    /// be stale.
     ///
     /// # Errors
     /// Same as [`LedgerReader::query`].

@@ -3,8 +3,8 @@
 //! The lost members may have committed grants that the survivor never received. Recovery therefore
 //! waits until such grants have expired, and raises the token counter far above the last known
 //! token. It then makes the survivor the only voter of a new cluster *incarnation*. The incarnation
-//! is a random ID that distinguishes clusters with the same name, so members of the old one cannot
-//! rejoin.
+//! is a random ID that distinguishes clusters with the same name, so members of the old incarnation
+//! cannot rejoin.
 
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::Path;
@@ -85,9 +85,9 @@ pub fn inspect_survivor(path: &Path) -> Result<SurvivorReport> {
 /// to skip this check if the addresses have been reassigned.
 ///
 /// The lost members may have granted locks that the survivor never saw. `pause` is called with the
-/// maximum lifetime of such locks. It must either sleep that long or return an error, which aborts
-/// the recovery. `known_token` is the highest token known to have been granted, or 0 to rely on the
-/// directory alone.
+/// maximum lifetime of such locks. `pause` must either sleep that long or return an error, which
+/// aborts the recovery. `known_token` is the highest fencing token that the caller knows was
+/// granted, or 0 to use only the token counter in the data directory.
 ///
 /// Recovery is atomic: a crash leaves the directory either unchanged or recovered.
 ///

@@ -1,22 +1,26 @@
 //! The client engine, for a process that uses a cluster without being a member. It forwards
 //! operations to a member and receives events for its own sessions.
 //!
+//! An acquire that has to wait gets the response `Queued`, and its result arrives later as an
+//! event. Until then, its completion callback is *parked*: stored under the request's ID. A watch's
+//! *pattern* is the key or prefix that it watches.
+//!
 //! # Reconnection
 //!
 //! Members do not buffer events, so a disconnected client can miss a grant, the loss of a lock or a
 //! watch update. After each reconnect the client resynchronizes:
 //!
-//! 1. It registers its watches again. Each watch receives the current state and reports how that
-//!    differs from the last state it saw.
+//! 1. It registers its watches again. Each watch receives the current state and reports the
+//!    differences from the last state that it saw.
 //! 2. It resends every waiting acquire with its original sequence number. The ledger deduplicates
 //!    the request, so the lock is not acquired twice, and the response gives the wait's status.
 //! 3. It checks every grant that it believes it holds with a linearizable read, and reports a grant
 //!    that no longer exists as lost.
 //!
 //! Step 2 covers only acquires that are already known to be waiting. If the `Queued` response to an
-//! acquire arrives after the reconnect, step 2 has missed it. Each acquire therefore records the
-//! number of reconnects at submission. If that number has changed when `Queued` arrives, the
-//! acquire is resent.
+//! acquire arrives after the reconnect, step 2 has missed that acquire. Each acquire therefore
+//! records the number of reconnects at submission. If that number has changed when `Queued`
+//! arrives, the acquire is resent.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak, mpsc};
@@ -72,8 +76,8 @@ struct ClientEngineState {
     /// watch on the pattern may have been opened or closed since the request was sent. Another
     /// request is then needed.
     reconciling: HashMap<KeyPattern, bool>,
-    /// Revision of the last change. Assigned locally, because revisions from different members are
-    /// not comparable.
+    /// Revision (sequence number) of the last watch update. Assigned locally, because revisions
+    /// from different members are not comparable.
     revision: u64,
 }
 
@@ -149,7 +153,8 @@ impl ClientEngineCore {
         connection_count: u64,
     ) {
         match result {
-            // Check that it is still parked: the event that completes the wait may arrive first.
+            // Check that the callback is still parked, because the event that completes the wait
+            // may arrive before this response.
             Ok(Outcome::Queued { .. }) if self.delivery.is_parked(op) => {
                 let mut state = self.state();
                 drop(state.waits.insert(op, request));
@@ -204,7 +209,8 @@ impl ClientEngineCore {
         );
     }
 
-    /// Reports a grant as lost if it is held locally but not in the ledger.
+    /// Reports a grant as lost if it is recorded as held in this process, but no longer exists in
+    /// the ledger.
     fn reconcile_grant(self: &Arc<ClientEngineCore>, grant: GrantId, status: GrantStatus) {
         let GrantId { session, key, token } = grant;
         if status == GrantStatus::Held {
@@ -278,9 +284,9 @@ impl ClientEngineCore {
         }
     }
 
-    /// Registers a pattern at the member if it is watched here, and removes it otherwise. The
-    /// request is retried until the member confirms or rejects it. Each retry checks again whether
-    /// the pattern is watched.
+    /// Registers a pattern at the member if this process has a watch on it, and otherwise
+    /// unregisters the pattern. The request is retried until the member confirms or rejects it.
+    /// Each retry checks again whether the pattern is watched.
     fn reconcile_watch(self: &Arc<Self>, pattern: KeyPattern) {
         let mut state = self.state();
         if let Some(is_outdated) = state.reconciling.get_mut(&pattern) {
@@ -409,7 +415,8 @@ impl std::fmt::Debug for ClientEngine {
 }
 
 impl LedgerReader for ClientEngine {
-    /// Lock listings are paginated. Each page is a consistent snapshot, but the listing is not.
+    /// Lock listings are paginated. Each page is a consistent snapshot, but the listing as a whole
+    /// is not.
     fn query(&self, query: Query) -> Result<QueryResult> {
         match query {
             Query::Locks { .. } => read_in_pages(query, |query| self.query_ledger(query)),

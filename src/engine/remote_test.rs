@@ -22,7 +22,8 @@ fn wait_completes_after_its_event_is_lost_in_a_reconnect() {
     let (request, result) = receiver.recv_timeout(*LIMIT).unwrap();
     assert!(matches!(result, Ok(Outcome::Queued { .. })), "{result:?}");
     other.run(Op::Release { key: key("k"), token }).unwrap();
-    // No completion is parked yet, so the event is effectively dropped.
+    // No completion callback is registered for the request yet, so the `Granted` event completes
+    // nothing. This simulates an event that was lost in a reconnect.
     let is_grant = |event: &Event| matches!(event, Event::Granted { req: 2, .. });
     wait_until("the Granted event", || client.events.0.lock().unwrap().iter().any(is_grant));
     let (core, op) = (&client.engine.core, SessionRequestId { session, req: 2 });

@@ -2,7 +2,8 @@
 //!
 //! A restore follows the rules of [`super::recovery`], but creates a new data directory. It waits
 //! until the old cluster's leases have expired, and then makes one node the only voter of a new
-//! cluster incarnation. `ledger::recovery` explains why no token is issued twice.
+//! cluster *incarnation*, a random ID that distinguishes clusters with the same name.
+//! `ledger::recovery` explains why no token is issued twice.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -19,10 +20,11 @@ use crate::store::{DataDir, DirectoryOwner, RedbState, StateStore, create_files}
 /// Overrides for [`restore_snapshot`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RestoreOptions {
-    /// The highest fencing token known to have been issued, or 0 to rely on the clock alone.
+    /// The highest fencing token known to have been issued, or 0 to derive the new token counter
+    /// from the wall clock instead.
     pub tokens_above: u64,
-    /// Skips the check that no member of the old cluster is running. Set it only if their addresses
-    /// have been reassigned.
+    /// Skips the check that no member of the old cluster is running. Set it only if the members'
+    /// addresses have been reassigned.
     pub others_may_run: bool,
 }
 
@@ -44,8 +46,8 @@ pub struct RestoredMember {
 ///
 /// The old cluster may have granted leases that are still valid. `pause` is called with their
 /// maximum lifetime: the longest session TTL in the snapshot, or the setting `session_ttl_ms` if
-/// that is longer. It must either sleep that long or return an error, which aborts the restore.
-/// Nothing is written before it returns.
+/// that is longer. `pause` must either sleep that long or return an error, which aborts the
+/// restore. Nothing is written before `pause` returns.
 ///
 /// # Errors
 /// - [`Status::InvalidArgument`] if a setting is missing, or `tokens_above` exceeds 2^62.
@@ -80,8 +82,8 @@ pub fn restore_snapshot(
     let (incarnation, segment_bytes) =
         (rng.next_u128().max(1), config.number("wal_segment_bytes")?);
     let mut last_token = None;
-    // The directory becomes valid only after this has succeeded, so a crash cannot leave a member
-    // with part of the state.
+    // The directory becomes valid only after `populate` has succeeded, so a crash cannot leave a
+    // member with part of the state.
     let mut populate = |disk: &Arc<dyn Disk>, disk_id: u128| {
         create_files(disk, disk_id, segment_bytes)?;
         let store = RedbState::open(disk.as_ref(), disk_id, false)?;
@@ -116,7 +118,8 @@ fn required<'a>(config: &'a Config, setting: &str) -> Result<&'a str> {
     }
 }
 
-/// Checks that `path` is missing or empty. A mount point contains `lost+found`.
+/// Checks that `path` is missing or empty. Ignores `lost+found`, which a mount point contains even
+/// when it is unused.
 fn check_empty(path: &Path) -> Result<()> {
     let action = format!("cannot restore into {}", path.display());
     let files = match OsDisk::open(path).and_then(|disk| disk.list()) {

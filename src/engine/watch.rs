@@ -4,8 +4,10 @@
 //!
 //! A watch subscribes to changes before it reads its initial state, so it misses nothing in
 //! between. It may therefore see a change twice. Each change has an increasing *revision* number,
-//! and the watch drops a key's state unless its revision is higher than the last one reported for
-//! that key.
+//! and the watch drops a key's state unless its revision is higher than the last revision reported
+//! for that key.
+//!
+//! Each watch has a *feed*: the queue through which changes reach the watch's reader.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -31,8 +33,8 @@ struct ReportedHolders {
     /// Last queued revision and holder per key. Once a prefix watch has its initial state, free
     /// keys are removed.
     known: HashMap<Key, (u64, Option<FirstHolder>)>,
-    /// Whether a prefix watch has received its initial state. That state may be older than changes
-    /// that arrived before it.
+    /// Whether a prefix watch has received its initial state. Changes can arrive before the initial
+    /// state and still be newer than that state.
     has_initial_state: bool,
     /// Changes at or below this revision have already been reported.
     floor: u64,
@@ -97,7 +99,9 @@ impl WatchFeed {
                 false => Vec::new(),
             };
             for key in freed {
-                // The change that freed the key was missed, so synthesize the next revision.
+                // The change that freed the key was missed, so its revision is unknown. Use the
+                // key's last revision plus one, so that `enqueue` does not drop the change as
+                // stale.
                 let known = queue.state.known.get(&key);
                 let revision = known.map_or(0, |(revision, _)| revision + 1);
                 enqueue(queue, HolderChange { revision, key, holder: None }, prefix);
@@ -275,7 +279,7 @@ impl KeyWatch {
     }
 
     /// Registers `ready` to be called whenever the queue becomes non-empty or the watch terminates.
-    /// Also calls it immediately if a result is already available.
+    /// Also calls `ready` immediately if a result is already available.
     pub fn on_ready(&self, ready: FeedReadyCallback) {
         self.feed.changes.on_ready(ready);
     }
@@ -438,7 +442,7 @@ mod tests {
             floor: 9,
             changes: vec![change(9, "k2", 2), change(9, "k3", 7)],
         });
-        // A late change from before the gap has no effect.
+        // A change that is older than the restart (revision 8 < 9) has no effect.
         watches.feed(&change(8, "k1", 5));
         assert_eq!(drain(&watch), [("k1".into(), 0), ("k3".into(), 7)]);
     }

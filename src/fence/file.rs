@@ -52,7 +52,8 @@ struct FenceFile {
 impl Drop for FenceFile {
     fn drop(&mut self) {
         // Unlock explicitly: closing the descriptor does not release the lock while a forked child
-        // shares it. A child must not unlock, because that would release the parent's lock.
+        // shares the descriptor. A child must not unlock, because that would release the parent's
+        // lock.
         if let Some(lock) =
             self.lock.as_ref().filter(|_| process::check_generation(self.generation).is_ok())
             && let Err(error) = lock.get().and_then(File::unlock)
@@ -219,15 +220,15 @@ impl EpochFence {
     /// Admits a write under `epoch`. The write is in flight until the returned guard is dropped.
     ///
     /// A new highest epoch is persisted before this call returns. Lower epochs are rejected from
-    /// the moment it is persisted, even if the call later times out. Next, the call waits up to
-    /// `timeout` for in-flight writes with lower epochs, so writes from different epochs never
-    /// overlap. This makes the check and the write atomic. `timeout` does not cover the disk I/O
-    /// for a new epoch.
+    /// the moment the new epoch is persisted, even if the call later times out. Next, the call
+    /// waits up to `timeout` for in-flight writes with lower epochs, so writes from different
+    /// epochs never overlap. This makes the check and the write atomic. `timeout` does not cover
+    /// the disk I/O for a new epoch.
     ///
     /// # Errors
     /// - [`Status::Fenced`], carrying the higher epoch. Do not perform the write.
-    /// - [`Status::Timeout`] if writes with lower epochs are still in flight. No new ones can
-    ///   start, so retry.
+    /// - [`Status::Timeout`] if writes with lower epochs are still in flight. No further write with
+    ///   a lower epoch can start, so a retry can succeed once those writes have finished.
     /// - [`Status::InvalidArgument`] for an invalid epoch or resource name.
     /// - [`Status::Limit`] if there are too many resources.
     /// - [`Status::Io`] if the epoch cannot be persisted, and [`Status::Poisoned`] on later calls.
@@ -276,8 +277,8 @@ impl EpochFence {
         }
     }
 
-    /// Persists `epoch` if it is a new maximum. The lock is held during the I/O, so no thread sees
-    /// memory and disk disagree.
+    /// Persists `epoch` if it is a new maximum. The `state` mutex is held during the I/O, so no
+    /// thread can see an epoch in memory that differs from the epoch on disk.
     fn raise(&self, state: &mut FenceState, resource: &str, epoch: u64) -> Result<()> {
         let highest = state.resources.get(resource).map_or(0, |r| r.highest);
         if epoch <= highest {

@@ -4,8 +4,8 @@ use crate::base::{Error, Result, Status};
 
 /// Length of an [`EpochRecord`], in bytes.
 pub const RECORD_BYTES: usize = 24;
-/// A serialized epoch: the magic `"TNRepoch"`, the epoch (u64), a CRC-32C of both (u32), and four
-/// zero bytes. Integers are little-endian.
+/// A serialized epoch: the magic `"TNRepoch"`, the epoch (u64), a CRC-32C of the magic and the
+/// epoch (u32), and four zero bytes. Integers are little-endian.
 pub type EpochRecord = [u8; RECORD_BYTES];
 
 const MAGIC: &[u8; 8] = b"TNRepoch";
@@ -15,8 +15,8 @@ pub(super) const EPOCH_END: u64 = 1 << 63;
 /// Result of a successful [`admit`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochAdmission {
-    /// Record to store in the same transaction as the write. If `raised` is false, it equals the
-    /// stored record and need not be written again.
+    /// Record to store in the same transaction as the write. If `raised` is false, this record
+    /// equals the stored record and need not be written again.
     pub record: EpochRecord,
     /// True if the epoch is higher than the stored one, in which case `record` must be stored.
     pub raised: bool,

@@ -1,4 +1,8 @@
-//! Validation of C arguments, and out parameters, which are written only on success.
+//! Validates and converts the arguments of C API functions. Out parameters are validated at the
+//! start of a call, and written only on success.
+//!
+//! A *size-prefixed* struct starts with the field `struct_size`, so that later versions of the
+//! library can append fields.
 
 use std::ffi::c_void;
 use std::mem::MaybeUninit;
@@ -147,8 +151,9 @@ unsafe impl Send for UserPointer {}
 unsafe impl Sync for UserPointer {}
 
 impl UserPointer {
-    /// A closure that calls this captures the whole struct, which is `Send`, instead of the raw
-    /// pointer.
+    /// Returns the pointer. A closure that calls this method captures the whole struct, which is
+    /// `Send`. A closure that read the field would capture only the raw pointer, which is not
+    /// `Send`.
     pub(super) fn get(&self) -> *mut c_void {
         self.0
     }
@@ -181,7 +186,8 @@ pub(super) unsafe fn sized<T: Copy>(input: *const T, name: &str, min_size: usize
     unsafe { sized_in(&mut target, input, name, min_size) }.copied()
 }
 
-/// Like [`sized`], but borrows a struct of the current size. Other sizes are copied to `target`.
+/// Like [`sized`], but borrows the struct if it has the size that this library version uses. A
+/// struct of any other size is copied to `target`.
 ///
 /// # Safety
 /// As [`sized`], and the struct must remain unchanged for `'a`.

@@ -11,12 +11,13 @@
 //!
 //! Common errors. Any function may return #TENURE_ERR_INVALID_ARGUMENT, #TENURE_ERR_BAD_HANDLE,
 //! #TENURE_ERR_FORKED, #TENURE_ERR_CLOSED, #TENURE_ERR_LIMIT, #TENURE_ERR_POISONED, or
-//! #TENURE_ERR_PANIC, which means that a bug was caught. A panic poisons the node: from then on it
-//! can only report its status and be closed. There are two exceptions. In a function that takes a
-//! task, only that task fails, and in a function that takes no handle, only that call fails. A
-//! function that uses the ledger may also return #TENURE_ERR_UNAVAILABLE (no quorum in time, so the
-//! outcome is unknown), #TENURE_ERR_IO, #TENURE_ERR_FORBIDDEN (denied by the ACL) or
-//! #TENURE_ERR_UNSUPPORTED (not provided by the lock service or the minimal build).
+//! #TENURE_ERR_PANIC, which means that a bug was caught. A panic poisons the node: from then on the
+//! node can only report its status and be closed. Two kinds of panic do not poison a node. A panic
+//! in a function that takes an orchestrator task fails only that task. A panic in a function that
+//! takes no handle fails only that call. A function that uses the ledger may also return
+//! #TENURE_ERR_UNAVAILABLE (no quorum in time, so the outcome is unknown), #TENURE_ERR_IO,
+//! #TENURE_ERR_FORBIDDEN (denied by the ACL) or #TENURE_ERR_UNSUPPORTED (the external lock service
+//! or the minimal build lacks the feature).
 //!
 //! Parameters. Inputs come first, then callbacks, outputs (`out_*`) and `err`. Outputs are written
 //! only on success. Inputs are borrowed for the duration of the call, and copied if needed later.
@@ -35,10 +36,10 @@
 //! closed, and freeing a handle does nothing. The child may open its own node. A daemon must open
 //! its node after it forks.
 //!
-//! File descriptors. While a node is open, do not close descriptors that you did not open, as
-//! closefrom(3) does. A durable node detects that its files were closed. It is then poisoned, and
-//! does not write to other files that reuse the descriptor numbers. There is no such protection for
-//! network connections.
+//! File descriptors. While a node is open, close only descriptors that you opened yourself. In
+//! particular, do not call closefrom(3). A durable node detects that its files were closed. It is
+//! then poisoned, and does not write to other files that reuse the descriptor numbers. There is no
+//! such protection for network connections.
 //!
 //! Process state. The library's threads are named `tenure-*` and block all signals. The library
 //! installs no signal handlers, never writes to descriptors 0 to 2, keeps its own descriptors at 3
@@ -134,7 +135,8 @@ pub extern "C" fn tenure_abi_version() -> u32 {
     guard_or(TENURE_ABI_VERSION, || TENURE_ABI_VERSION)
 }
 
-/// Fails unless the caller was compiled with the same ABI version or layout as the library.
+/// Fails if the caller's header and the library disagree on a value. `what` names the value: the
+/// ABI version or a memory layout.
 pub(super) fn check_abi(what: &str, header: u64, library: u64) -> Result<()> {
     if header == library {
         return Ok(());

@@ -11,7 +11,8 @@ use super::foreign;
 use super::inject;
 use crate::base::{Error, Result, Status, process};
 
-/// A host callback and its `user` pointer, which is freed when the last reference is dropped.
+/// A host callback and its `user` pointer. When the last reference to this struct is dropped, the
+/// host's `free` function is called on `user`.
 pub(super) struct HostCallback<F> {
     call: F,
     user: UserPointer,
@@ -37,9 +38,9 @@ impl<F> HostCallback<F> {
         })
     }
 
-    /// Runs `install`, which passes the callback to the core. Ownership of `user` transfers first,
-    /// because the core may drop the callback before `install` returns. If `install` fails,
-    /// ownership returns to the host.
+    /// Runs `install`, which passes the callback to the Rust API. The library takes ownership of
+    /// `user` first, because the Rust API may drop the callback before `install` returns. If
+    /// `install` fails, ownership returns to the host.
     pub(super) fn register(&self, install: impl FnOnce() -> Result<()>) -> Result<()> {
         self.owns_user.store(true, SeqCst);
         install().inspect_err(|_| self.owns_user.store(false, SeqCst))

@@ -4,7 +4,7 @@
 //! A change is a list of steps, such as create or drop, that commit atomically. A host's position
 //! records how far it has applied the changes. A transaction holds a catalog lease on the objects
 //! that it reads. A change has converged once every host has applied it and no lease uses an older
-//! version.
+//! version of the changed objects.
 //!
 //! @warning Experimental: this API may change in any release.
 
@@ -47,7 +47,7 @@ impl HandleObject for CatalogHandle {
 
 struct ChangeState {
     change: CatalogChange,
-    /// Backs the `pending_hosts` of the last commit's result.
+    /// Owns the string to which `pending_hosts` in the last commit's result points.
     pending_hosts: String,
 }
 
@@ -62,8 +62,8 @@ impl HandleObject for ChangeHandle {
     }
 }
 
-/// An entry of the handle table that successive leases reuse, each under a new handle. Holds the
-/// open lease and its handle.
+/// A *slot*: an entry of the handle table that successive leases reuse, each under a new handle.
+/// Holds the open lease and its handle.
 #[derive(Default)]
 struct LeaseHandle(Mutex<Option<(u64, CatalogLease)>>);
 
@@ -181,8 +181,8 @@ pub struct tenure_catalog_object {
 ///   tenure_catalog_free() on it.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_DATA_FOREIGN if the position belongs to another catalog or is ahead of this
-///   one; #TENURE_ERR_UNSUPPORTED if the catalog has kinds that the host does not support;
-///   #TENURE_ERR_MISUSE on a lock service, or if the node already has a catalog. Otherwise
+///   catalog; #TENURE_ERR_UNSUPPORTED if the catalog has object kinds that the host does not
+///   support; #TENURE_ERR_MISUSE on a lock service, or if the node already has a catalog. Otherwise
 ///   #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
@@ -221,8 +221,8 @@ pub unsafe extern "C" fn tenure_catalog_open(
 /// protect nothing, and tenure_catalog_lease_finish() fails for them. Idempotent.
 ///
 /// @param catalog Catalog handle.
-/// @param timeout_ms Maximum wait for a running callback, in ms. A slower one is abandoned, and the
-///   node cannot open another catalog until it returns.
+/// @param timeout_ms Maximum wait for a running callback, in ms. If the callback takes longer, this
+///   call stops waiting for it. The node cannot open another catalog until that callback returns.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
@@ -237,9 +237,10 @@ pub unsafe extern "C" fn tenure_catalog_close(
 
 /// Closes the catalog if it is still open, and frees the handle.
 ///
-/// Waits without a timeout for running callbacks, and then calls the host's `free`. No callback
-/// runs after it returns, so do not hold a lock that a callback needs. Inside a host callback it
-/// does not wait, and `free` is called when the last callback has returned.
+/// Waits without a timeout for running callbacks, and then calls the host's `free`. Because of this
+/// wait, do not hold a lock that a callback needs. No callback runs after this function returns.
+/// Inside a host callback, this function does not wait, and `free` is called when the last callback
+/// has returned.
 ///
 /// @param catalog Handle to free. May be zero or already freed.
 /// @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
@@ -247,7 +248,7 @@ pub unsafe extern "C" fn tenure_catalog_close(
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_catalog_free(catalog: tenure_catalog) {
     guard_free_with(catalog.id, |CatalogHandle(catalog, callbacks)| {
-        // This fails inside a callback, where dropping the catalog closes it instead.
+        // `close` fails inside a callback. In that case, dropping the catalog closes it.
         drop(catalog.close(Duration::ZERO));
         callbacks.host.release();
     });
@@ -276,7 +277,8 @@ pub unsafe extern "C" fn tenure_catalog_change_begin(
     })
 }
 
-/// Adds a step to a change. It is validated at commit, against the result of the preceding steps.
+/// Adds a step to a change. The step is validated at commit, against the result of the preceding
+/// steps.
 ///
 /// @param change Change handle.
 /// @param step The step. Fields that its action does not use must be empty.
@@ -300,15 +302,16 @@ pub unsafe extern "C" fn tenure_catalog_change_add(
     })
 }
 
-/// Waits for earlier changes of the same objects to converge, commits the change, and waits for it
-/// to converge. On success this host has applied it, unless the wait timed out.
+/// Commits a change. First waits for earlier changes of the same objects to converge. After the
+/// commit, waits for this change to converge. If that second wait times out, the call still
+/// succeeds, but this host may not have applied the change yet.
 ///
 /// @param change Change handle.
 /// @param wait_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param out_committed Receives the result. Initialize it with TENURE_CATALOG_COMMITTED_INIT.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK once committed, even if not converged. After #TENURE_ERR_UNAVAILABLE the
-///   outcome is unknown: commit again, which is idempotent. It may also be unknown after
+///   outcome is unknown: commit again, which is idempotent. The outcome may also be unknown after
 ///   #TENURE_ERR_CLOSED and #TENURE_ERR_POISONED. Any other status means that nothing was
 ///   committed: #TENURE_ERR_EXISTS; #TENURE_ERR_NOT_FOUND; #TENURE_ERR_CONFLICT, with the actual
 ///   version in `err->token`; #TENURE_ERR_UNSAFE if a dropped object has children;
@@ -384,7 +387,8 @@ pub unsafe extern "C" fn tenure_catalog_lease_open(
         }
     });
     if is_lagging {
-        // Blocking requires a clone, so that the handle can be freed meanwhile.
+        // `lease` blocks, so call it on a clone. Another thread can then free the handle during the
+        // wait.
         return guard_clone(catalog.id, err, |c: CatalogHandle| publish(c.0.lease()?));
     }
     status
@@ -398,9 +402,9 @@ pub unsafe extern "C" fn tenure_catalog_lease_open(
 /// @param name Object name.
 /// @param out_object Receives the object. Initialize it with TENURE_CATALOG_OBJECT_INIT.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_NOT_FOUND; #TENURE_ERR_REPLACED if the object has changed since, so the
-///   transaction must restart; #TENURE_ERR_EXPIRED if the session has expired. Otherwise #TENURE_OK
-///   or a common error.
+/// @return #TENURE_ERR_NOT_FOUND; #TENURE_ERR_REPLACED if the object has changed since the lease
+///   was opened, so the transaction must restart; #TENURE_ERR_EXPIRED if the session has expired.
+///   Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_catalog_lease_get(
@@ -463,8 +467,9 @@ pub unsafe extern "C" fn tenure_catalog_lease_child(
     })
 }
 
-/// Returns whether an object read through the lease has changed since. The lease stays valid, but
-/// it blocks the next change, so a long transaction should finish soon.
+/// Returns whether an object read through the lease has changed since the lease was opened. The
+/// lease then stays valid, but it blocks the object's next change, so a long transaction should
+/// finish soon.
 ///
 /// @param lease Catalog lease handle.
 /// @param out_replaced Receives the result.
@@ -491,9 +496,9 @@ pub unsafe extern "C" fn tenure_catalog_lease_replaced(
 ///
 /// @param lease Catalog lease handle.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK if the transaction may be acknowledged. After any error it must not be:
-///   #TENURE_ERR_EXPIRED means that the session has expired, so changes no longer waited for this
-///   lease, and the transaction may have used definitions that are two or more versions old.
+/// @return #TENURE_OK if the transaction may be acknowledged. After any error, do not acknowledge
+///   it. #TENURE_ERR_EXPIRED means that the session has expired. Changes then stopped waiting for
+///   this lease, so the transaction may have used definitions that are two or more versions old.
 /// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_catalog_lease_finish(

@@ -126,9 +126,9 @@ pub struct tenure_catalog_batch {
     pub effect_count: usize,
 }
 
-/// Applies a batch. Returns #TENURE_OK once the effects and the position are durable, atomically.
-/// After any other status or an exception, the batch is retried with a backoff from 0.1 s to 10 s,
-/// and operators see `err->message`.
+/// Applies a batch. Returns #TENURE_OK once the effects and the position have been persisted in one
+/// atomic write. After any other status or an exception, the batch is retried with a backoff from
+/// 0.1 s to 10 s, and operators see `err->message`.
 ///
 /// Calls are serialized on a library thread. Blocking functions return #TENURE_ERR_WOULD_DEADLOCK
 /// there. The callback must not call longjmp or exit its thread.
@@ -144,14 +144,16 @@ pub type tenure_catalog_apply_fn = Option<
 /// is returned to the committer with `err->message`. An exception counts as
 /// #TENURE_ERR_SERVICE_FAILED.
 ///
-/// One host validates each change, including DDL statements. Normally it is the host in the process
-/// that starts the change or receives it from a client. If that process has none, the host of
-/// another member does it. A host that runs on a client node validates only its own changes.
-/// Without a result within `request_timeout_ms`, the change fails with #TENURE_ERR_UNAVAILABLE.
+/// One host validates each change, including DDL statements. Normally the validating host is in the
+/// process that starts the change or receives it from a client. If that process has no catalog
+/// host, the host of another member validates the change. A host that runs on a client node
+/// validates only its own changes. If the callback does not return within `request_timeout_ms`, the
+/// change fails with #TENURE_ERR_UNAVAILABLE.
 ///
-/// The callback runs on the committing thread for this catalog's own changes. For other changes it
-/// runs on up to 16 library threads concurrently, possibly twice per change. Blocking functions
-/// return #TENURE_ERR_WOULD_DEADLOCK there. It must not call longjmp or exit its thread.
+/// For changes committed through this catalog handle, the callback runs on the committing thread.
+/// For other changes, it runs on up to 16 library threads concurrently, possibly twice per change.
+/// Blocking functions return #TENURE_ERR_WOULD_DEADLOCK there. It must not call longjmp or exit its
+/// thread.
 pub type tenure_catalog_check_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,

@@ -23,7 +23,7 @@ pub const TENURE_REMOVE_FORCE: u32 = 1;
 /// Whether a member replicates the log.
 #[repr(i32)]
 pub enum tenure_member_health {
-    /// Only the leader knows the members' health.
+    /// The health is unknown, because only the leader tracks it.
     Unknown = 0,
     /// The member persists new log entries promptly.
     Healthy = 1,
@@ -61,7 +61,8 @@ pub struct tenure_member {
     pub health: i32,
 }
 
-/// Lists the members known to this node. The list is empty until it has contacted the cluster.
+/// Lists the members known to this node. The list is empty until the node has contacted the
+/// cluster.
 ///
 /// @param node Node handle.
 /// @param out_members Receives the array, or NULL if it is empty. Free it with tenure_free().
@@ -122,8 +123,8 @@ pub unsafe extern "C" fn tenure_node_transfer_leader(
 /// @param flags 0 or TENURE_REMOVE_FORCE.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_INVALID_ARGUMENT if there is no such member; #TENURE_ERR_MISUSE for the last
-///   voter; #TENURE_ERR_UNSAFE for a healthy voter while another voter is unhealthy, unless forced.
-///   Otherwise #TENURE_OK or a common error.
+///   voter; #TENURE_ERR_UNSAFE if the member is a healthy voter, another voter is unhealthy, and
+///   TENURE_REMOVE_FORCE is not set. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_remove_member(
@@ -142,12 +143,12 @@ pub unsafe extern "C" fn tenure_node_remove_member(
     })
 }
 
-/// Creates a single-use token for a new node's `join_token` setting. The cluster stores only its
-/// digest.
+/// Creates a single-use token for a new node's `join_token` setting. The cluster stores only the
+/// token's digest.
 ///
 /// @param node Node handle.
 /// @param node_id ID of the node that may join.
-/// @param ttl_ms Validity in cluster time, 1000 to 604800000 ms.
+/// @param ttl_ms Lifetime of the token on the ledger clock, 1000 to 604800000 ms.
 /// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
 /// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
 /// @param err Receives error details. May be NULL.
@@ -270,23 +271,23 @@ pub unsafe extern "C" fn tenure_node_gate_leases(
     })
 }
 
-/// Makes the holder of a gate's lease drain and transfer it, and waits for the transfer. Succeeds
-/// if `to` already holds the lease.
+/// Makes the holder of a gate's lease drain its gate and transfer the lease. Waits for the
+/// transfer. Succeeds if `to` already holds the lease.
 ///
 /// @param node Node handle.
 /// @param gate Lease key or gate name.
 /// @param to Name of a queued candidate, or empty for the next one.
-/// @param timeout_ms Time that the holder has for the whole switchover, in ms. The request then
-///   expires.
+/// @param timeout_ms Time that the holder has for the whole switchover, in ms. After that time, the
+///   request expires.
 /// @param out_epoch Receives the new holder's epoch. May be NULL.
 /// @param out_downtime_us Receives the time for which writes were rejected, in microseconds. May be
 ///   NULL.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_UNSAFE if there is no candidate; #TENURE_ERR_INVALID_ARGUMENT if no gate
 ///   holds the lease or `to` is not a candidate; #TENURE_ERR_BUSY if a switchover is in progress;
-///   #TENURE_ERR_CANCELLED if the holder failed to transfer it; #TENURE_ERR_TIMEOUT if the holder
-///   did not respond; #TENURE_ERR_MISUSE for a shard group's lease and on a lock service. Otherwise
-///   #TENURE_OK or a common error.
+///   #TENURE_ERR_CANCELLED if the holder failed to transfer the lease; #TENURE_ERR_TIMEOUT if the
+///   holder did not respond; #TENURE_ERR_MISUSE for a replica group's lease, or if the node uses an
+///   external lock service. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_switchover(

@@ -17,8 +17,9 @@ use crate::base::key::KEY_MAX;
 use crate::node::{LockOptions, METADATA_MAX};
 
 /// Campaigns in an election, waiting in FIFO order. An election is the lock of the same name: its
-/// holder is the leader, and the holder's metadata is the proclaimed value. Use tenure_node_watch()
-/// to observe it and tenure_session_contenders() to list the candidates.
+/// holder is the leader, and the holder's metadata is the value that the leader proclaims
+/// (publishes), such as its address. Use tenure_node_watch() to observe the election and
+/// tenure_session_contenders() to list the candidates.
 ///
 /// @param session Session handle.
 /// @param name Election name, 1 to 1024 bytes.
@@ -139,8 +140,8 @@ pub unsafe extern "C" fn tenure_election_resign(
 /// @param out_token Receives the fencing token.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_BUSY if this tick or a later one is already claimed, with that claim's token
-///   in `err->token`; #TENURE_ERR_UNAVAILABLE if the outcome is unknown: retry on this node, which
-///   succeeds if the first call claimed the tick. Otherwise #TENURE_OK or a common error.
+///   in `err->token`; #TENURE_ERR_UNAVAILABLE if the outcome is unknown: retry on this node; the
+///   retry succeeds if the first call claimed the tick. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_once(

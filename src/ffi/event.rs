@@ -17,7 +17,7 @@ use crate::node::{Event, LossReason, WatchEvent};
 /// Receives the result of an asynchronous operation.
 ///
 /// The callback runs exactly once, never inside the call that started the operation, and with no
-/// library lock held. It runs on the delivery thread or, with `delivery = fd`, inside
+/// library lock held. It runs on a library thread or, with the setting `delivery = fd`, inside
 /// tenure_node_dispatch() and tenure_node_close(). `token` is 0 unless a lock was granted. `err` is
 /// never NULL, and is valid until the callback returns.
 ///
@@ -40,7 +40,8 @@ pub enum tenure_event_kind {
     AtRisk = 1,
     /// A grant is lost: key, token, session, loss_reason. Sent once per grant.
     Lost = 2,
-    /// The node is poisoned: text. Only status, close and free still work.
+    /// The node is poisoned, which means that a fatal error has stopped it: text. The node can only
+    /// report its status, be closed and be freed.
     Poisoned = 3,
     /// The holder is requested to release a grant: key, token, session, name (the requester), text
     /// (the reason), remaining_ms (until the forced release, or TENURE_FOREVER).
@@ -52,8 +53,9 @@ pub enum tenure_event_kind {
     /// A migration was resumed or has ended: token (its ID), name ("resumed", "cleaned_up" or
     /// "aborted"), text.
     ShardMigration = 7,
-    /// A shard or a group's primary may have moved, or a group's gate on this node has opened or
-    /// closed: token (the routing version). Retry the requests that are being held.
+    /// Routing may have changed: token (the routing version). A shard may have moved, a group may
+    /// have a new primary, or a group's gate on this node has opened or closed. Retry any client
+    /// requests that you are holding back.
     RoutingChanged = 8,
     /// The gate has opened: remaining_ms.
     GateGranted = 16,
@@ -91,7 +93,7 @@ pub enum tenure_loss_reason {
     Poisoned = 5,
     /// The deadline of a revocation passed.
     Revoked = 6,
-    /// Another session took this one over.
+    /// Another session took over the holder's session.
     Superseded = 7,
     /// The holder's node was declared lost.
     NodeLost = 8,
@@ -157,7 +159,8 @@ pub struct tenure_event {
     pub reserved: u32,
 }
 
-/// Receives events. The rules of #tenure_done_fn apply, except that it runs any number of times.
+/// Receives events. The rules of #tenure_done_fn apply, except that this callback runs any number
+/// of times.
 pub type tenure_event_fn =
     Option<unsafe extern "C-unwind" fn(user: *mut c_void, event: *const tenure_event)>;
 

@@ -44,7 +44,8 @@ pub struct tenure_epoch_fence {
     pub id: u64,
 }
 
-/// A write in progress that a fence has admitted. Any thread may free it.
+/// A pass: the handle of a write that a fence has admitted and that is still in progress. Any
+/// thread may free it.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_epoch_pass {
@@ -121,7 +122,8 @@ pub unsafe extern "C" fn tenure_epoch_read(
 }
 
 /// Creates a fence file for a resource without transactions. Do this only when the resource itself
-/// is created: a new fence would admit writes from old epochs.
+/// is created: a new fence is empty, so on an existing resource it would admit writes from old
+/// epochs.
 ///
 /// @param path File in an existing directory. A lock file `PATH.lock` is created next to it.
 /// @param err Receives error details. May be NULL.
@@ -248,7 +250,8 @@ pub extern "C" fn tenure_epoch_pass_free(pass: tenure_epoch_pass) {
     guard_free::<PassObject>(pass.id);
 }
 
-/// Frees the handle without blocking. The file is unlocked once all its passes are freed too.
+/// Frees the handle without blocking. The file is unlocked once all passes of this fence are freed
+/// too.
 ///
 /// @param fence Handle to free. May be zero or already freed.
 /// @note Thread-safe, even during other calls on the handle. May be called from a callback. Does

@@ -4,7 +4,7 @@
 //! message to descriptor 2, which the host may have reused for any of its files. Callbacks
 //! therefore run below a frame whose personality routine catches exceptions (Itanium C++ ABI,
 //! "Exception Handling", level I). Forced unwinding, caused by thread cancellation or exit, must
-//! not be stopped and passes through.
+//! not be stopped, so the frame does not catch it.
 
 use std::ffi::{CStr, c_void};
 
@@ -80,7 +80,8 @@ mod frame {
             ".popsection",
             ".cfi_startproc",
             ".cfi_personality 0x9b, .Ltenure_personality",
-            // The LSDA is not a table, but the address of the landing pad.
+            // The LSDA (language-specific data area) pointer normally refers to a table. Here it is
+            // the address of the landing pad, where execution resumes after a catch.
             ".cfi_lsda 0x1b, .Ltenure_thrown",
             "push rbp",
             ".cfi_def_cfa_offset 16",
@@ -109,7 +110,8 @@ mod frame {
             ".popsection",
             ".cfi_startproc",
             ".cfi_personality 0x9b, .Ltenure_personality",
-            // The LSDA is not a table, but the address of the landing pad.
+            // The LSDA (language-specific data area) pointer normally refers to a table. Here it is
+            // the address of the landing pad, where execution resumes after a catch.
             ".cfi_lsda 0x1b, .Ltenure_thrown",
             "stp x29, x30, [sp, #-16]!",
             ".cfi_def_cfa_offset 16",
@@ -140,7 +142,7 @@ mod frame {
     /// Exception class of Rust panics, which an outer [`std::panic::catch_unwind`] handles.
     const PANIC: u64 = u64::from_be_bytes(*b"MOZ\0RUST");
 
-    /// Catches everything except Rust panics and forced unwinding.
+    /// Catches every exception, but not Rust panics or forced unwinding.
     unsafe extern "C" fn personality(
         _version: c_int,
         actions: c_int,

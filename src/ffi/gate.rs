@@ -3,7 +3,7 @@
 //! A gate admits writes only while it holds a valid lease. The lease comes either from a lock
 //! (tenure_gate_hold()) or from the heartbeats of a controller, which is your own service that
 //! chooses the primary. A heartbeat echoes a nonce that the gate issued, and its TTL counts from
-//! the time of issue, so a delayed heartbeat cannot extend the lease.
+//! the time at which the nonce was issued, so a delayed heartbeat cannot extend the lease.
 //!
 //! A gate without a valid lease is called closed, and reopens with its next lease. In contrast,
 //! tenure_gate_close() shuts a gate down permanently.
@@ -41,7 +41,7 @@ const HEARTBEAT_REPLY_MIN_SIZE: usize = 40;
 /// Size of `tenure_gate_opts` in its first release.
 const GATE_OPTS_MIN_SIZE: usize = 24;
 
-/// Maximum length of a name argument. The core enforces a tighter limit.
+/// Maximum length of a name argument. The Rust API enforces a tighter limit.
 const NAME_MAX: usize = 256;
 
 #[derive(Clone)]
@@ -85,7 +85,7 @@ pub enum tenure_heartbeat_rejection {
     UnknownNonce = 2,
     /// The TTL had already elapsed since the nonce was issued.
     Expired = 3,
-    /// The epoch is draining or drained.
+    /// The gate is draining, or has drained, the heartbeat's epoch.
     Draining = 4,
     /// The host missed its watchdog ping.
     WatchdogExpired = 5,
@@ -118,8 +118,9 @@ pub struct tenure_heartbeat {
     pub flags: u32,
     /// Epoch of the lease. A new holder needs a higher epoch than the previous one.
     pub epoch: u64,
-    /// Lease TTL in ms, from `gate.ttl_min_ms` to `gate.ttl_max_ms`. It counts from the time the
-    /// nonce was issued or, with the unsafe option `gate.trust_receipt` and no nonce, from receipt.
+    /// Lease TTL in ms, from `gate.ttl_min_ms` to `gate.ttl_max_ms`. It counts from the time at
+    /// which the nonce was issued. With the unsafe option `gate.trust_receipt`, a heartbeat may
+    /// omit the nonce, and its TTL then counts from its receipt.
     pub ttl_ms: u64,
     /// A nonce issued by this gate. Must be 0 without TENURE_HEARTBEAT_NONCE.
     pub nonce: u64,
@@ -147,7 +148,7 @@ pub struct tenure_heartbeat_reply {
     pub reserved: u32,
 }
 
-/// State of a gate, and its counters since it was opened.
+/// State of a gate, and its counters since tenure_gate_open().
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_gate_state {
@@ -195,7 +196,7 @@ pub struct tenure_leader {
     pub token: u64,
 }
 
-/// Opens a gate. It rejects writes until tenure_gate_hold() or tenure_gate_heartbeat() provides a
+/// Creates a gate. It rejects writes until tenure_gate_hold() or tenure_gate_heartbeat() provides a
 /// lease.
 ///
 /// @param node Node handle.
@@ -203,8 +204,8 @@ pub struct tenure_leader {
 /// @param opts Options, or NULL for the defaults.
 /// @param out_gate Receives the handle. Free it with tenure_gate_free().
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_MISUSE if the node has an open gate of this name;
-///   #TENURE_ERR_UNKNOWN_OPTION. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_MISUSE if the node already has a gate of this name that has not been shut
+///   down; #TENURE_ERR_UNKNOWN_OPTION. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_open(
@@ -230,15 +231,15 @@ pub unsafe extern "C" fn tenure_gate_open(
     })
 }
 
-/// Returns the cell on which the inline functions of tenure/permit.h operate, after checking that
-/// they use the library's memory layout.
+/// Returns the gate's cell: the block of memory that the inline functions of tenure/permit.h use to
+/// admit writes. First checks that those functions use the library's memory layout.
 ///
 /// Call it through the macro tenure_gate_cell_of(), which supplies the first argument.
 ///
 /// @param gate_layout TENURE_GATE_LAYOUT_ID.
 /// @param gate Gate handle.
 /// @param out_cell Receives the cell. It remains readable for the lifetime of the process, and
-///   rejects all writes after the gate is closed and in a forked child.
+///   rejects all writes after tenure_gate_close() and in a forked child.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_ABI_MISMATCH. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe. May be called from a callback.
@@ -381,7 +382,7 @@ pub unsafe extern "C" fn tenure_gate_ping_watchdog(
 }
 
 /// Issues a nonce for the controller's next heartbeat, whose TTL counts from now. Every heartbeat
-/// reply also carries one.
+/// reply also carries a nonce.
 ///
 /// @param gate Gate handle.
 /// @param out_nonce Receives the nonce.
@@ -428,8 +429,8 @@ pub unsafe extern "C" fn tenure_gate_observe(
     })
 }
 
-/// Drops the lease of a node that has become a replica, and stops the campaign of
-/// tenure_gate_hold(). The gate remembers the epochs it has seen. Its lease key is released once no
+/// Drops the gate's lease, and stops the campaign of tenure_gate_hold(). Call it when this node has
+/// become a replica. The gate remembers the epochs it has seen. Its lease key is released once no
 /// write is in flight.
 ///
 /// @param gate Gate handle.
@@ -453,8 +454,8 @@ pub unsafe extern "C" fn tenure_gate_reset(gate: tenure_gate, err: *mut tenure_e
 ///   1024 bytes.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_MISUSE if the gate is already campaigning; #TENURE_ERR_UNSUPPORTED on a lock
-///   service if there is metadata, or if it has no fencing tokens and `service_unfenced_gates` is
-///   off. Otherwise #TENURE_OK or a common error.
+///   service if `metadata` is not empty, or if the service has no fencing tokens and
+///   `service_unfenced_gates` is off. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_gate_hold(
@@ -537,15 +538,15 @@ pub unsafe extern "C" fn tenure_gate_cancel_drain(
 /// Waits for the writes that are in flight now, while still admitting new ones. Call it after
 /// publishing a change that new writes check, such as a blocked key range.
 ///
-/// It does not wait for uncounted writes: replication, bootstrap, and writes admitted by an unsafe
-/// option before the mode changed.
+/// It does not wait for writes that the gate does not count. These are replication writes,
+/// bootstrap writes, and writes that were admitted while the gate was in disabled or log-only mode.
 ///
 /// @param gate Gate handle.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_TIMEOUT if such a write is still in flight, so the timeout must exceed the
-///   longest write; #TENURE_ERR_UNSAFE in disabled and log-only mode. Otherwise #TENURE_OK or a
-///   common error.
+/// @return #TENURE_ERR_TIMEOUT if a write that started before this call is still in flight (choose
+///   a timeout that exceeds the longest write); #TENURE_ERR_UNSAFE in disabled and log-only mode.
+///   Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. The calling
 ///   thread must not hold a permit of this gate.
 #[unsafe(no_mangle)]
@@ -558,7 +559,7 @@ pub unsafe extern "C" fn tenure_gate_grace(
 }
 
 /// Drains the gate and releases the lease of tenure_gate_hold(), so that a successor need not wait
-/// for it to expire.
+/// for the lease to expire.
 ///
 /// @param gate Gate handle.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
@@ -577,7 +578,7 @@ pub unsafe extern "C" fn tenure_gate_resign(
 }
 
 /// Like tenure_gate_resign(), but transfers the lease to a specific candidate. Candidates ahead of
-/// it keep waiting.
+/// it in the queue keep waiting.
 ///
 /// @param gate Gate handle.
 /// @param to Name of a node or session that is campaigning for the same key.
@@ -667,7 +668,7 @@ pub unsafe extern "C" fn tenure_gate_state_of(
 }
 
 /// Closes the gate permanently, without waiting. In-flight writes finish as uncertain. The lease is
-/// released after the last of them, or expires. Idempotent.
+/// released when the last of those writes finishes, unless it expires first. Idempotent.
 ///
 /// @param gate Gate handle.
 /// @param err Receives error details. May be NULL.
@@ -694,7 +695,8 @@ pub extern "C" fn tenure_gate_free(gate: tenure_gate) {
     });
 }
 
-/// Fingerprint of the layout that inline code reads. Must equal `TENURE_GATE_LAYOUT_ID`.
+/// Fingerprint of the layout that inline code reads. Must equal `TENURE_GATE_LAYOUT_ID`. The first
+/// byte is the layout version, `TENURE_GATE_LAYOUT`.
 pub(super) const GATE_LAYOUT_ID: u64 = u64::from_be_bytes([
     2,
     offset_of!(GateCell, epoch) as u8,

@@ -1,6 +1,8 @@
 //! Slow paths of the inline functions in `tenure/permit.h`, which declares them.
 //!
-//! They take no handle. After a panic they behave as if the gate were closed.
+//! An inline function calls its slow path when it cannot decide a case by itself. The slow paths
+//! take no handle; most take a permit or the gate's *cell*, the block of memory that the inline
+//! functions read. After a panic they behave as if the gate were closed.
 
 use std::ffi::{c_char, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,5 +1,6 @@
-//! Panic guards. Every exported function runs inside one, so a panic poisons its node instead of
-//! unwinding into C.
+//! Panic guards. Every exported function runs its body inside a guard, so a panic never unwinds
+//! into C. Instead, the panic *poisons* the node: from then on, the node can only report its status
+//! and be closed.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -33,8 +34,8 @@ pub(super) fn guard_on<T: HandleObject>(
         Ok(object) => object,
         Err(e) => return report_error(err, &e),
     };
-    // Return the status, because moving the large `Result` would cost more than the rest of this
-    // function.
+    // The closure returns only the status code. Moving the large `Result` out of `catch_unwind`
+    // would cost more than the rest of this function.
     let run = || {
         inject::call();
         report(err, body(&object))
@@ -104,7 +105,7 @@ fn poisoned<T: HandleObject>(
     err: *mut tenure_error,
 ) -> i32 {
     let error = panicked(payload);
-    // A second panic leaves the node partly poisoned.
+    // If `poison` itself panics, that panic is discarded, and the node may be only partly poisoned.
     catch_and_discard(|| object.poison(error.message()));
     report_error(err, &error)
 }

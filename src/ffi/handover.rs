@@ -6,7 +6,7 @@
 //! accepted a grant. It outlives every grant and is opaque to the library.
 //!
 //! These functions work on a Tenure cluster, a single node and etcd. Call tenure_gate_campaign()
-//! first, or the others return #TENURE_ERR_MISUSE.
+//! first, or the other functions return #TENURE_ERR_MISUSE.
 
 use std::ffi::c_char;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub struct tenure_pending_grant {
     pub record: tenure_bytes,
 }
 
-/// Like tenure_gate_hold(), but a grant does not open the gate. Receive it with
+/// Like tenure_gate_hold(), but a grant does not open the gate. Receive the grant with
 /// tenure_gate_wait_for_grant(), then accept or decline it. Every candidate for the lease must use
 /// this function, because tenure_gate_hold() ignores the handover record.
 ///
@@ -63,8 +63,8 @@ pub unsafe extern "C" fn tenure_gate_campaign(
 }
 
 /// Waits until a grant is pending. The same grant is returned until it is accepted, declined or
-/// lost. Its lease is renewed meanwhile, so a successor can replay its log up to the position in
-/// the record before it accepts.
+/// lost. Its lease is renewed meanwhile, so the host has time to prepare before it accepts. For
+/// example, it can replay its log up to the position in the handover record.
 ///
 /// @param gate Gate handle.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
@@ -181,8 +181,8 @@ pub unsafe extern "C" fn tenure_gate_set_record(
 
 /// Deposes the lease's holder, unless that is this node. Use it when a failover manager has
 /// promoted this server while the old primary is still healthy. The lease passes to the next
-/// candidate only after the holder's gate has closed or the lease has expired. The holder campaigns
-/// again.
+/// candidate only after the holder's gate has closed or the lease has expired. The deposed holder
+/// then campaigns again.
 ///
 /// @param gate Gate handle.
 /// @param record The result of tenure_gate_record() on which the decision was based. The call does

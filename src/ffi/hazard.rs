@@ -1,8 +1,8 @@
-//! Hazard pointers (Michael, IEEE TPDS 2004) for the handle table: a reader keeps an object alive
-//! while another thread frees it. The reader publishes the address of the object in its *hazard
-//! slot*. Freeing only *retires* the object: it is unlinked at once, and destroyed when no hazard
-//! slot refers to it. Atomics and barriers are parameters, so that the model checker runs the
-//! production code.
+//! Hazard pointers (Michael, IEEE TPDS 2004) for the handle table, which maps C handles to objects.
+//! A reader keeps an object alive while another thread frees it. The reader publishes the address
+//! of the object in its *hazard slot*. Freeing only *retires* the object: the object is removed
+//! from the table at once, and destroyed when no hazard slot refers to it. Atomics and barriers are
+//! parameters, so that the model checker runs the production code.
 
 use std::ptr::null_mut;
 use std::sync::atomic::Ordering::{self, Acquire, Relaxed, Release, SeqCst};
@@ -56,7 +56,8 @@ shared_words!(AtomicPtr, AtomicUsize);
 /// Loads `source` and publishes the result in `hazard_slot`, which protects the object
 /// until [`leave`].
 ///
-/// `fence` is for the model checker, which orders sequentially consistent accesses only at fences.
+/// `fence` is a memory fence that only the model checker needs, because the checker orders
+/// sequentially consistent accesses only at fences.
 #[inline(always)]
 pub(super) fn protect<T>(
     source: &impl Pointer<T>,
@@ -76,8 +77,8 @@ pub(super) fn protect<T>(
     }
 }
 
-/// Clears the hazard slot. Returns true if objects are retired, in which case the caller must call
-/// [`collect`], because it may have been their last reader.
+/// Clears the hazard slot. Returns true if any retired objects exist. The caller must then call
+/// [`collect`], because the caller may have been the last reader of one of them.
 ///
 /// `light` is the cheap side of an asymmetric barrier. The other side is `heavy` in [`collect`].
 #[inline(always)]
@@ -113,8 +114,9 @@ pub(super) fn collect<T>(
     fence();
     let mut free: Vec<*mut T> = retired.extract_if(.., |o| !used(*o)).collect();
     if !retired.is_empty() {
-        // A reader that leaves before this barrier is seen below. A reader that leaves after it
-        // sees the retired count, and collects the objects itself.
+        // If a reader clears its hazard slot before this barrier, the second scan below sees the
+        // cleared slot. If a reader clears its slot after the barrier, that reader sees a nonzero
+        // retired count, and collects the objects itself.
         heavy();
         free.extend(retired.extract_if(.., |o| !used(*o)));
     }

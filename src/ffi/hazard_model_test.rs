@@ -1,5 +1,6 @@
 //! Model-checks the hazard-pointer protocol over all interleavings of readers and a freeing thread.
-//! Each mutant omits one step, and the checker must detect it.
+//! Each *mutant* is a variant of the protocol that omits one step. The checker must find a failure
+//! in every mutant.
 
 #![allow(clippy::unwrap_used, clippy::panic)]
 
@@ -24,7 +25,8 @@ const NO_LIGHT_BARRIER: u8 = 2;
 /// The freeing thread scans the hazard slots without a barrier.
 const NO_HEAVY_BARRIER: u8 = 3;
 
-/// The checker tracks every access, and fails on one during or after destruction.
+/// The checker tracks every access to this object, and fails if an access happens during or after
+/// destruction.
 struct Object(UnsafeCell<bool>);
 
 struct HazardModel<const MUTANT: u8> {

@@ -33,7 +33,7 @@ pub struct tenure_holder {
     pub units: u32,
     /// Total units of the semaphore; 1 in other modes.
     pub limit: u32,
-    /// Number of waiters for the lock; 0 for a waiter.
+    /// Number of waiters for the lock; 0 if this struct describes a waiter.
     pub waiters: u32,
 }
 
@@ -66,8 +66,8 @@ pub struct tenure_contenders {
     pub delay_ms: u64,
 }
 
-/// Returns the holder of a lock. Of several holders, it returns the one with the lowest token.
-/// Linearizable.
+/// Returns the holder of a lock. If the lock has several holders, returns the holder with the
+/// lowest token. Linearizable.
 ///
 /// @param session Session handle.
 /// @param key Lock key, 1 to 1024 bytes.

@@ -1,8 +1,9 @@
-//! Hosts whose callbacks stop when their handle is freed.
+//! Guarantees that no callback of a host runs after the host has freed its handle.
 //!
-//! The core may keep its reference to a host for a moment after it has been closed, on one of its
-//! own threads. A C host needs to know when it may destroy its state, so the core only receives a
-//! slot, which the free function empties.
+//! After a replica or catalog is closed, a library thread may briefly keep a reference to its
+//! callbacks. But a C host needs to know when it may destroy the state that the callbacks use. The
+//! library therefore reaches the callbacks only through a *slot*. Freeing the handle empties the
+//! slot, and waits for the callbacks that are running.
 
 use std::cell::Cell;
 use std::ffi::c_void;
@@ -20,7 +21,8 @@ thread_local! {
     static DEPTH: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Runs host code, which must not wait for the host's callbacks because it is one of them.
+/// Runs `run`, and marks this thread as being inside a host callback meanwhile. Such a thread must
+/// not wait for running callbacks, because it would wait for itself.
 pub(super) fn as_host_callback<R>(run: impl FnOnce() -> R) -> R {
     struct Leave;
     impl Drop for Leave {
@@ -37,7 +39,7 @@ pub(super) fn in_host_callback() -> bool {
     DEPTH.get() != 0
 }
 
-/// Fails in a host callback, for which a close would wait.
+/// Fails inside a host callback. A close waits for running callbacks, so it would deadlock there.
 pub(super) fn check_may_close() -> Result<()> {
     if in_host_callback() {
         let message = "cannot close inside a host callback: it would deadlock; use another thread";
@@ -78,8 +80,8 @@ impl<F> Drop for RunningCall<'_, F> {
 }
 
 impl<F> HostSlot<F> {
-    /// Passes a slot for `host` to `open`. The library owns the host's `user` pointer only if that
-    /// succeeds.
+    /// Passes a slot for `host` to `open`. The library owns the host's `user` pointer only if
+    /// `open` succeeds.
     pub(super) fn register(
         host: Arc<HostCallback<F>>,
         open: impl FnOnce(&Arc<HostSlot<F>>) -> Result<()>,
@@ -100,7 +102,9 @@ impl<F> HostSlot<F> {
         state.running += 1;
         drop(state);
         let _running = RunningCall(self);
-        // The closure drops `host` while the call still counts, so `release` holds the last one.
+        // The closure drops its reference to `host` while the call still counts as running. So when
+        // `release` stops waiting, `release` holds the last reference and is the one to call
+        // `free`.
         as_host_callback(move || host.call(callback_name, run))
     }
 

@@ -44,7 +44,7 @@ pub enum tenure_lock_mode {
 }
 
 /// Lock flag: the caller renews the grant, which expires `ttl_ms` after the last renewal. Without
-/// this flag, the library renews it for as long as the process runs.
+/// this flag, the library renews the grant for as long as the process runs.
 pub const TENURE_LOCK_MANUAL: u32 = 2;
 
 /// Options of a lock.
@@ -70,9 +70,9 @@ pub struct tenure_lock_opts {
     pub lock_delay_ms: u64,
     /// Metadata that others see with the holder, at most 1024 bytes.
     pub metadata: tenure_bytes,
-    /// Makes the lock re-entrant unless 0. Identifies the caller within the session, for example by
-    /// thread ID. Nested acquisitions by the same owner return the same token, and each needs a
-    /// release. Other owners wait like any contender.
+    /// A nonzero value makes the lock re-entrant. The value identifies the caller within the
+    /// session, for example by thread ID. Nested acquisitions by the same owner return the same
+    /// token, and each needs a release. Other owners wait like any contender.
     pub owner: u64,
 }
 
@@ -240,8 +240,8 @@ pub unsafe extern "C" fn tenure_session_acquire_all(
 /// @param user Passed to the callback.
 /// @param out_op Receives the ID for tenure_session_cancel(). May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK if `done` will be called, even if the node closes first. After a common error
-///   it is not called.
+/// @return #TENURE_OK if `done` will be called, even if the node closes first. After a common
+///   error, `done` is not called.
 /// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_session_acquire_async(
@@ -275,8 +275,9 @@ pub unsafe extern "C" fn tenure_session_acquire_async(
 ///
 /// @param session Session handle.
 /// @param op Operation ID from the same session.
-/// @param out_cancelled Receives true if the callback will get #TENURE_ERR_CANCELLED; a concurrent
-///   grant is then released. Receives false if the operation had already completed. May be NULL.
+/// @param out_cancelled Receives true if the callback will get #TENURE_ERR_CANCELLED. If the lock
+///   is granted at the same moment, the library releases it. Receives false if the operation had
+///   already completed. May be NULL.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe and non-blocking. May be called from a callback.
@@ -439,8 +440,8 @@ pub unsafe extern "C" fn tenure_session_renew(
 ///   ledger does not respond.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.
-/// @note Thread-safe. May be called from a callback. For a manually renewed grant it queries the
-///   ledger, which blocks in a cluster.
+/// @note Thread-safe. May be called from a callback. For a manually renewed grant, the call queries
+///   the ledger, so in a cluster it blocks.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_session_remaining(
     session: tenure_session,
@@ -553,9 +554,9 @@ pub unsafe extern "C" fn tenure_session_annotate(
 /// @param key Lock key, 1 to 1024 bytes.
 /// @param token The grant to revoke, or 0 for all holders.
 /// @param reason Reason for the holders, at most 256 bytes of UTF-8.
-/// @param force_after_ms Time on the ledger clock after which the lock is released by force and its
-///   lock delay starts: at most 86400000, or TENURE_FOREVER. A later request can only bring this
-///   deadline forward.
+/// @param force_after_ms Time in ms on the ledger clock until the lock is released by force: at
+///   most 86400000, or TENURE_FOREVER. The lock delay starts at the forced release. A later request
+///   can only bring this deadline forward.
 /// @param out_notified Receives the number of holders notified. May be NULL.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.
@@ -593,7 +594,7 @@ pub unsafe extern "C" fn tenure_session_revoke(
 ///
 /// @param session Session handle.
 /// @param key Lock key, 1 to 1024 bytes.
-/// @param delay_ms Time for which the lock stays unavailable, at most 3600000.
+/// @param delay_ms Time for which the lock stays unavailable, in ms; at most 3600000.
 /// @param out_released Receives whether the lock was held. May be NULL.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.

@@ -44,7 +44,7 @@ pub struct tenure_lock_holder {
     pub reserved0: u32,
     /// The holder's token. Preset to 0, which means unknown.
     pub token: u64,
-    /// Time until the grant expires. Preset to TENURE_FOREVER, which means unknown.
+    /// Time until the grant expires, in ms. Preset to TENURE_FOREVER, which means unknown.
     pub remaining_ms: u64,
     /// The holder's node ID: 1 to 64 characters and a NUL.
     pub node: [c_char; 72],
@@ -54,15 +54,15 @@ pub struct tenure_lock_holder {
 ///
 /// Callbacks run on library threads with all signals blocked and 2 MiB of stack. They may run
 /// concurrently, but `try_acquire`, `acquire`, `renew` and `release` are serialized per key. The
-/// exception is a call that exceeds its timeout. The library stops waiting for it, so it may
-/// overlap the next call for the key. If it acquires the lock after all, the library releases the
-/// lock. Callbacks must not call longjmp, exit their thread or close the node. `key` and `err` are
-/// valid until the callback returns.
+/// exception is a call that exceeds its timeout. The library stops waiting for such a call, so the
+/// call may overlap the next call for the key. If that late call acquires the lock after all, the
+/// library releases the lock. Callbacks must not call longjmp, exit their thread or close the node.
+/// `key` and `err` are valid until the callback returns.
 ///
-/// Each callback returns #TENURE_OK, a status that it documents, or #TENURE_ERR_UNAVAILABLE if the
-/// outcome is unknown, in which case the library retries. Any other Tenure status is passed to the
-/// node's caller. An exception, or a return value that is not a Tenure status, counts as
-/// #TENURE_ERR_SERVICE_FAILED. A callback may describe a failure in `err->message`, which is
+/// Each callback returns #TENURE_OK or a status listed in its description below. If the outcome is
+/// unknown, it returns #TENURE_ERR_UNAVAILABLE, and the library retries. Any other Tenure status is
+/// passed to the node's caller. An exception, or a return value that is not a Tenure status, counts
+/// as #TENURE_ERR_SERVICE_FAILED. A callback may describe a failure in `err->message`, which is
 /// initially empty; the other fields are ignored.
 #[repr(C)]
 #[derive(Clone, Copy)]

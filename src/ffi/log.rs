@@ -1,9 +1,9 @@
 //! Delivers the library's log to the host. Lines pass through a bounded queue to one thread, so a
 //! slow callback delays no other thread.
 //!
-//! Lines are `tracing` events. The subscriber is installed only by `tenure_log_set`, and only in
-//! the copy of `tracing` that this library links, so a Rust program that uses the crate keeps its
-//! own. Nothing is written to a file descriptor.
+//! Lines are `tracing` events. Only `tenure_log_set` installs the subscriber, and only in the copy
+//! of `tracing` that this library links. A Rust program that uses the crate therefore keeps its own
+//! subscriber. Nothing is written to a file descriptor.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -26,7 +26,7 @@ use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
 use crate::node;
 
-/// Queue capacity. Further lines are dropped and counted.
+/// Queue capacity, in lines. Further lines are dropped and counted.
 const QUEUE_CAPACITY: usize = 1024;
 
 struct LogLine {
@@ -51,12 +51,13 @@ struct LogQueue {
     started: bool,
 }
 
-/// Per-process log state. A forked child creates a new one, because it may inherit this one locked.
+/// Per-process log state. A forked child creates its own state, because the mutexes that it
+/// inherits may be locked.
 struct ProcessLog {
     generation: u64,
     queue: Mutex<LogQueue>,
     filled: Condvar,
-    /// Held while the callback runs, so that `tenure_log_set` can wait for it.
+    /// Held while the callback runs, so that `tenure_log_set` can wait for the callback to return.
     running: Mutex<()>,
 }
 
@@ -99,8 +100,8 @@ pub type tenure_log_fn = Option<
     ),
 >;
 
-/// Sets the process-wide log callback. Nothing is logged without one, and a forked child must set
-/// its own.
+/// Sets the process-wide log callback. Nothing is logged until a callback is set. A forked child
+/// must set its own callback.
 ///
 /// @param level The most verbose #tenure_log_level to deliver.
 /// @param on_line The callback, or NULL to disable logging.
@@ -108,8 +109,9 @@ pub type tenure_log_fn = Option<
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_IO if the log thread cannot be started. Otherwise #TENURE_OK or a common
 ///   error.
-/// @note Thread-safe. May be called from a callback. Waits for the previous callback if another
-///   thread is running it, and never calls it afterwards.
+/// @note Thread-safe. May be called from a callback. If another thread is running the previous
+///   callback, this call waits for that callback to return. The previous callback is never called
+///   again.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_log_set(
     level: i32,
@@ -181,8 +183,8 @@ fn log() -> &'static ProcessLog {
     }
 }
 
-/// Redirects panic messages from descriptor 2, which may be any of the host's files, to the log.
-/// Affects only this library's copy of std.
+/// Sends panic messages to the log instead of descriptor 2, which the host may have reused for one
+/// of its files. Affects only this library's copy of std.
 pub(super) fn install_panic_hook() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -226,8 +228,8 @@ fn run(log: &'static ProcessLog) {
             queue = log.filled.wait(queue).unwrap_or_else(PoisonError::into_inner);
         }
         drop(queue);
-        // Lock `running` before reading the callback, so that `tenure_log_set` waits for the old
-        // one.
+        // Lock `running` before reading the callback, so that `tenure_log_set` waits until the
+        // callback that it replaces has returned.
         let _running = lock(&log.running);
         let mut queue = lock(&log.queue);
         let (line, dropped, callback) =

@@ -170,7 +170,8 @@ pub unsafe extern "C" fn tenure_node_open_abi(
 }
 
 /// Opens a client of a cluster. A client supports all node calls, is not a member, and stores
-/// nothing on disk. This call does not wait for a connection; the first call that needs one does.
+/// nothing on disk. This call does not wait for a connection. The first call that needs the cluster
+/// waits instead.
 ///
 /// Call it through the macro tenure_connect(), which supplies the first argument.
 ///
@@ -217,8 +218,8 @@ pub unsafe extern "C" fn tenure_connect_abi(
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_TIMEOUT; #TENURE_ERR_FORBIDDEN for a client without permissions;
-///   #TENURE_ERR_LIMIT if its session quota is exhausted; #TENURE_ERR_POISONED if the cluster
-///   rejected the node. Otherwise #TENURE_OK or a common error.
+///   #TENURE_ERR_LIMIT if the client's session quota is exhausted; #TENURE_ERR_POISONED if the
+///   cluster rejected the node. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_wait_ready(
@@ -233,9 +234,10 @@ pub unsafe extern "C" fn tenure_node_wait_ready(
 
 /// Closes a node. Idempotent, and allowed on a poisoned node.
 ///
-/// Orchestrators close first, within half of `timeout_ms` and at most 30 s. Then the gates close,
-/// the sessions close and release their locks, the threads exit, and pending callbacks run. No
-/// callback runs after this call returns. With `delivery = fd`, callbacks run inside this call.
+/// Orchestrators close first, within half of `timeout_ms` or 30 s, whichever is shorter. Then the
+/// gates close, the sessions close and release their locks, the threads exit, and pending callbacks
+/// run. No callback runs after this call returns. With `delivery = fd`, callbacks run inside this
+/// call.
 ///
 /// @param node Node handle.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
@@ -274,7 +276,7 @@ pub extern "C" fn tenure_node_free(node: tenure_node) {
         table::remove::<NodeObject>(node.id);
         table::remove::<SessionObject>(object.shared.session);
         if !object.shared.closed.load(SeqCst) {
-            // If no worker is available, the node is dropped here, which blocks.
+            // If no worker thread is available, the node is dropped here, which blocks.
             let workers = object.node.workers();
             let _ = workers.submit(Box::new(move || drop(object)));
         }

@@ -14,7 +14,7 @@ const HEAD_MAX: usize = 1 << 16;
 
 /// Handles a probe or operator request as the `ops_listen` endpoint does, on any node.
 /// docs/operations/probes.md lists the paths. The host is responsible for access control, but a
-/// drain always requires the token in `ops_token_file`.
+/// drain request must always carry the token from the file that the setting `ops_token_file` names.
 ///
 /// @param node Node handle.
 /// @param method `GET`, `HEAD`, `POST` or `DELETE`.

@@ -51,7 +51,8 @@ pub struct tenure_orchestrator {
     pub id: u64,
 }
 
-/// Expected revision that matches any schedule, including a missing one.
+/// Value for an `expected` parameter that skips the revision check, even if the schedule does not
+/// exist.
 pub const TENURE_ANY_REVISION: u64 = u64::MAX;
 
 /// A time that never arrives.
@@ -69,8 +70,8 @@ pub struct tenure_orchestrator_opts {
     pub labels: *const tenure_pair,
     /// Number of labels.
     pub label_count: usize,
-    /// Time after this node becomes the driver during which it limits the start rate; at most one
-    /// day. Default: 30000.
+    /// After this node becomes the driver, it limits the rate at which runs start for this long, in
+    /// ms; at most one day. Default: 30000.
     pub ramp_up_ms: u64,
     /// Unsafe option: offset added to the wall clock to simulate skew; at most one day.
     pub wall_offset_ms: i64,
@@ -91,11 +92,13 @@ pub struct tenure_orchestrator_opts {
 pub struct tenure_run_opts {
     /// Size of this struct in bytes.
     pub struct_size: u32,
-    /// Ignore the schedule's windows. Blackouts, pauses, overlap, budgets and locks still apply.
+    /// Allows the run to start outside the schedule's time windows. Blackout windows, pauses, the
+    /// overlap policy, budgets and locks still apply.
     pub force: bool,
     /// Target of the run; empty for a singleton.
     pub target: tenure_bytes,
-    /// Idempotency key. Requests with the same key share one run while it is in the history.
+    /// Idempotency key. Requests with the same key share one run, as long as that run is in the
+    /// schedule's history.
     pub key: tenure_bytes,
     /// Handler parameters. If `ptr` is NULL, the task's or schedule's parameters apply.
     pub params: tenure_bytes,
@@ -104,7 +107,7 @@ pub struct tenure_run_opts {
 }
 
 /// Opens an orchestrator under the node's name. Orchestrators that share a ledger share its
-/// schedules. Each tick starts once, on an orchestrator that has handlers for it.
+/// schedules. Each tick starts once, on an orchestrator that has handlers for the schedule's tasks.
 ///
 /// @param node Node handle.
 /// @param opts Options, or NULL for the defaults.
@@ -139,8 +142,8 @@ pub unsafe extern "C" fn tenure_orchestrator_open(
 /// @param orchestrator Orchestrator handle.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_TIMEOUT if handlers are still running: the orchestrator is closed, and their
-///   runs are lost when their leases expire. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_TIMEOUT if handlers are still running: the orchestrator is closed, and the
+///   handlers' runs are lost when their leases expire. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. A handler must
 ///   not call it either.
 #[unsafe(no_mangle)]
@@ -285,8 +288,9 @@ pub unsafe extern "C" fn tenure_orchestrator_unpause(
     })
 }
 
-/// Restarts a schedule after a clock that ran ahead was corrected. Without this call, the schedule
-/// is idle until the time that the wrong clock showed. Ticks that started too early run again.
+/// Restarts a schedule. Use it after correcting a wall clock that was ahead. Without this call, the
+/// schedule is idle until the time that the wrong clock showed. Ticks that started too early run
+/// again.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param schedule Schedule ID, or empty for all schedules.
@@ -414,9 +418,10 @@ pub unsafe extern "C" fn tenure_orchestrator_cancel(
     })
 }
 
-/// Sets a lock to acquire around each run on this node, like ThemisDB's setDistributedLock(). A run
-/// that cannot acquire it is skipped, and its history names the holder. Ticks are still claimed in
-/// the ledger unless `lock_only` is set. Runs in progress keep their lock.
+/// Sets a lock to acquire around each run on this node, like setDistributedLock() in the database
+/// ThemisDB. A run that cannot acquire the lock is skipped, and its history record names the lock's
+/// holder. Unless `lock_only` is set, the ledger still ensures that each tick starts only once.
+/// Runs in progress keep their lock.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param service The callbacks, of which `try_acquire`, `release` and `holder` are used; or NULL
@@ -471,7 +476,8 @@ pub unsafe extern "C" fn tenure_orchestrator_next_fires(
     })
 }
 
-/// Runs a core query that yields JSON, and returns the result to the caller.
+/// Runs the orchestrator query named `query`, which yields JSON, and returns the result to the
+/// caller.
 ///
 /// # Safety
 /// `name` must satisfy [`text`], and the out parameters must be writable.

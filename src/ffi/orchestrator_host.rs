@@ -30,8 +30,8 @@ struct TargetCollector {
 /// runs once per cluster.
 ///
 /// The callback runs concurrently on library threads. Throwing or taking more than 5 s postpones
-/// the run. It must not call longjmp, exit its thread or close the orchestrator. Its arguments are
-/// valid until it returns.
+/// the run. The callback must not call longjmp, exit its thread or close the orchestrator. Its
+/// arguments are valid until it returns.
 pub type tenure_precondition_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,
@@ -41,9 +41,9 @@ pub type tenure_precondition_fn = Option<
     ) -> i32,
 >;
 
-/// Adds one target and the names of its nodes (at most 1024) to a topology. Valid until the
-/// topology callback returns. Returns #TENURE_OK, or #TENURE_ERR_INVALID_ARGUMENT, which fails the
-/// whole topology.
+/// Adds one target and the names of its nodes (at most 1024) to a topology. This function may be
+/// called only until the topology callback returns. Returns #TENURE_OK, or
+/// #TENURE_ERR_INVALID_ARGUMENT, which fails the whole topology.
 pub type tenure_target_fn = Option<
     unsafe extern "C" fn(
         targets: *mut c_void,
@@ -54,8 +54,8 @@ pub type tenure_target_fn = Option<
 >;
 
 /// Lists the targets of a schedule. Call `add` once for each target, passing the opaque pointer
-/// `targets` as its first argument. Returns #TENURE_OK, or any other status if they are unknown, in
-/// which case `err->message` may give the reason.
+/// `targets` as its first argument. Returns #TENURE_OK, or any other status if the targets are
+/// unknown, in which case `err->message` may give the reason.
 ///
 /// The callback runs on a library thread, and an exception counts as a failure. It must not call
 /// longjmp, exit its thread or close the orchestrator.
@@ -70,7 +70,7 @@ pub type tenure_topology_fn = Option<
 >;
 
 /// Adds a precondition that is checked before each attempt on this node. A postponed run does not
-/// fail: it reports the reason, and is checked again after 5 s.
+/// fail: it reports the reason, and the precondition is checked again after 5 s.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param precondition The callback.
@@ -109,10 +109,11 @@ pub unsafe extern "C" fn tenure_orchestrator_add_precondition(
     })
 }
 
-/// Sets the callback that lists the targets of schedules that run once per target. The driver,
-/// which is the node that currently dispatches runs, calls it before each tick, so set it on every
-/// node that may become the driver. If it fails or takes more than 5 s, the last known targets are
-/// used, and status and health report the failure.
+/// Sets the callback that lists the targets of schedules that run once per target. The driver is
+/// the node that currently assigns runs to nodes. The driver calls the callback before each tick,
+/// so set the callback on every node that may become the driver. If the callback fails or takes
+/// more than 5 s, the last known targets are used. The orchestrator's status and health reports
+/// then show the failure.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param topology The callback, or NULL to remove it, in which case `free` is not called.

@@ -1,4 +1,5 @@
-//! Gossip peers and gossip keys.
+//! Gossip peers and gossip keys. Nodes detect each other's failures through a gossip protocol. A
+//! peer is another node in that protocol, and the keys encrypt its datagrams.
 
 use std::ffi::c_void;
 
@@ -60,8 +61,8 @@ pub struct tenure_peer {
     pub breaker_open: bool,
 }
 
-/// Receives peer changes. The rules of #tenure_done_fn apply, except that it runs any number of
-/// times.
+/// Receives peer changes. The rules of #tenure_done_fn apply, except that this callback runs any
+/// number of times.
 pub type tenure_peer_fn =
     Option<unsafe extern "C-unwind" fn(user: *mut c_void, change: *const tenure_peer_change)>;
 
@@ -80,8 +81,8 @@ pub enum tenure_gossip_key {
 
 /// Watches the gossip peers. The callback first runs once for each known peer, with its current
 /// state. After that, it receives the changes of each peer in order. A slow host may miss
-/// intermediate changes, but never the last one. Peer states are hints: a dead peer may still hold
-/// locks.
+/// intermediate changes, but never the last one. Peer states are only advisory: a peer that is
+/// reported dead may still hold locks.
 ///
 /// @param node Node handle.
 /// @param on_change The callback.

@@ -15,9 +15,10 @@ pub enum tenure_reason {
     Superseded = 3,
     /// The gate is draining or drained.
     Draining = 4,
-    /// The clocks disagree, or the deadline was not refreshed within the refresh window.
+    /// The gate's time sources disagree, or the library's background thread did not refresh the
+    /// gate's deadline in time.
     Clock = 5,
-    /// The node is poisoned.
+    /// The node is poisoned: a fatal error has stopped it.
     Poisoned = 6,
     /// This process is a forked child of the one that opened the gate.
     Forked = 7,
@@ -29,14 +30,15 @@ pub enum tenure_reason {
     Restored = 10,
     /// The host missed its watchdog ping.
     WatchdogExpired = 11,
-    /// Routed writes only: another group owns the shard. Redirect the client.
+    /// Only for writes that name a shard: another group owns the shard. Redirect the client.
     Away = 32,
-    /// Routed writes only: the shard is fenced for a cutover. Hold the request until the routing
-    /// version changes.
+    /// Only for writes that name a shard: writes to the shard are paused for a migration's cutover.
+    /// Hold the request until the routing version changes.
     Frozen = 33,
-    /// Routed writes only: the shard does not exist, or the routing table is not loaded yet.
+    /// Only for writes that name a shard: the shard does not exist, or the routing table is not
+    /// loaded yet.
     UnknownShard = 34,
-    /// Writes to all shards of a group only: shards are migrating from or to the group.
+    /// Only for writes that cover all shards of a group: shards are migrating from or to the group.
     Migrating = 35,
 }
 
@@ -54,8 +56,8 @@ pub enum tenure_verdict {
 pub enum tenure_write_class {
     /// A client's write. Requires the lease.
     Client = 0,
-    /// A write that a replica applies from its primary. Admitted unless this node holds the lease,
-    /// in which case it is rejected as superseded.
+    /// A write that a replica applies from its primary. It is admitted while this node holds no
+    /// lease. If this node holds the lease, the write is rejected as superseded.
     Replication = 1,
     /// Data loaded before the node starts serving. Admitted like replication.
     Bootstrap = 2,

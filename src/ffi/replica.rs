@@ -17,7 +17,8 @@
 //!   else report_unknown_outcome(client);
 //! @endcode
 //!
-//! For other commands, such as adding a replica, open tenure/shards.h without a host.
+//! For other commands, such as adding a replica, use the API in tenure/shards.h, and open its
+//! handle without host callbacks.
 //!
 //! @warning Experimental: this API may change in any release.
 
@@ -87,14 +88,16 @@ pub struct tenure_replica_opts {
     /// TTL of a primary's lease, at most `session_ttl_ms`. Default: 2000.
     pub lease_ttl_ms: u64,
     /// The lag limit: how far a replica may lag before it is removed from the in-sync set. 0
-    /// selects 1000 in `sync` mode, where writes wait this long, and 5000 in `async` mode.
+    /// selects 1000 in `sync` mode and 5000 in `async` mode. In `sync` mode, a lagging replica can
+    /// delay writes for this long.
     pub lag_ms: u64,
     /// Deadline of a callback, including its repetitions after #TENURE_ERR_AGAIN. Default: 10000.
     pub callback_timeout_ms: u64,
     /// A switchover is cancelled if the successor has not caught up within this time. Default:
     /// 5000.
     pub switchover_timeout_ms: u64,
-    /// Adding a replica is aborted after it has been unreachable for this long. Default: 30000.
+    /// The addition of a replica is aborted if the new replica has been unreachable for this long.
+    /// Default: 30000.
     pub unreachable_ms: u64,
     /// A replica is replaced once its node has been without a session for this long.
     /// Default: 300000.
@@ -134,16 +137,17 @@ pub struct tenure_group_opts {
     pub replicas: *const tenure_bytes,
     /// Number of replicas.
     pub replica_count: usize,
-    /// The replica that has the existing data. The others replace their data with its data. If
-    /// empty, the group starts only once all replicas have reported that they have no data.
+    /// The replica that has the existing data. The other replicas replace their data with a copy of
+    /// this replica's data. If this field is empty, the group starts only once all replicas have
+    /// reported that they have no data.
     pub first_primary: tenure_bytes,
     /// Target number of replicas; 0 for `replica_count`.
     pub size: u32,
     /// Minimum number of in-sync replicas for writes in `sync` mode; 0 for half of `size`, rounded
     /// up.
     pub min_in_sync: u32,
-    /// A #tenure_toggle: whether replicas confirm and report only what they have persisted. By
-    /// default they do in `sync` mode, and do not in `async` mode.
+    /// A #tenure_toggle: whether replicas confirm and report only what they have persisted. The
+    /// default is on in `sync` mode and off in `async` mode.
     pub durable: i32,
     /// Must be 0.
     pub reserved: u32,
@@ -172,8 +176,8 @@ pub struct tenure_location {
 /// @param out_replica Receives the handle. Call tenure_replica_close() and then
 ///   tenure_replica_free() on it.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_MISUSE on a lock service, or if the node already has a host. Otherwise
-///   #TENURE_OK or a common error.
+/// @return #TENURE_ERR_MISUSE on a lock service, or if the node already has a replica host or a
+///   shard host. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_replica_open(
@@ -194,7 +198,8 @@ pub unsafe extern "C" fn tenure_replica_open(
         let host = host.ok_or_else(|| Error::invalid("host", "is NULL"))?;
         HostCallbacks::register(host.into(), |callbacks| {
             let replica = n.node.replica(group, callbacks.clone(), &options)?;
-            // Keep a clone, so that a failed insertion does not close it with the table locked.
+            // Keep a clone. Otherwise a failed insertion would drop the last reference, and close
+            // the replica while the handle table is locked.
             let object = ReplicaObject { replica, callbacks };
             let id = table::insert(object.clone())?;
             // SAFETY: guaranteed by the caller.
@@ -218,7 +223,7 @@ pub unsafe extern "C" fn tenure_replica_start(
     guard_on(replica.id, err, |r: &ReplicaObject| r.replica.start())
 }
 
-/// Creates the replica's group. This needs the `admin` permission. Repeating it with the same
+/// Creates the replica's group. This needs the `admin` permission. Repeating the call with the same
 /// options succeeds, unless the group's replicas or settings have changed since.
 ///
 /// @param replica Replica handle.
@@ -240,7 +245,8 @@ pub unsafe extern "C" fn tenure_replica_create_group(
     })
 }
 
-/// Returns the cell of the group's gate, which admits writes only while this node is the primary.
+/// Returns the cell of the group's gate: the block of memory that the inline functions of
+/// tenure/permit.h use. The gate admits writes only while this node is the primary.
 ///
 /// Call it through the macro tenure_replica_gate(), which supplies the first argument.
 ///
@@ -266,8 +272,8 @@ pub unsafe extern "C" fn tenure_replica_gate_abi(
     })
 }
 
-/// Returns the group's primary, which may be this node. It comes from a local copy that may be
-/// stale, so use it only to redirect clients.
+/// Returns the group's primary, which may be this node. The result comes from a local copy of the
+/// group's state that may be stale, so use the result only to redirect clients.
 ///
 /// @param replica Replica handle.
 /// @param out_primary Receives the primary, or NULL if none is known. Free it with tenure_free().
@@ -320,8 +326,9 @@ pub unsafe extern "C" fn tenure_replica_status(
 /// @param out_len Receives its length in bytes, without the NUL. May be NULL.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_NOT_HOLDER if this node is not the primary; #TENURE_ERR_UNSAFE if the
-///   successor is not in sync; #TENURE_ERR_CANCELLED if it did not catch up, so that this node
-///   remains the primary; #TENURE_ERR_TIMEOUT. Otherwise #TENURE_OK or a common error.
+///   successor is not in sync; #TENURE_ERR_CANCELLED if the successor did not catch up, in which
+///   case this node remains the primary; #TENURE_ERR_TIMEOUT. Otherwise #TENURE_OK or a common
+///   error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_replica_resign(
@@ -339,11 +346,12 @@ pub unsafe extern "C" fn tenure_replica_resign(
     })
 }
 
-/// Leaves the group gracefully. Idempotent.
+/// Closes the replica gracefully. Idempotent.
 ///
-/// A primary switches over to a replica that has caught up. If there is none, it records its final
-/// position, so that no replica is elected without its last writes. Keep serving replicas until
-/// this returns. No callback starts afterwards.
+/// A primary switches over to a replica that has caught up. If no replica has caught up, the
+/// primary records its final position in the ledger. A replica that lacks the primary's last writes
+/// then cannot be elected. Keep sending the log to replicas until this call returns. No callback
+/// starts afterwards.
 ///
 /// @param replica Replica handle.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
@@ -365,9 +373,10 @@ pub unsafe extern "C" fn tenure_replica_close(
 /// Frees the handle. If the replica is still open, it is closed without a switchover, which the
 /// group treats like a crash. Writes that are waiting for replicas become uncertain.
 ///
-/// Waits without a timeout for running callbacks, and then calls the host's `free`. No callback
-/// runs after it returns, so do not hold a lock that a callback needs. Inside a host callback or a
-/// #tenure_write_fn it does not wait, and `free` is called when the last callback has returned.
+/// Waits without a timeout for running callbacks, and then calls the host's `free`. Because of this
+/// wait, do not hold a lock that a callback needs. No callback runs after this function returns.
+/// Inside a host callback or a #tenure_write_fn, this function does not wait, and `free` is called
+/// when the last callback has returned.
 ///
 /// @param replica Handle to free. May be zero or already freed.
 /// @note Thread-safe, even during other calls on the handle. May be called from a callback. Does

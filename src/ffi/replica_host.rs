@@ -13,8 +13,8 @@ use crate::node::shards::{LogPosition, ReplicaHost, ReplicaPosition, Upstream};
 
 pub(super) const REPLICA_HOST_MIN_SIZE: usize = size_of::<tenure_replica_host>();
 
-/// Adapts the C callbacks to [`ReplicaHost`] and to `ShardHost`. A host without shards is a shard
-/// host whose other callbacks are NULL.
+/// Adapts the C callbacks to [`ReplicaHost`] and to `ShardHost`. A host without shards is stored as
+/// a `tenure_shard_host` whose shard callbacks are NULL.
 pub(super) struct HostCallbacks {
     pub(super) host: Arc<HostSlot<tenure_shard_host>>,
 }
@@ -80,8 +80,8 @@ pub struct tenure_upstream {
     pub node: tenure_bytes,
     /// The primary's address.
     pub address: tenure_bytes,
-    /// Identifies this replica's process. In `sync` mode, the replica sends it to the primary,
-    /// which passes it to tenure_replica_confirmed().
+    /// Identifies this replica's process. In `sync` mode, the replica sends this ID to the primary,
+    /// and the primary passes the ID to tenure_replica_confirmed().
     pub replica_id: u64,
 }
 
@@ -89,9 +89,10 @@ pub struct tenure_upstream {
 /// between replicas. Store the epoch where clients cannot delete it, and replicate it with the log.
 ///
 /// The position must cover every write that has been acknowledged or confirmed here. In a durable
-/// group, it must cover only what has been persisted. It is read four times a second by default,
-/// and much more often during a switchover. Fail if the storage cannot serve: a primary steps down
-/// after failing for one lease TTL.
+/// group, the position must cover only what has been persisted. The callback runs four times a
+/// second by default, and much more often during a switchover. Return an error if the storage
+/// cannot serve requests. A primary steps down once this callback has kept failing for one lease
+/// TTL.
 pub type tenure_position_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,
@@ -101,11 +102,11 @@ pub type tenure_position_fn = Option<
     ) -> i32,
 >;
 
-/// Starts replicating from `primary`, whose epoch is `epoch`, and discards the records that it does
-/// not have. Need not wait for the connection.
+/// Starts replicating from `primary`, whose epoch is `epoch`, and discards the local records that
+/// the primary does not have. The callback need not wait for the connection.
 ///
-/// If `primary` is NULL, detaches: stops accepting records and stops serving them. Once that has
-/// succeeded, the position must not change, and the host must not confirm any record.
+/// If `primary` is NULL, detaches: stops accepting records and stops serving them. Once the detach
+/// has succeeded, the position must not change, and the host must not confirm any record.
 pub type tenure_follow_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,
@@ -116,10 +117,11 @@ pub type tenure_follow_fn = Option<
     ) -> i32,
 >;
 
-/// Becomes the primary: stops following, applies everything received, writes a record in `epoch`
-/// and starts serving replicas. That write bypasses the gate, which opens afterwards. From then on,
-/// the position must have this epoch. Do not wait for replicas: they follow only after this has
-/// succeeded. After a failure, this node steps down.
+/// Makes this replica the primary. The host stops following, applies all received records, writes
+/// one log record with `epoch`, and starts serving replicas. The host writes that record without a
+/// permit, because the gate opens only afterwards. From then on, the position must have this epoch.
+/// Do not wait for replicas: they follow only after this callback has succeeded. After a failure,
+/// this node steps down.
 pub type tenure_promote_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,
@@ -139,8 +141,8 @@ pub type tenure_promote_fn = Option<
 ///
 /// A callback returns #TENURE_OK, or #TENURE_ERR_AGAIN to be called again within milliseconds. Any
 /// other status is a failure, which is logged and shown in the group's status with `err->message`.
-/// So is an exception, and a callback that has not succeeded within `callback_timeout_ms`.
-/// Callbacks must be idempotent, because they are retried.
+/// A callback also fails if it throws an exception, or has not succeeded within
+/// `callback_timeout_ms`. Callbacks must be idempotent, because they are retried.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_replica_host {

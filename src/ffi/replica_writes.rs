@@ -15,14 +15,16 @@ use crate::base::{Error, Result, Status};
 use crate::gate::{Permit, RawPermit, Verdict};
 use crate::node::shards::WriteCallback;
 
-/// Receives the #tenure_verdict of a write, exactly once and with no library lock held. It runs
-/// inside the call that finishes the write, inside the call that confirms it, or on a library
-/// thread. It should not block, and must not call longjmp or exit its thread.
+/// Receives the #tenure_verdict of a write, exactly once and with no library lock held. The
+/// callback runs inside the call that finishes the write, inside the call that records a replica's
+/// confirmation, or on a library thread. It should not block, and must not call longjmp or exit its
+/// thread.
 pub type tenure_write_fn = Option<unsafe extern "C-unwind" fn(user: *mut c_void, verdict: i32)>;
 
 /// Records, on the primary of a `sync` group, that a replica holds the log up to a position. Call
-/// it for every acknowledgement from a replica, and once when a replica connects and its log has
-/// been verified as a prefix of this one. It runs the callbacks of the writes that it completes.
+/// it for every confirmation from a replica. Also call it once when a replica connects, after
+/// verifying that the replica's log is a prefix of the primary's log. If the confirmation completes
+/// any writes, their callbacks run inside this call.
 ///
 /// @param replica Replica handle.
 /// @param replica_id The ID that the other replica received in #tenure_upstream.
@@ -100,8 +102,8 @@ pub unsafe extern "C" fn tenure_replica_finish_at_async(
     })
 }
 
-/// Moves a permit out of the caller's memory, and leaves a released one. Call it before anything
-/// that can fail, so that a failed call releases the permit too.
+/// Moves a permit out of the caller's memory, and leaves an already released permit in its place.
+/// Call this function before anything that can fail, so that a failed call releases the permit too.
 ///
 /// # Safety
 /// `permit` must be NULL, or point to a permit that no other thread uses.

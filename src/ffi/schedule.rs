@@ -31,7 +31,8 @@ pub enum tenure_run_scope {
 /// Handling of a tick whose local time does not exist because of daylight saving.
 #[repr(i32)]
 pub enum tenure_gap_policy {
-    /// As in cron: skip if the hour field starts with `*`, otherwise shift.
+    /// As in cron: skip the tick if the hour field starts with `*`, otherwise run it at the first
+    /// instant after the gap.
     Auto = 0,
     /// Run at the first instant after the gap.
     Shift = 1,
@@ -42,7 +43,8 @@ pub enum tenure_gap_policy {
 /// Handling of a tick whose local time occurs twice because of daylight saving.
 #[repr(i32)]
 pub enum tenure_fold_policy {
-    /// As in cron: both if the hour field starts with `*`, otherwise the first.
+    /// As in cron: run at both occurrences if the hour field starts with `*`, otherwise only at the
+    /// first.
     Auto = 0,
     /// Run at the first occurrence.
     First = 1,
@@ -115,7 +117,8 @@ pub struct tenure_time_window {
 pub struct tenure_throttle_window {
     /// When the throttle applies.
     pub window: tenure_time_window,
-    /// Duty cycle per mille, 1 to 1000.
+    /// Share of the time that a run may spend working instead of sleeping, in thousandths: 1 to
+    /// 1000.
     pub intensity: u32,
     /// Maximum byte rate; 0 for no limit.
     pub bytes_per_s: u64,
@@ -159,11 +162,12 @@ pub struct tenure_task_spec {
     pub after: *const tenure_task_dependency,
     /// Number of dependencies.
     pub after_count: usize,
-    /// Retry only failures whose message has one of these prefixes; none to retry all.
+    /// Only failures whose message starts with one of these prefixes are retried. If the list is
+    /// empty, all failures are retried.
     pub retry_on: *const tenure_bytes,
     /// Number of prefixes.
     pub retry_on_count: usize,
-    /// Time limit per try; 0 for no limit.
+    /// Time limit in ms for each execution of the task; 0 for no limit.
     pub max_runtime_ms: u64,
     /// Maximum number of retries within an attempt.
     pub retry_max: u32,
@@ -201,7 +205,7 @@ pub struct tenure_schedule {
     pub zone: tenure_bytes,
     /// Handler parameters, at most 16 KiB.
     pub params: tenure_bytes,
-    /// Windows in which runs may start; none for any time.
+    /// Windows in which runs may start. If the list is empty, runs may start at any time.
     pub windows: *const tenure_time_window,
     /// Number of windows, at most 64.
     pub window_count: usize,
@@ -227,8 +231,8 @@ pub struct tenure_schedule {
     pub throttle_window_count: usize,
     /// Maximum byte rate of a run; 0 for no limit.
     pub bytes_per_s: u64,
-    /// Delay after which a tick that has not started counts as missed. 0 means no deadline, except
-    /// that it means 60 s if the misfire policy skips missed ticks.
+    /// Delay after which a tick that has not started counts as missed. 0 means 60 s if the misfire
+    /// policy skips missed ticks, and otherwise no deadline.
     pub start_deadline_ms: u64,
     /// Maximum start jitter.
     pub jitter_ms: u64,
@@ -263,7 +267,7 @@ pub struct tenure_schedule {
     pub overlap: i32,
     /// 1 to 100 if the overlap policy uses it, otherwise 0.
     pub overlap_limit: u32,
-    /// Run lease TTL, 100 to 3600000. Default: 15000.
+    /// TTL of a run's lease in ms, 100 to 3600000. Default: 15000.
     pub lease_ms: u32,
     /// Time for a cancelled handler to stop before its run is marked stuck. Default: 30000.
     pub grace_ms: u32,
@@ -282,7 +286,7 @@ pub struct tenure_schedule {
     pub reserved: [u8; 1],
 }
 
-/// Longest string that is read, in bytes. The core enforces tighter limits.
+/// Longest string that is read, in bytes. The Rust API enforces tighter limits.
 const STRING_MAX: usize = 1 << 20;
 
 /// # Safety
@@ -393,7 +397,8 @@ pub(super) fn reject_unused(context: &str, fields: &[(&str, bool)]) -> Result<()
 /// # Safety
 /// Everything that `t` points to must be readable.
 unsafe fn task_from_c(t: &tenure_task_spec) -> Result<Task> {
-    // The size is also the array's stride, so no other version can be read.
+    // The tasks form an array that is indexed by this library's struct size. With any other size,
+    // the elements after the first would be read at the wrong offsets.
     if t.struct_size as usize != size_of::<tenure_task_spec>() {
         return Err(Error::invalid("tasks", "wrong struct_size; use TENURE_TASK_SPEC_INIT"));
     }

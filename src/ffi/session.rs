@@ -146,8 +146,8 @@ pub extern "C" fn tenure_session_free(session: tenure_session) {
 }
 
 /// Returns the session secret: a value that proves ownership of the session, and with which a later
-/// process can call tenure_node_take_over(). Store it where only that process can read it. It
-/// changes when the session reopens after a loss.
+/// process can call tenure_node_take_over(). Store the secret where only that process can read it.
+/// The secret changes if the session is lost and then reopened.
 ///
 /// @param session Session handle.
 /// @param out_secret Receives TENURE_SECRET_SIZE bytes.
@@ -179,11 +179,12 @@ pub unsafe extern "C" fn tenure_session_secret(
 /// @param ttl_ms TTL in ms, 100 to 86400000.
 /// @param secret The old session's secret.
 /// @param keep If true, the new session inherits the locks, each under a higher fencing token; see
-///   tenure_session_inherited(). Otherwise they are lost, and become free after their lock delays.
+///   tenure_session_inherited(). Otherwise the locks are lost, and become free after their lock
+///   delays.
 /// @param out_session Receives the handle. Free it with tenure_session_free().
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_EXPIRED if the old session no longer exists; #TENURE_ERR_LIMIT if it holds
-///   more than 4096 locks. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_EXPIRED if the old session no longer exists; #TENURE_ERR_LIMIT if the old
+///   session holds more than 4096 locks. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_take_over(
@@ -248,8 +249,8 @@ pub unsafe extern "C" fn tenure_session_inherited(
     })
 }
 
-/// Borrows a lock key. An oversized key is rejected before it is read, and the core rejects an
-/// empty one.
+/// Borrows a lock key. An oversized key is rejected before it is read, and the Rust API rejects an
+/// empty key.
 ///
 /// # Safety
 /// As [`bytes`].

@@ -20,7 +20,7 @@ const SHARD_COMMAND_MIN_SIZE: usize = 152;
 /// fields must keep their defaults.
 #[repr(i32)]
 pub enum tenure_shard_action {
-    /// Sets the number of shards, once: count.
+    /// Sets the number of shards: count. The number can be set only once.
     Define = 1,
     /// Creates a group: group, nodes (its replicas), count (its size), min_in_sync, mode, durable,
     /// first_primary, shards. See #tenure_group_opts.
@@ -37,7 +37,7 @@ pub enum tenure_shard_action {
     Evacuate = 7,
     /// Undoes an evacuation: node.
     Restore = 8,
-    /// Moves all replicas off nodes and removes them: nodes.
+    /// Moves all replicas off the given nodes, and then removes those nodes: nodes.
     Decommission = 9,
     /// Aborts a migration: migration.
     Abort = 10,
@@ -47,7 +47,7 @@ pub enum tenure_shard_action {
     BalanceOn = 12,
     /// Disables the rebalancer.
     BalanceOff = 13,
-    /// Runs one rebalancing round. Takes no revision.
+    /// Runs one rebalancing round. `revision` must keep its default.
     BalanceNow = 14,
     /// Corrects the routing table after cluster recovery: shards, group.
     Assign = 15,
@@ -100,7 +100,8 @@ pub struct tenure_shard_command {
     /// furthest replica anyway.
     pub unclean_election: i32,
     /// A #tenure_toggle. Unsafe option for durable groups: if no safe election is possible for 10
-    /// s, count restarted replicas as proven. A short rollback of a disk then goes undetected.
+    /// s, count restarted replicas as proven, which assumes that their disks are current. A disk
+    /// that has lost its latest writes can then go undetected.
     pub trust_restarted_disks: i32,
     /// Must be 0.
     pub reserved: u32,
@@ -114,8 +115,8 @@ pub struct tenure_shard_command {
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_UNSAFE if data or availability would be lost; #TENURE_ERR_BUSY if a
 ///   migration in progress conflicts, with its ID in `err->token`; #TENURE_ERR_CONFLICT if an
-///   affected row changed after
-///   `revision`; #TENURE_ERR_MISUSE; #TENURE_ERR_REFUSED. Otherwise #TENURE_OK or a common error.
+///   affected row of the routing table changed after `revision`; #TENURE_ERR_MISUSE;
+///   #TENURE_ERR_REFUSED. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_shards_execute(
@@ -145,8 +146,8 @@ pub unsafe extern "C" fn tenure_shards_execute(
 /// @param out_len Receives its length in bytes, without the NUL. May be NULL.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_UNSAFE if the group has no primary or the successor is not in sync;
-///   #TENURE_ERR_CANCELLED if the successor did not catch up, so that the primary keeps its lease;
-///   #TENURE_ERR_TIMEOUT. Otherwise #TENURE_OK or a common error.
+///   #TENURE_ERR_CANCELLED if the successor did not catch up, in which case the primary keeps its
+///   lease; #TENURE_ERR_TIMEOUT. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_shards_switchover(
@@ -168,8 +169,8 @@ pub unsafe extern "C" fn tenure_shards_switchover(
     })
 }
 
-/// Like tenure_shards_switchover(), but called on the primary, so that it needs no `admin`
-/// permission.
+/// Like tenure_shards_switchover(), but must be called on the primary. The primary only gives up
+/// its own lease, so the call needs no `admin` permission.
 ///
 /// @param shards Shards handle.
 /// @param group Group name.

@@ -1,4 +1,5 @@
-//! The callbacks of a host that stores shards.
+//! The callbacks of a host that stores shards. In a migration, the primary of the source group
+//! copies shards to the target, which is the primary of the destination group.
 
 use std::ffi::c_void;
 
@@ -84,8 +85,8 @@ pub struct tenure_copy_progress {
     /// Estimated total amount of existing data, in the same unit.
     pub total: u64,
     /// The offset in the source's log up to which the target has confirmed all writes to the
-    /// shards; TENURE_UNKNOWN until it has the existing data. It must also advance over records of
-    /// other shards.
+    /// shards; TENURE_UNKNOWN until it has the existing data. The offset must also advance past log
+    /// records that belong to other shards.
     pub offset: u64,
 }
 
@@ -111,7 +112,7 @@ pub struct tenure_node_load {
     pub struct_size: u32,
     /// Must be 0.
     pub reserved0: u32,
-    /// CPU utilization per mille.
+    /// CPU utilization, in thousandths.
     pub cpu: u64,
     /// 95th percentile of request latency, in microseconds.
     pub p95_us: u64,
@@ -119,8 +120,9 @@ pub struct tenure_node_load {
     pub bytes: u64,
 }
 
-/// Reports one shard's size in bytes and its requests per second. Valid until the `load` callback
-/// returns. Returns #TENURE_OK, or #TENURE_ERR_LIMIT after 1048576 shards.
+/// Reports one shard's size in bytes and its requests per second. This function may be called only
+/// until the `load` callback returns. Returns #TENURE_OK, or #TENURE_ERR_LIMIT after 1048576
+/// shards.
 pub type tenure_shard_load_fn =
     Option<unsafe extern "C" fn(loads: *mut c_void, shard: u32, bytes: u64, requests: u64) -> i32>;
 
@@ -128,8 +130,8 @@ pub type tenure_shard_load_fn =
 /// callbacks except `load` and `free` are required.
 ///
 /// The rules of #tenure_replica_host apply. The calls for one migration never overlap, but they may
-/// run concurrently with any others. Repeated failures of `copy_begin` or `copy_poll` abort the
-/// migration.
+/// run concurrently with any other callback. Repeated failures of `copy_begin` or `copy_poll` abort
+/// the migration.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_shard_host {
@@ -139,8 +141,8 @@ pub struct tenure_shard_host {
     pub reserved0: u32,
     /// Passed to every callback.
     pub user: *mut c_void,
-    /// While the node belongs to no group, `group` is empty. Then return
-    /// #TENURE_POSITION_KIND_EMPTY only if a group may replace the node's data.
+    /// See #tenure_position_fn. While the node belongs to no group, `group` is empty. In that case,
+    /// report #TENURE_POSITION_KIND_EMPTY only if a group may replace the node's data.
     pub position: tenure_position_fn,
     /// See #tenure_follow_fn.
     pub follow: tenure_follow_fn,
@@ -165,8 +167,8 @@ pub struct tenure_shard_host {
         ) -> i32,
     >,
     /// Returns #TENURE_OK once the target has confirmed all writes to the shards up to `offset`,
-    /// and #TENURE_ERR_AGAIN until then. The shards are fenced meanwhile, so send any remaining
-    /// writes at once. A failure abandons this cutover attempt.
+    /// and #TENURE_ERR_AGAIN until then. Client writes to the shards are paused meanwhile, so send
+    /// any remaining writes to the target at once. A failure abandons this cutover attempt.
     pub copy_finish: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -176,8 +178,8 @@ pub struct tenure_shard_host {
         ) -> i32,
     >,
     /// Stops sending, and releases the source's resources for a copy. `outcome` is a
-    /// #tenure_copy_outcome. Whatever it is, the library takes care of deleting data on either
-    /// side.
+    /// #tenure_copy_outcome. Do not delete shard data here, whatever the outcome: the library
+    /// arranges the deletion on the source or the target.
     pub copy_end: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -197,7 +199,8 @@ pub struct tenure_shard_host {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Deletes all data of a group that no longer has a replica on this node. The host is detached.
+    /// Deletes all data of a group that no longer has a replica on this node. The host is already
+    /// detached when this callback runs.
     pub drop_group: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -205,9 +208,10 @@ pub struct tenure_shard_host {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Reports this node's load for the rebalancer, and calls `add` with `loads` for each shard, or
-    /// at least the hottest ones. Called every `balance_ms`, concurrently with other callbacks.
-    /// NULL or #TENURE_ERR_UNSUPPORTED means that the load is unknown.
+    /// Reports this node's load for the rebalancer, and calls `add` for each shard, or at least for
+    /// the busiest shards. Pass the opaque pointer `loads` as the first argument of `add`. Called
+    /// every `balance_ms`, concurrently with other callbacks. NULL or #TENURE_ERR_UNSUPPORTED means
+    /// that the load is unknown.
     pub load: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,

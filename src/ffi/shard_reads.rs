@@ -1,8 +1,8 @@
 //! Reads from replicas, using the read-index protocol.
 //!
 //! A replica asks the primary for its current log position, the read index. Once the replica has
-//! applied the log up to that position, it has every write that was acknowledged before it asked.
-//! The host carries these requests and responses over its own connections.
+//! applied the log up to that position, it has every write that was acknowledged before it sent the
+//! request. The host carries these requests and responses over its own connections.
 
 use std::ffi::c_char;
 use std::time::Duration;
@@ -75,8 +75,8 @@ pub unsafe extern "C" fn tenure_shards_begin_read(
 /// Decides whether this replica may serve a read. A replica that is not in sync forwards every
 /// read.
 ///
-/// Take the read's snapshot before this call, or call it again after the read. Otherwise the shard
-/// could migrate away and be deleted in between.
+/// Take the read's snapshot before this call, or repeat this call after the read. Otherwise the
+/// shard could migrate away and be deleted between this call and the read.
 ///
 /// @param shards Shards handle.
 /// @param read The read.
@@ -117,9 +117,9 @@ pub unsafe extern "C" fn tenure_shards_may_read(
     })
 }
 
-/// Builds a read-index request for the groups that this node replicates from a primary. Send one
-/// over the replication link every 200 ms, and whenever a read needs one. The result is empty if
-/// there are no such groups.
+/// Builds a read-index request for the groups that this node replicates from a primary. Send a
+/// request over the replication link every 200 ms, and whenever tenure_shards_may_read() calls for
+/// a new request. The result is empty if there are no such groups.
 ///
 /// @param shards Shards handle.
 /// @param peer Node ID of the primary.
@@ -154,8 +154,8 @@ pub unsafe extern "C" fn tenure_shards_read_index_request(
 /// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
 /// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_MISUSE without a host; errors of the host. Otherwise #TENURE_OK or a common
-///   error.
+/// @return #TENURE_ERR_MISUSE if the handle was opened without host callbacks; any error from the
+///   host's `position` callback. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_shards_read_index_respond(
@@ -195,8 +195,8 @@ pub unsafe extern "C" fn tenure_shards_read_index_receive(
     })
 }
 
-/// Returns a group's closed timestamp, up to which no write is in flight, for hosts with versioned
-/// data.
+/// Returns a group's closed timestamp: all writes that started before this time have finished. It
+/// is for hosts with multi-version storage.
 ///
 /// @param shards Shards handle.
 /// @param group Group name.

@@ -16,11 +16,12 @@ use crate::node::shards::{Redirect, RouteGroup, RouteRange, RouteReplica, Routin
 pub struct tenure_route_replica {
     /// Node ID.
     pub node: tenure_bytes,
-    /// Address at which clients reach it.
+    /// Address at which clients reach the replica.
     pub address: tenure_bytes,
-    /// Whether it is in sync and has not restarted since, so that it may serve reads.
+    /// Whether the replica is in the in-sync set and has not restarted since it caught up. Such a
+    /// replica may serve reads.
     pub in_sync: bool,
-    /// Whether it has a session and gossip does not report it as unreachable.
+    /// Whether the replica's node has a session and gossip does not report the node as unreachable.
     pub is_reachable: bool,
 }
 
@@ -68,8 +69,9 @@ pub struct tenure_routing {
     pub group_count: usize,
 }
 
-/// Returns the primary that serves a shard. It may be this node, even while its gate is closed, so
-/// a server that has rejected a request uses tenure_shards_redirect() instead.
+/// Returns the primary that serves a shard. The result may be this node, even while this node's
+/// gate is closed. A server that has rejected a request would then redirect the client to itself,
+/// so it must use tenure_shards_redirect() instead.
 ///
 /// @param shards Shards handle.
 /// @param shard Shard number.
@@ -93,12 +95,13 @@ pub unsafe extern "C" fn tenure_shards_locate(
     })
 }
 
-/// Decides what to do with a request that this node has rejected. It never sends a client back and
-/// forth between two nodes.
+/// Decides what to do with a request that this node has rejected. The result never sends a client
+/// back and forth between two nodes.
 ///
-/// Without a location, a cutover, an election or a switchover is in progress: hold the request, and
-/// retry it when the routing version changes. To miss no change, read the version before the
-/// attempt that was rejected, and hold the request only if the version is still the same.
+/// If the call returns no location, then a cutover, an election or a switchover is in progress.
+/// Hold the request, and retry it when the routing version changes. To avoid missing a change, read
+/// the version before each attempt. After a rejection, hold the request only if the version is
+/// still the same.
 ///
 /// @param shards Shards handle.
 /// @param shard Shard number.

@@ -22,7 +22,7 @@ use crate::node::shards::{CopyPermit, Shards};
 #[derive(Clone)]
 struct CopyPermitObject {
     shards: Shards,
-    /// `None` once it has been finished.
+    /// `None` once the permit has been finished.
     permit: Arc<Mutex<Option<CopyPermit>>>,
 }
 
@@ -44,8 +44,9 @@ fn finished_error() -> Error {
     Error::new(Status::Misuse, "cannot use the copy permit: it has been finished")
 }
 
-/// Permission to write one batch of copied data on the target of a migration. Until it is finished
-/// or freed, no other batch for the same shards is admitted, and they are not deleted.
+/// Permission to write one batch of copied data on the target of a migration. Until the permit is
+/// finished or freed, no other batch for the same shards is admitted, and those shards are not
+/// deleted.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_copy_permit {
@@ -141,7 +142,8 @@ pub unsafe extern "C" fn tenure_shards_finish_at_async(
 /// @param out_permit Receives the permit if the write is admitted.
 /// @param out_reason Receives #TENURE_REASON_NONE if the write is admitted;
 ///   #TENURE_REASON_MIGRATING while shards migrate from or to the group; #TENURE_REASON_AWAY if
-///   this node has no replica of it; or the #tenure_reason for which its gate is closed.
+///   this node has no replica of the group; or the #tenure_reason for which the group's gate is
+///   closed.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK, even if the write is rejected; or a common error.
 /// @note Thread-safe and non-blocking. May be called from a callback.
@@ -202,7 +204,8 @@ pub unsafe extern "C" fn tenure_shards_enter_copy(
         }
         let permit = s.0.enter_copy(id, epoch, Duration::from_millis(timeout_ms))?;
         let target_epoch = permit.epoch();
-        // Keep a clone, so that a failed insertion does not release it with the table locked.
+        // Keep a clone, so that a failed insertion does not release the permit while the handle
+        // table is locked.
         let object = CopyPermitObject { shards: s.0, permit: Arc::new(Mutex::new(Some(permit))) };
         let id = table::insert(object.clone())?;
         // SAFETY: guaranteed by the caller.
@@ -237,8 +240,8 @@ pub unsafe extern "C" fn tenure_copy_permit_group(
     })
 }
 
-/// Ends a batch that is in the local log, and waits until it would survive a failover. Unlike a
-/// client's write, it also waits in `async` mode.
+/// Finishes the permit of a batch that is in the local log, and waits until the batch would survive
+/// a failover. Unlike a client write, this call waits for replicas even in `async` mode.
 ///
 /// @param permit Permit handle. It must still be freed.
 /// @param offset End of the batch in the local log.
@@ -262,7 +265,7 @@ pub unsafe extern "C" fn tenure_copy_permit_finish_at(
 
 /// Like tenure_copy_permit_finish_at(), but passes the verdict to a callback instead of waiting.
 ///
-/// @param permit Permit handle. It must still be freed, which need not wait for the callback.
+/// @param permit Permit handle. It must still be freed, and may be freed before the callback runs.
 /// @param offset End of the batch in the local log.
 /// @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
 /// @param done Receives the verdict. It is not called if this function fails.

@@ -71,7 +71,8 @@ pub struct tenure_shards_opts {
     pub lease_ttl_ms: u64,
     /// Maximum write pause of the first cutover attempt. Default: 200.
     pub pause_ms: u64,
-    /// Maximum write pause of later attempts, if above `pause_ms`. Default: 2000.
+    /// Maximum write pause of later cutover attempts. It applies only if it exceeds `pause_ms`.
+    /// Default: 2000.
     pub pause_max_ms: u64,
     /// A migration is aborted after this long without progress. Default: 3600000.
     pub abort_after_ms: u64,
@@ -114,8 +115,9 @@ pub struct tenure_shards_opts {
     pub balance_weight_count: f32,
 }
 
-/// Opens the node's shards. With a host, the node holds replicas after tenure_shards_start(), and
-/// no callback runs before that. Without one, it can only execute commands and queries.
+/// Opens the node's shards. If `host` is given, the node holds replicas once you call
+/// tenure_shards_start(). No callback runs before that call. If `host` is NULL, the handle can only
+/// execute commands and queries.
 ///
 /// @param node Node handle.
 /// @param host The callbacks, or NULL. On success the library owns `host->user` until it calls
@@ -124,8 +126,8 @@ pub struct tenure_shards_opts {
 /// @param out_shards Receives the handle. Call tenure_shards_close() and then tenure_shards_free()
 ///   on it.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_MISUSE on a lock service, or if the node already has a host. Otherwise
-///   #TENURE_OK or a common error.
+/// @return #TENURE_ERR_MISUSE if the node uses an external lock service, or already has host
+///   callbacks. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_shards_open(
@@ -141,7 +143,8 @@ pub unsafe extern "C" fn tenure_shards_open(
         let options = unsafe { options_from_c(opts)? };
         let open = |callbacks: Option<Arc<HostCallbacks>>| {
             let host = callbacks.clone().map(|callbacks| callbacks as Arc<dyn ShardHost>);
-            // Keep a clone, so that a failed insertion does not close it with the table locked.
+            // Keep a clone, so that a failed insertion does not close the shards while the handle
+            // table is locked.
             let object = ShardsObject(n.node.shards(host, &options)?, callbacks);
             let id = table::insert(object.clone())?;
             // SAFETY: guaranteed by the caller.
@@ -158,11 +161,12 @@ pub unsafe extern "C" fn tenure_shards_open(
     })
 }
 
-/// Registers the node under its node ID, and starts calling the host. Idempotent.
+/// Registers the node under its node ID, and starts invoking the host's callbacks. Idempotent.
 ///
 /// @param shards Shards handle.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_MISUSE without a host. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_MISUSE if the shards were opened without `host`. Otherwise #TENURE_OK or a
+///   common error.
 /// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_shards_start(shards: tenure_shards, err: *mut tenure_error) -> i32 {
@@ -188,8 +192,8 @@ pub unsafe extern "C" fn tenure_shards_close(
     })
 }
 
-/// Frees the handle. The rules of tenure_replica_free() apply: it waits for running callbacks, and
-/// none runs after it returns.
+/// Frees the handle. The rules of tenure_replica_free() apply: this call waits for running
+/// callbacks, and no callback runs after the call returns.
 ///
 /// @param shards Handle to free. May be zero or already freed.
 /// @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
@@ -202,7 +206,7 @@ pub extern "C" fn tenure_shards_free(shards: tenure_shards) {
 /// Closes the shards without a switchover, and ends the host's callbacks.
 pub(super) fn close_and_release(shards: &Shards, callbacks: Option<&HostCallbacks>) {
     if in_host_callback() {
-        // Joining would wait for this thread.
+        // This thread is running a callback, so `join` would wait for the thread itself.
         drop(shards.close(Duration::ZERO));
     } else {
         shards.join();
@@ -219,11 +223,11 @@ pub(super) fn close_and_release(shards: &Shards, callbacks: Option<&HostCallback
 ///
 /// @param route_layout TENURE_ROUTE_LAYOUT_ID.
 /// @param shards Shards handle.
-/// @param out_routes Receives the table. It remains readable for the lifetime of the process, and
-///   rejects all writes after the shards are closed and in a forked child.
+/// @param out_routes Receives the table. It remains readable for the lifetime of the process. It
+///   rejects all writes once the shards are closed, and also in a forked child.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_ABI_MISMATCH; #TENURE_ERR_MISUSE without a host. Otherwise #TENURE_OK or a
-///   common error.
+/// @return #TENURE_ERR_ABI_MISMATCH; #TENURE_ERR_MISUSE if the shards were opened without `host`.
+///   Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_shards_routes_abi(
@@ -242,9 +246,10 @@ pub unsafe extern "C" fn tenure_shards_routes_abi(
     })
 }
 
-/// Returns the cell of a group's gate, for writes outside the shards that the group owns, such as
-/// deletions. Enter it with #TENURE_WRITE_CLASS_DEFERRABLE. Client writes use tenure_route_enter(),
-/// and incoming copies use tenure_shards_enter_copy().
+/// Returns the cell of a group's gate: the memory that the inline permit functions check. Use the
+/// cell for writes outside the shards that the group owns, such as deletions. Request those permits
+/// with #TENURE_WRITE_CLASS_DEFERRABLE. Client writes use tenure_route_enter(), and incoming copies
+/// use tenure_shards_enter_copy().
 ///
 /// Call it through the macro tenure_shards_gate(), which supplies the first argument.
 ///
@@ -281,8 +286,8 @@ pub unsafe extern "C" fn tenure_shards_gate_abi(
 /// @param id Migration ID from tenure_shards_execute(). 0 succeeds immediately.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_CANCELLED if it was aborted; #TENURE_ERR_TIMEOUT, with its current step in
-///   the message. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_CANCELLED if the migration was aborted; #TENURE_ERR_TIMEOUT, with the
+///   migration's current step in the message. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_shards_wait(
@@ -398,7 +403,7 @@ pub unsafe extern "C" fn tenure_shards_explain(
     unsafe { report_json(shards, ("explain", name, migration), out_text, out_len, err) }
 }
 
-/// Runs a core query that yields JSON, and returns the result to the caller.
+/// Runs `Shards::query`, and returns the JSON result to the C caller.
 ///
 /// # Safety
 /// `subject` must satisfy [`text`], and the out parameters must be writable.

@@ -2,8 +2,9 @@
 //!
 //! A shared gate lives in memory that the host maps into all its processes. One process, the owner,
 //! opens a node and a gate, obtains the lease, and calls tenure_gate_share(). The workers call
-//! tenure_shared_gate_enter() in tenure/permit.h, and need no node and no thread. The owner's
-//! drains, grace periods and counters include the workers' permits.
+//! tenure_shared_gate_enter() in tenure/permit.h, and need no node and no thread. Each worker
+//! counts its permits in its own slot. The owner's drains, grace periods (waits for the writes in
+//! flight) and counters include the workers' permits.
 //!
 //! The shared gate closes within `gate.refresh_window_ms` if its owner dies or is paused. The
 //! memory holds no pointers, so each process may map it at a different address. All processes must
@@ -26,8 +27,9 @@ pub extern "C" fn tenure_shared_gate_size(slots: u32) -> usize {
     guard_or(0, || SharedGate::size(slots))
 }
 
-/// Initializes a shared gate, which rejects writes until its owner has a lease. Call it once,
-/// before any other process uses the memory. It starts no thread, so it may precede fork().
+/// Initializes a shared gate, which rejects writes until its owner has a lease. Call this function
+/// once, before any other process uses the memory. The call starts no thread, so it may precede
+/// fork().
 ///
 /// @param memory tenure_shared_gate_size() bytes of shared memory, aligned to 64 bytes. The host
 ///   owns it.
@@ -68,9 +70,9 @@ pub unsafe extern "C" fn tenure_gate_share(
     })
 }
 
-/// Releases the permits of a worker that has exited, so that drains no longer wait for them. Any
-/// process may call it, and must do so before the slot is reused. Never reap the slot of a live
-/// worker: a drain could then miss its writes.
+/// Releases the permits of a worker that has exited, so that drains no longer wait for them. Call
+/// this function, from any process, before the worker's slot is reused. Never reap the slot of a
+/// live worker: a drain could then miss its writes.
 ///
 /// @param memory An initialized shared gate.
 /// @param slot The worker's slot.

@@ -5,11 +5,12 @@
 //! Each reuse increments the slot's generation. A slot is taken out of use before its generation
 //! would wrap, so handles are never reissued.
 //!
-//! Lookups take no lock and write no shared cache line: the caller publishes the object's address
-//! in a per-thread hazard slot, then checks that the object is still linked. Freeing unlinks the
-//! object and destroys it once no hazard slot refers to it. That happens at the latest when the
-//! last call that uses the object returns. If membarrier(2) is unavailable, it can happen one call
-//! later. `hazard.rs` implements the protocol.
+//! Lookups take no lock and write no shared cache line: the caller *pins* the object by publishing
+//! its address in a per-thread *hazard slot* (a hazard pointer). The caller then checks that the
+//! object is still in the table. Freeing a handle *unlinks* the object from the table. The object
+//! is destroyed once no hazard slot refers to it, at the latest when the last call that uses the
+//! object returns. If membarrier(2) is unavailable, the object may be destroyed one call later.
+//! `hazard.rs` implements the protocol.
 
 use std::cell::{Cell, UnsafeCell};
 use std::marker::PhantomData;
@@ -30,8 +31,8 @@ const GENERATION_MAX: u32 = (1 << 31) - 1;
 const CHUNK: usize = 1024;
 const CHUNKS: usize = 256;
 const SLOTS_MAX: usize = CHUNK * CHUNKS;
-/// Maximum number of objects pinned by one thread: nested calls and callbacks, with two handles
-/// each.
+/// Maximum number of objects that one thread can pin at once. Calls can nest through callbacks, and
+/// each call may pin two objects.
 const DEPTH: usize = 8;
 
 /// An object that can have a handle.
@@ -48,7 +49,8 @@ pub(super) trait HandleObject: Send + Sync + Sized + 'static {
 struct ObjectHeader {
     /// Changed only with the free list locked.
     handle: AtomicU64,
-    /// Fork generation in which the object was created.
+    /// Value of the process's fork counter when the object was created. A forked child has a
+    /// different value.
     fork_generation: u64,
     destroy: unsafe fn(*mut ObjectHeader),
 }
@@ -220,8 +222,8 @@ fn new_slot(list: &mut FreeList) -> Result<usize> {
 
 /// Invalidates a handle. Returns false if it was already invalid.
 ///
-/// The object is destroyed here, or by the last call that still uses it. A forked child leaks it,
-/// because its threads and locks belong to the parent.
+/// The object is destroyed here, or by the last call that still uses it. A forked child leaks an
+/// inherited object, because the object's threads and locks belong to the parent.
 pub(super) fn remove<T: HandleObject>(handle: u64) -> bool {
     if !is_type::<T>(handle) {
         return false;
@@ -275,7 +277,8 @@ fn is_type<T: HandleObject>(handle: u64) -> bool {
     (handle >> SLOT_BITS) as u8 == T::TYPE && handle >> (SLOT_BITS + TYPE_BITS) != 0
 }
 
-/// One thread's hazard slots. Records are never freed; a new thread reuses an exited thread's.
+/// One thread's hazard slots. Records are never freed; a new thread reuses the record of an exited
+/// thread.
 struct HazardRecord {
     hazards: [AtomicPtr<ObjectHeader>; DEPTH],
     depth: Cell<usize>,
@@ -387,8 +390,8 @@ pub(super) fn pin<T: HandleObject>(handle: u64) -> Result<ObjectGuard<T>> {
     }
 }
 
-/// Unpins an unusable object and returns the error. If the handle matched, the object belongs to
-/// the parent process.
+/// Unpins an unusable object and returns the error. If the handle matched, the object is unusable
+/// because it was inherited from the parent process.
 #[cold]
 fn unusable<T: HandleObject>(pin: ObjectGuard<T>, matched: bool) -> Error {
     drop(pin);

@@ -69,7 +69,7 @@ pub enum tenure_stop_reason {
     Cancelled = 1,
     /// The task reached its time limit.
     TimedOut = 2,
-    /// The schedule's window has closed.
+    /// The time window in which the schedule may run has closed.
     WindowClosed = 3,
     /// The attempt's lease has expired, so another attempt may be running.
     Lost = 4,
@@ -97,9 +97,10 @@ pub const TENURE_TASK_DEFERRED: u32 = 1;
 /// Runs a task. Returns #TENURE_OK if the task succeeded or, if deferred, has started. Any other
 /// number or an exception fails the task, and `err->message` may give the reason.
 ///
-/// A handler runs on its own thread and may block, and `task` is valid until it returns. A deferred
-/// handler runs on the orchestrator's thread and must not block, and `task` is valid until the host
-/// frees it. A handler must not call longjmp or exit its thread.
+/// By default, a handler runs on its own thread and may block. `task` is then valid until the
+/// handler returns. A deferred handler (TENURE_TASK_DEFERRED) runs on the orchestrator's thread and
+/// must not block. `task` is then valid until the host frees the handle. A handler must not call
+/// longjmp or exit its thread.
 pub type tenure_task_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,
@@ -129,7 +130,7 @@ pub struct tenure_task_info {
     pub tick_ms: i64,
     /// Schedule ID.
     pub schedule: tenure_bytes,
-    /// Node or target of the run; empty for a singleton.
+    /// Node or target of the run; empty if the schedule runs once for the whole cluster.
     pub target: tenure_bytes,
     /// Task kind.
     pub kind: tenure_bytes,
@@ -143,7 +144,7 @@ pub struct tenure_task_info {
 }
 
 /// Registers or replaces the handler of a task kind. This node receives only runs for which it has
-/// all the handlers. Tries in progress keep their handler.
+/// all the handlers. A try that is in progress keeps the handler with which it started.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param kind Task kind: 1 to 128 printable ASCII characters without spaces.
@@ -235,7 +236,7 @@ pub unsafe extern "C" fn tenure_task_get_info(
 /// Returns whether the handler must stop, and why.
 ///
 /// @param task Task handle.
-/// @param timeout_ms Maximum time to wait for a reason, in ms. 0 does not wait.
+/// @param timeout_ms Maximum time to wait for a stop request, in ms. 0 does not wait.
 /// @param out_stop Receives a #tenure_stop_reason.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.
@@ -260,8 +261,8 @@ pub unsafe extern "C" fn tenure_task_stop_reason(
     })
 }
 
-/// Checks by the local clock that the attempt still holds its lease. Call it before and after every
-/// write that a later attempt relies on.
+/// Checks by the local clock that the attempt still holds its lease. Call this function before and
+/// after every write that a later attempt relies on.
 ///
 /// @param task Task handle.
 /// @param out_remaining_ms Receives the time until the lease expires. May be NULL.
@@ -403,7 +404,8 @@ pub unsafe extern "C" fn tenure_task_finish(
     })
 }
 
-/// Frees the handle of a deferred task, without blocking. An unfinished task fails.
+/// Frees the handle of a deferred task, without blocking. If the task has not been finished, it is
+/// marked as failed.
 ///
 /// @param task Handle to free. May be zero or already freed.
 /// @note Thread-safe, even during other calls on the handle. May be called from a callback. Does

@@ -2,7 +2,8 @@
 //!
 //! A gate can check its deadlines against the TSC, which is cheaper to read than a kernel clock.
 //! The *publisher* ([`super::Publisher`]), which writes those deadlines, needs the TSC's rate to
-//! convert them. In this file, a *tick* is one TSC increment, and BOOTTIME is CLOCK_BOOTTIME.
+//! convert nanoseconds to TSC values. In this file, a *tick* is one TSC increment, and BOOTTIME is
+//! CLOCK_BOOTTIME.
 //!
 //! The TSC rate is measured over a baseline period and confirmed by a later sample before use.
 //! Every subsequent sample is checked against CLOCK_BOOTTIME. One mismatch permanently disables the
@@ -22,8 +23,8 @@ pub struct TscPair {
 /// The publisher's time sample: the two clocks that measure a lease, plus the TSC if it is in use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClockReading {
-    /// Readings of CLOCK_BOOTTIME and CLOCK_MONOTONIC_RAW. The first also counts time spent
-    /// suspended, and the second is not adjusted by NTP.
+    /// Readings of CLOCK_BOOTTIME and CLOCK_MONOTONIC_RAW. CLOCK_BOOTTIME also counts time spent
+    /// suspended. CLOCK_MONOTONIC_RAW is not adjusted by NTP.
     pub moment: Moment,
     /// TSC values that bracket the BOOTTIME reading.
     pub tsc: Option<TscPair>,
@@ -36,7 +37,8 @@ impl ClockReading {
             return ClockReading { moment: Moment::now(clock), tsc: None };
         }
         let mut best: Option<ClockReading> = None;
-        // Preemption between the reads makes a sample imprecise. Retry and keep the narrowest.
+        // Preemption between the reads makes a sample imprecise. Retry, and keep the sample whose
+        // two TSC values are closest together.
         for _ in 0..4 {
             let before = ticks();
             let boottime_ns = clock.boottime_ns();
@@ -91,7 +93,8 @@ pub fn tsc_is_invariant() -> bool {
 const BASELINE_NS: u64 = 50_000_000;
 /// Minimum additional period that must match the measured rate before the rate is used.
 const CONFIRM_NS: u64 = 5_000_000;
-/// Maximum width of a [`TscPair`], in ticks. A wider sample was interrupted and is ignored.
+/// Maximum width (`after - before`) of a [`TscPair`], in ticks. A wider sample was interrupted and
+/// is ignored.
 const WIDTH_MAX: u64 = 20_000;
 /// Plausible TSC rates, 0.1 to 16 GHz, in ticks per 2^32 ns.
 const RATES: std::ops::Range<u64> = (1 << 32) / 10..16 << 32;
@@ -261,7 +264,8 @@ mod tests {
         let mut c = TscCalibration::default();
         let start = clock.boottime_ns();
         let elapsed_ns = || clock.boottime_ns() - start;
-        // If this thread is paused, the normal period may yield no usable sample.
+        // If this thread is paused, two baseline periods may yield no usable sample. In that case,
+        // keep sampling for up to 30 s.
         while elapsed_ns() < 2 * BASELINE_NS || (c.rate == 0 && elapsed_ns() < 600 * BASELINE_NS) {
             c.observe(&ClockReading::now(&clock, true));
         }

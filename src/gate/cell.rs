@@ -13,8 +13,8 @@ use super::platform::{AtomicWord, NativePlatform, Platform};
 
 /// Number of per-thread counter slots.
 pub const SLOTS: usize = 1024;
-/// Number of shared slots for threads beyond the first [`SLOTS`]. Shared slots are updated with
-/// atomic read-modify-write operations.
+/// Number of shared slots, called *stripes*, for threads beyond the first [`SLOTS`]. Shared slots
+/// are updated with atomic read-modify-write operations.
 pub const STRIPES: usize = 32;
 /// Byte offset of the first slot from the start of the cell.
 pub const SLOTS_OFFSET: usize = 4096;
@@ -181,9 +181,9 @@ pub struct DeadlineWindow<P: Platform = NativePlatform> {
     /// Admission deadline: the last instant at which a new write is admitted.
     pub soft: P::U64,
     /// Fast-path deadline: the last instant at which the inline C code may confirm a write, that
-    /// is, allow it to be acknowledged. It is well before `last`. Later writes take the slow path,
-    /// which records the remaining margin, so only writes close to the deadline pay for that
-    /// measurement.
+    /// is, allow it to be acknowledged. This deadline is well before `last`. Writes that finish
+    /// later take the slow path, which records how much time was left. Only writes close to `last`
+    /// thus pay for that measurement.
     pub hard: P::U64,
     /// Upper bound on how far in the future a valid deadline can be.
     pub limit: P::U64,
@@ -219,12 +219,13 @@ pub struct GateCell<P: Platform = NativePlatform> {
     pub fenced: P::U32,
     /// Why the publisher closed the gate ([`DenialReason`]), or 0 while it is open.
     pub reason: P::U32,
-    /// Sequence number of the last drain that observed zero permits in flight. The current drain
-    /// has no writes left to wait for once this equals `drain`.
+    /// Sequence number of the last drain that observed zero permits in flight. Once `idle` equals
+    /// `drain`, the current drain has no writes left to wait for.
     pub idle: P::U32,
-    /// Admission deadline in CLOCK_BOOTTIME, not capped by the refresh window. If a write is
-    /// rejected before this time, the lease is still valid, so the publisher must have missed a
-    /// refresh. The denial reason is then `clock` instead of `expired`.
+    /// Admission deadline in CLOCK_BOOTTIME, not capped by the refresh window
+    /// (`gate.refresh_window_ms`). If a write is rejected before this time, the lease is still
+    /// valid, so the publisher must have missed a refresh. The denial reason is then `clock`
+    /// instead of `expired`.
     pub lease_end: P::U64,
     /// Address of the injected clock, or 0.
     pub injected: P::U64,
@@ -238,7 +239,8 @@ pub struct GateCell<P: Platform = NativePlatform> {
     pub passed: P::U64,
     /// Writes that finished without a provably valid lease.
     pub uncertain: P::U64,
-    /// In a process's own cell, the address of the shared gate that it publishes to, or 0.
+    /// In a process's own cell, the address of the shared gate to which the lease is also
+    /// published, or 0.
     pub attached: P::U64,
     /// In a shared gate, the PID namespace (high half) and PID (low half) of its owner, or 0.
     pub owner: P::U64,
@@ -249,7 +251,7 @@ pub struct GateCell<P: Platform = NativePlatform> {
 #[repr(C, align(64))]
 #[derive(Debug)]
 pub struct PermitCounters<P: Platform = NativePlatform> {
-    /// Permits issued. A rejected write increments this briefly and then rolls it back.
+    /// Permits issued. A rejected write increments this counter briefly and then rolls it back.
     pub entered: P::U64,
     /// Permits finished by the thread that took them.
     pub left: P::U64,

@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_micros(50);
 
 /// Polls until `idle` returns true. Returns false if `expired` returns true first.
 fn wait_until(cell: GateRef, idle: impl Fn() -> bool, mut expired: impl FnMut() -> bool) -> bool {
-    // Each poll reads every slot, so divide the budget by the slot count.
+    // Each poll reads every slot, so divide `SPINS` by the slot count.
     let spins = SPINS / cell.with_attached().map(stats::slots_in_use).sum::<u32>().max(1);
     let mut polls = 0;
     while !idle() {
@@ -46,11 +46,11 @@ fn wait_until(cell: GateRef, idle: impl Fn() -> bool, mut expired: impl FnMut() 
 }
 
 impl GateRef {
-    /// Issues a full memory barrier on every writer thread. Afterwards, their earlier counter
-    /// updates are visible here, and this thread's earlier stores are visible to later writes.
+    /// Issues a full memory barrier on every writer thread. Afterwards, this thread sees the
+    /// writers' earlier counter updates, and the writers see this thread's earlier stores.
     pub(super) fn writer_barrier(self) -> Result<()> {
         if self.fields().fenced.load(Relaxed) != 0 {
-            // Writers issue their own fences, which pair with this one.
+            // Writers issue their own memory fences, which pair with the memory fence below.
             fence(SeqCst);
             return Ok(());
         }
@@ -70,8 +70,9 @@ impl GateRef {
 
     /// Waits until no permit is outstanding. Returns false if `expired` returns true first.
     ///
-    /// Call this after [`super::Publisher::begin_drain`]. Do not hold the publisher's lock: lease
-    /// renewal must continue so that in-flight writes can still be acknowledged.
+    /// Call this after [`super::Publisher::begin_drain`]. Do not hold the lock of the publisher,
+    /// which tracks the gate's lease. The publisher must keep renewing the lease, so that in-flight
+    /// writes can still be acknowledged.
     pub fn wait_idle(self, expired: impl FnMut() -> bool) -> bool {
         let cell = self.fields();
         // Read the sequence number before waiting, so the result is not credited to a later drain.
@@ -97,7 +98,10 @@ impl GateRef {
                 if wait_until(cell, || stats::in_flight_of(cell, phase) == 0, &mut expired) {
                     return Ok(());
                 }
-                Err(Error::new(Status::Timeout, "earlier writes are still in flight"))
+                Err(Error::new(
+                    Status::Timeout,
+                    "cannot complete the grace period in time: earlier writes are still in flight",
+                ))
             };
             protocol::grace(cell.fields(), || cell.writer_barrier(), wait_idle)?;
         }

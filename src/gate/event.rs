@@ -52,8 +52,8 @@ pub enum GateEvent {
         /// Writes in flight.
         in_flight: u64,
     },
-    /// The TSC disagreed with CLOCK_BOOTTIME or is unusable on this machine. The gate has
-    /// permanently switched to CLOCK_BOOTTIME.
+    /// The CPU's time stamp counter (TSC) disagreed with CLOCK_BOOTTIME or is unusable on this
+    /// machine. The gate has permanently switched to CLOCK_BOOTTIME.
     ClockFallback,
     /// Summary of rejected and late writes since the previous summary. Sent at most once a second.
     Rejected(RejectionCounts),
@@ -86,8 +86,9 @@ impl GateEvent {
             | GateEvent::Drained { .. } => false,
             GateEvent::AtRisk { .. } | GateEvent::Overrun { .. } | GateEvent::ClockFallback => true,
             GateEvent::Lost { reason, .. } => *reason != DenialReason::Closed,
-            // A closed gate is meant to deny permits, and a host may poll it until it opens. The
-            // loss of a lease has its own warning, but a missed refresh (`Clock`) does not.
+            // A closed gate is meant to deny permits, and a host may poll it until it opens. A lost
+            // lease already has its own warning. Denials with reason `Clock` do warn here: the
+            // publisher did not refresh the deadline in time, and no other event reports that.
             GateEvent::Rejected(counts) => {
                 counts.passed != 0
                     || counts.uncertain != 0

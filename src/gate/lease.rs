@@ -12,10 +12,10 @@ use crate::base::Moment;
 pub(super) struct Lease {
     pub(super) epoch: u64,
     /// Expiry time on two clocks, CLOCK_BOOTTIME and CLOCK_MONOTONIC_RAW. The lease expires as soon
-    /// as either clock reaches it.
+    /// as either clock reaches its expiry time.
     pub(super) expiry: Moment,
-    /// TTL of the latest grant, less the clock drift allowance. It counts from the time the request
-    /// was sent.
+    /// TTL of the latest grant, less the clock drift allowance. The TTL counts from the time the
+    /// request was sent.
     pub(super) ttl_ns: u64,
     /// Drain budget: new writes are rejected for this long before expiry, so that writes in flight
     /// have time to finish within the lease.

@@ -2,8 +2,10 @@
 //!
 //! These are methods of the [`Publisher`], which tracks the lease and stores its deadlines where
 //! writers can read them. A gate that *closes* rejects writes until a later grant reopens it. Only
-//! [`Publisher::close`] and [`Publisher::poison`] are permanent. For heartbeat *nonces*, see the
-//! `nonces` module.
+//! [`Publisher::close`] and [`Publisher::poison`] are permanent.
+//!
+//! A *nonce* is a random number that the gate issues and the controller echoes in its next
+//! heartbeat. The lease's TTL counts from the nonce's issue time; see the `nonces` module.
 
 use crate::base::mutant::mutant;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
@@ -20,7 +22,7 @@ use crate::base::{Error, Moment, Result, Rng, Status};
 
 impl Publisher {
     /// Grants or renews the gate's lease under `epoch`, based on a lease that this node acquired
-    /// itself. `sent` is the time the lease request was first sent. The source is trusted, so
+    /// itself. `sent` is the time the lease request was first sent. Such a lease is trusted, so
     /// neither the epoch increase nor the TTL is limited.
     ///
     /// # Errors
@@ -333,12 +335,15 @@ impl Publisher {
     /// [`Status::Misuse`] if [`Publisher::begin_drain`] was not called.
     pub fn end_drain(&mut self, now: Moment, events: &mut Vec<GateEvent>) -> Result<()> {
         let Some((since, epoch)) = self.draining else {
-            return Err(Error::new(Status::Misuse, "no drain is in progress"));
+            return Err(Error::new(
+                Status::Misuse,
+                "cannot complete the gate's drain: no drain is in progress",
+            ));
         };
         let cell = self.cell.fields();
         // No permits are issued during a drain, so the drain is complete once `wait_idle` has seen
-        // zero permits in flight. The count can still be nonzero here, because a writer increments
-        // it briefly before being rejected.
+        // zero permits in flight. The in-flight count can still be nonzero here, because a rejected
+        // write also increments the count briefly.
         let idle = cell.idle.load(Acquire) == cell.drain.load(Relaxed);
         let in_flight = self.cell.in_flight();
         if in_flight != 0 && !idle && !mutant!("drain-without-waiting") {
@@ -362,7 +367,10 @@ impl Publisher {
     /// [`Status::Misuse`] if no drain is in progress.
     pub fn cancel_drain(&mut self, now: &ClockReading, events: &mut Vec<GateEvent>) -> Result<()> {
         if self.draining.take().is_none() {
-            return Err(Error::new(Status::Misuse, "no drain is in progress"));
+            return Err(Error::new(
+                Status::Misuse,
+                "cannot cancel the gate's drain: no drain is in progress",
+            ));
         }
         if self.lease.is_none() {
             self.set_reason(Some(DenialReason::Expired));

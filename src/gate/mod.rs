@@ -2,13 +2,13 @@
 //!
 //! # Problem
 //! A primary can lose its lease without noticing, for example during a process pause or a network
-//! partition. If it then acknowledges a write, the new primary may never see that write. The lease
-//! must therefore be checked on every write, so the check must be cheap.
+//! partition. If the old primary then acknowledges a write, the new primary may never see that
+//! write. The lease must therefore be checked on every write, and the check must be cheap.
 //!
 //! # Algorithm
-//! Each gate has one [`GateCell`] in memory shared by all threads. Its [`Publisher`] tracks the
-//! lease and the highest epoch seen, stores the current epoch and deadlines in the cell, and
-//! reports changes as [`GateEvent`]s. A writer reads the cell twice:
+//! Each gate has one [`GateCell`] in memory shared by all threads. The gate's [`Publisher`] tracks
+//! the lease and the highest epoch seen, stores the current epoch and deadlines in the cell, and
+//! reports changes as [`GateEvent`]s. A *writer*, one of the host's threads, reads the cell twice:
 //!
 //! 1. Before the write, it compares the clock with the admission deadline and takes a [`Permit`].
 //! 2. After the write, it finishes the permit. The write may be acknowledged only if the epoch is
@@ -24,8 +24,8 @@
 //!   first.
 //! - Writers read the clock themselves, so expiry does not depend on another thread running.
 //! - A published deadline is never more than one refresh window (`gate.refresh_window_ms`) ahead.
-//!   The node's background thread, the *keeper*, moves it forward by calling [`Publisher::tick`].
-//!   If those calls stop, the deadline passes and the gate closes.
+//!   The node's background thread, the *keeper*, moves the deadline forward by calling
+//!   [`Publisher::tick`]. If those calls stop, the deadline passes and the gate closes.
 //! - An epoch is persisted before the gate opens with it, and lower epochs are rejected.
 //!
 //! The unsafe options in [`GateOptions`] weaken these guarantees. The gate controls only admission

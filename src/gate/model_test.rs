@@ -1,10 +1,16 @@
 //! Model checks of the gate protocol with loom, which explores every interleaving of a few threads
-//! and every load result that the memory model allows. Each mutant in [`GateMutant`] is enabled
-//! in turn and must be detected.
+//! and every load result that the memory model allows. Each mutant (a deliberate bug) in
+//! [`GateMutant`] is enabled in turn and must be detected.
 //!
 //! The process-wide barrier is modelled as a sequentially consistent fence on both sides, because
-//! membarrier(2) promotes the writers' compiler barrier to such a fence. It does not reach
-//! the workers of a shared gate, so their compiler barrier is modelled as no barrier at all.
+//! membarrier(2) promotes the writers' compiler barrier to such a fence. The system call does not
+//! reach the workers of a shared gate, so the workers' compiler barrier is modelled as no barrier
+//! at all.
+//!
+//! The *publisher* stores the gate's epoch and deadlines. A writer counts its permits in a *slot*,
+//! which has two sets of counters, called *phases*. A *stripe* is a slot that several threads
+//! share. A *grace period* waits for the outstanding permits without stopping admission. A write is
+//! *confirmed*, or *held*, if it may be acknowledged.
 
 #![allow(clippy::unwrap_used, clippy::panic)]
 
@@ -66,7 +72,7 @@ impl<const MUTANT: u8> Platform for LoomPlatform<MUTANT> {
         fence(SeqCst);
     }
     fn is_enabled(mutant: GateMutant) -> bool {
-        // The unmutated model still picks up the mutant that `make mutants` enables.
+        // With `NO_MUTANT`, the model still enables the mutant that `make mutants` selects.
         mutant as u8 == MUTANT || MUTANT == NO_MUTANT && NativePlatform::is_enabled(mutant)
     }
 }
@@ -292,8 +298,8 @@ fn no_write_lands_after_grace_period() {
     frozen_log::<NO_MUTANT>();
 }
 
-/// One permit is taken before the grace period. A second is taken during it and held until it
-/// completes.
+/// One permit is taken before the grace period. A second permit is taken during the grace period,
+/// and is kept until the grace period completes.
 #[test]
 fn grace_waits_for_old_permits_only() {
     explore(None, || {
@@ -480,8 +486,9 @@ fn grace_waits_for_the_workers_of_a_shared_gate() {
     worker_frozen_log::<NO_MUTANT>();
 }
 
-/// A worker dies with a permit. Its slot is reaped and reused while the gate drains. The drain must
-/// complete, and must not miss the new worker's write.
+/// A worker dies with a permit. While the gate drains, the worker's slot is reaped (its permits are
+/// released) and a new worker reuses the slot. The drain must complete, and must not miss the new
+/// worker's write.
 #[test]
 fn reaping_a_slot_unblocks_the_drain_and_hides_no_later_write() {
     explore(None, || {
@@ -501,8 +508,9 @@ fn reaping_a_slot_unblocks_the_drain_and_hides_no_later_write() {
     });
 }
 
-/// The owner dies with a deadline of 10. Its successor publishes epoch 0 when it claims the shared
-/// gate, and later obtains epoch 2. A write under epoch 1 must not inherit the new deadline.
+/// The owner of a shared gate dies, and its published deadline is time 10. The next owner has no
+/// lease yet, so it publishes epoch 0 when it takes over. It later obtains epoch 2. A write under
+/// epoch 1 must not inherit the new deadline.
 #[test]
 fn new_owner_does_not_confirm_the_writes_of_its_predecessor() {
     explore(Some(3), || {

@@ -21,8 +21,8 @@ pub(super) struct Nonces {
 }
 
 impl Nonces {
-    /// Issues a nonzero nonce stamped with `now`. Nonces are random so that one issued before a
-    /// restart is not accepted after it.
+    /// Issues a nonzero nonce stamped with `now`. Nonces are random so that a nonce issued before a
+    /// restart is not accepted after the restart.
     pub(super) fn issue(&mut self, now: Moment, rng: &mut dyn Rng) -> u64 {
         let mut nonce = rng.next_u64();
         while nonce == 0 || self.issued_at(nonce).is_some() {

@@ -55,7 +55,7 @@ pub enum ClockPolicy {
     /// CLOCK_BOOTTIME.
     Boottime,
     /// Unsafe option: the CPU's time stamp counter (TSC), with a fallback to BOOTTIME if the two
-    /// disagree.
+    /// clocks disagree.
     Tsc,
 }
 

@@ -1,4 +1,7 @@
 //! Writer API: [`GateRef`] is a handle to a gate, and a [`Permit`] represents one in-flight write.
+//!
+//! A *writer* is a host thread that takes permits. The *cell* is the memory that holds the gate's
+//! epoch and deadlines, which writers check for every write.
 
 #![allow(unsafe_code)]
 
@@ -54,7 +57,8 @@ impl GateRef {
         self.fields().shared_slots.load(Relaxed)
     }
 
-    /// Returns the shared gate that this gate publishes to, or did until it was closed.
+    /// Returns the shared gate to which this gate publishes its lease. The shared gate is still
+    /// returned after this gate has been shut down.
     pub(super) fn attached(self) -> Option<GateRef> {
         NonNull::new(self.fields().attached.load(Acquire) as usize as *mut GateCell).map(GateRef)
     }
@@ -120,8 +124,8 @@ impl GateRef {
 pub enum Verdict {
     /// The write completed while the lease was provably valid. Acknowledge it.
     Held,
-    /// The lease may have been lost before the write completed. Do not acknowledge it. Whether the
-    /// write survives is up to the holder of the next epoch.
+    /// The lease may have been lost before the write completed. Do not acknowledge it. The next
+    /// primary may or may not keep the write.
     Uncertain,
 }
 
@@ -152,7 +156,7 @@ impl RawPermit {
     }
 
     /// Creates a permit for a write admitted without a lease check. Its epoch is 0 because the
-    /// published epoch may be stale, and replicas would reject a record stamped with it.
+    /// published epoch may be stale, and replicas would reject a record stamped with a stale epoch.
     pub(super) fn uncounted(cell: GateRef, mode: u32) -> RawPermit {
         RawPermit { cell: cell.as_ptr(), epoch: 0, slot: 0, mode }
     }
@@ -184,7 +188,8 @@ impl Permit {
     /// Takes over a permit from C.
     ///
     /// # Safety
-    /// `raw` must be a released permit, or one that a gate has issued and nothing else releases.
+    /// `raw` must be a released permit, or a permit that a gate has issued. No other code may
+    /// release it.
     pub unsafe fn from_raw(raw: RawPermit) -> Permit {
         Permit(raw)
     }
@@ -195,8 +200,9 @@ impl Permit {
     }
 
     /// Marks a permit that was inherited across a fork as released, without counting the release.
-    /// The parent still releases it, and a second release would hide another write from the drain
-    /// of a [`super::SharedGate`].
+    /// The parent process still releases the permit. In a [`super::SharedGate`], both processes use
+    /// the same counters, so a second release would make the in-flight count too low. A drain could
+    /// then miss another write.
     pub fn disown(&mut self) {
         self.0.mark_released();
     }

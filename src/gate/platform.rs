@@ -1,5 +1,8 @@
 //! Abstraction over atomics and barriers, so that the model checker (loom, in `model_test`) runs
 //! the production code of the `protocol` module.
+//!
+//! The *publisher* stores a gate's epoch and deadlines. *Writers*, the host's threads, read them
+//! for every write.
 
 #[cfg(feature = "mutants")]
 use crate::base::mutant::mutant;
@@ -68,11 +71,13 @@ pub enum GateMutant {
     WindowFirst,
     /// The publisher leaves the old deadline in place while it changes the epoch.
     NoRetract,
-    /// `finish` on another thread updates the owner's counter with a plain store.
+    /// `finish` on another thread uses a plain store to update the counter of the thread that took
+    /// the permit.
     RemotePlain,
-    /// The grace period waits only for the old phase.
+    /// The grace period waits for only one of each thread's two counter sets: the set that was
+    /// active when the grace period started.
     NoFirstWait,
-    /// A writer in another process relies on membarrier(2), which does not reach it.
+    /// A writer in another process relies on membarrier(2), which does not reach other processes.
     NoWorkerFence,
 }
 
@@ -82,9 +87,9 @@ pub trait Platform: Send + Sync + 'static {
     type U32: AtomicWord<u32>;
     /// 64-bit atomic.
     type U64: AtomicWord<u64>;
-    /// Compiler barrier between a writer's counter increment and its deadline load. It does not
-    /// stop the CPU from reordering the two. The draining thread takes care of that, by forcing a
-    /// memory barrier on every thread with membarrier(2).
+    /// Compiler barrier between a writer's counter increment and its deadline load. The CPU may
+    /// still reorder the two accesses. The draining thread makes that harmless: it forces a memory
+    /// barrier on every thread with membarrier(2).
     fn light_barrier();
     /// Full memory fence. Writers use it when no process-wide barrier is available.
     fn full_fence();

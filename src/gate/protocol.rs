@@ -15,14 +15,14 @@
 //!   barrier. Where membarrier(2) is unavailable, or the writer is in another process, both sides
 //!   use a full fence.
 //! - The publisher clears the old deadlines, stores the epoch, then stores the new deadlines.
-//!   `verdict` reads in the opposite order: deadline, then epoch. If the epoch matches the permit,
-//!   the deadline either belongs to that epoch or is cleared.
+//!   `verdict` reads in the opposite order: deadline, then epoch. If that epoch is the permit's
+//!   epoch, the deadline either belongs to that epoch or is cleared.
 //! - `finish` computes the verdict *before* it counts the write as finished, so no write is
 //!   confirmed after a drain completes.
 //! - `grace` is an RCU-style grace period: it waits for existing permits without stopping
 //!   admission. Each thread has two sets of counters, called *phases*. `grace` waits for each phase
 //!   in turn to empty. New permits are meanwhile counted in the other phase, so they cannot starve
-//!   it.
+//!   `grace`.
 //!
 //! `model_test` violates each rule with a mutant (a deliberate bug) and verifies that the model
 //! checker detects it.
@@ -176,15 +176,16 @@ pub(super) fn finish<P: Platform, V>(
 /// Returns the number of unfinished permits in `counters`.
 #[inline]
 pub(super) fn in_flight<P: Platform>(counters: &PermitCounters<P>) -> u64 {
-    // Load `entered` last. It is then at least as recent as the finish counts, so the difference
-    // never undercounts.
+    // Load `entered` last. Every permit in the finish counts is then also included in `entered`, so
+    // the difference never undercounts.
     let left = counters.left.load(Acquire).wrapping_add(counters.left_remote.load(Acquire));
     counters.entered.load(Acquire).wrapping_sub(left)
 }
 
 /// Releases all permits in `counters`. Their holder must have exited.
 pub(super) fn reap<P: Platform>(counters: &PermitCounters<P>) {
-    // A store, unlike an addition of the difference, is idempotent if two threads reap at once.
+    // Two threads may reap at once. A store is idempotent, whereas adding the number of unfinished
+    // permits could release them twice.
     counters.left_remote.store(counters.entered.load(Acquire), Release);
 }
 
@@ -202,8 +203,9 @@ pub(super) fn grace<P: Platform, E>(
     let next = previous ^ PHASE;
     // Make the increments of all outstanding permits visible to this thread.
     barrier()?;
-    // The inactive phase, `next`, may not be empty. A slow writer may have selected it before an
-    // earlier grace period flipped the phase, and counted its permit there only afterwards.
+    // The inactive phase, `next`, may not be empty. A slow writer may have selected `next` just
+    // before an earlier grace period flipped the phase. That writer then counted its permit in
+    // `next` after the flip.
     if !P::is_enabled(GateMutant::NoFirstWait) {
         wait_idle(next)?;
     }
@@ -251,7 +253,8 @@ pub(super) fn publish<P: Platform>(cell: &GateCell<P>, epoch: u64, extend: impl 
 
 /// Publisher side: stores the deadlines for the current epoch.
 pub(super) fn extend<P: Platform>(window: &DeadlineWindow<P>, soft: u64, hard: u64, last: u64) {
-    // Store `soft` last, so that a writer admitted under it also sees the completion deadlines.
+    // Store `soft` after the others, so that a writer that sees the new admission deadline (`soft`)
+    // also sees the completion deadlines (`hard` and `last`).
     window.last.store(last, Release);
     window.hard.store(hard, Release);
     window.soft.store(soft, Release);

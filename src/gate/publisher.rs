@@ -1,11 +1,12 @@
 //! The publisher tracks this node's lease and writes its deadlines to the gate's cell. It takes the
 //! time as an argument, persists epochs through a trait, and returns state changes as events.
 //!
-//! The *cell* is the shared memory that writers check for every write. It holds an *admission*
-//! deadline for starting a write, and a later one for *confirming* it (allowing it to be
-//! acknowledged). Neither is published more than one *refresh window* ahead, so the owner must call
-//! [`Publisher::tick`] periodically to move them forward. The deadlines are in CLOCK_BOOTTIME and,
-//! optionally, in ticks of the CPU's time stamp counter (TSC).
+//! The *cell* is the shared memory that writers check for every write. The cell holds an
+//! *admission* deadline for starting a write, and a later deadline for *confirming* the write
+//! (allowing it to be acknowledged). Neither deadline is published more than one *refresh window*
+//! (`gate.refresh_window_ms`) ahead. The node must therefore call [`Publisher::tick`] periodically
+//! to move the deadlines forward. The deadlines are in CLOCK_BOOTTIME and, optionally, in ticks of
+//! the CPU's time stamp counter (TSC).
 
 use crate::base::ids::RESTORED_TOKENS;
 use crate::base::mutant::mutant;
@@ -31,8 +32,9 @@ const MS: u64 = 1_000_000;
 /// which may run slow between refreshes: the kernel can slew CLOCK_BOOTTIME by up to 10% plus
 /// 500 ppm.
 const SLEW_DIVISOR: u64 = 8;
-/// In the last 1/4 of a published window, writes finish in the library (the slow path) instead of
-/// the inline C code. The slow path records how close they came to the deadline.
+/// In the last 1/4 of the time until the published confirmation deadline, writes finish in the
+/// library (the slow path) instead of the inline C code. The slow path records how close they came
+/// to the deadline.
 const SLOW_PATH_DIVISOR: u64 = 4;
 /// Minimum interval between rejection summaries.
 const SUMMARY_INTERVAL_NS: u64 = 1_000 * MS;
@@ -73,7 +75,7 @@ pub(super) struct PublisherCounters {
     pub(super) recent_passed: RecentCount,
 }
 
-/// Publishes one gate's epoch and deadlines. It is not internally synchronized: the owner must
+/// Publishes one gate's epoch and deadlines. It is not internally synchronized: the caller must
 /// guard it with a lock. Methods block only in [`EpochStore::persist_all`].
 #[derive(Debug)]
 pub struct Publisher {
@@ -100,10 +102,11 @@ pub struct Publisher {
     pub(super) reason: DenialReason,
     /// Start time and epoch of the drain in progress.
     pub(super) draining: Option<(Moment, u64)>,
-    /// Highest epoch that was drained or may be held by another copy of this process. A grant with
-    /// this epoch is rejected.
+    /// Highest epoch that was drained, or that another copy of this process may hold after the
+    /// machine was restored from a snapshot. A grant with this epoch is rejected.
     pub(super) retired_epoch: u64,
-    /// Time and epoch of the last lease loss, kept while its writes may still be in flight.
+    /// Time and epoch of the last lease loss, kept while that epoch's writes may still be in
+    /// flight.
     pub(super) lost_epoch: Option<(Moment, u64)>,
     pub(super) epoch_seen: u64,
     /// The reported holder of `epoch_seen`, if it is another node.
@@ -179,14 +182,14 @@ impl Publisher {
         Ok(publisher)
     }
 
-    /// Returns the writers' handle. Copies stay valid for the life of the process, and report a
-    /// closed gate after [`Publisher::close`].
+    /// Returns the writers' handle. Copies of the handle stay valid for the life of the process,
+    /// and report a closed gate after [`Publisher::close`].
     pub fn cell(&self) -> GateRef {
         self.cell
     }
 
-    /// Returns the shared gate that this gate owns. There is none in a forked child, because the
-    /// address is wiped with the cell.
+    /// Returns the shared gate that this gate owns. Returns `None` in a forked child, because the
+    /// cell holds the shared gate's address and a fork zeroes the cell.
     pub(super) fn owned_shared(&self) -> Option<GateRef> {
         self.cell.attached().filter(|_| self.owns_shared)
     }
@@ -347,8 +350,8 @@ impl Publisher {
         let capped = |ns: u64| ns.min(self.options.refresh_window_ns);
         let (admit_ns, confirm_ns) = (guarded(admission), guarded(remaining));
         // A write that is rejected before `lease_end` is reported as `clock` (a missed refresh).
-        // TSC deadlines have a safety margin and so pass slightly early. Move `lease_end` earlier
-        // too, so that an ordinary expiry is still reported as `expired`.
+        // TSC deadlines have a safety margin, so they pass slightly early. Move `lease_end` earlier
+        // too, by 1/256 plus 1 ms, so that an ordinary expiry is still reported as `expired`.
         let lease_end =
             now.moment.boottime_ns.saturating_add(admit_ns.saturating_sub(admit_ns / 256 + MS));
         self.cells().for_each(|cell| cell.lease_end.store(lease_end, Relaxed));
@@ -375,8 +378,8 @@ impl Publisher {
                 deadlines(ticks, &|ns| self.calibration.ticks_within(ns));
             protocol::extend(&fields.tsc, soft_at, hard_at, last_at);
         }
-        // Without a new TSC sample, keep the previous TSC deadlines. If those are cleared, use
-        // BOOTTIME until the next sample.
+        // Without a new TSC sample, keep the previous TSC deadlines. If those deadlines have been
+        // cleared, use BOOTTIME until the next sample.
         let live = !self.calibration.failed()
             && (tsc.is_some() || (self.tsc_live && fields.tsc.last.load(Relaxed) != NEVER));
         if live != self.tsc_live {
@@ -449,7 +452,8 @@ impl Publisher {
     /// Emits [`GateEvent::Drained`] once the last write of a lost epoch has finished.
     fn check_lost_epoch(&mut self, now: Moment, events: &mut Vec<GateEvent>) {
         let Some((since, epoch)) = self.lost_epoch else { return };
-        // A poisoned gate still reports the drain, because the host is waiting for it.
+        // A poisoned gate still reports the drain, because the host is waiting for the `Drained`
+        // event.
         let is_closed = self.shut_reason == Some(DenialReason::Closed);
         if self.open || is_closed || self.draining.is_some() {
             self.lost_epoch = None;
@@ -480,10 +484,11 @@ impl Publisher {
         expiry_after(sent, holder_ttl(ttl_ns))
     }
 
-    /// Checks that `epoch` is in range and not below the highest seen. If it came from an external
-    /// message (`is_external`), also limits the increase, so that one bogus epoch cannot fence out
-    /// every legitimate holder. A restore from a snapshot may raise epochs by any amount, but only
-    /// within [`RESTORED_TOKENS`].
+    /// Checks that `epoch` is in range and not below the highest seen. If `epoch` came from an
+    /// external message (`is_external`), this method also limits the increase, so that one bogus
+    /// epoch cannot fence out every legitimate holder. The limit does not apply to epochs in
+    /// [`RESTORED_TOKENS`], because epochs jump to that range when a cluster is restored from a
+    /// snapshot.
     pub(super) fn check_epoch(&self, epoch: u64, is_external: bool) -> Result<()> {
         let seen = self.epoch_seen;
         if epoch == 0 || epoch >= EPOCH_END {

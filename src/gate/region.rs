@@ -5,8 +5,9 @@
 //! called *stripes*. An all-zero cell rejects every write.
 //!
 //! A child must not inherit an open gate. MADV_WIPEONFORK (Linux 4.14) zeroes the mapping after
-//! both fork(2) and clone(2). Older kernels lack it, and some emulated kernels accept it but ignore
-//! it, so a `pthread_atfork` handler also zeroes every cell before fork(2) returns in the child.
+//! both fork(2) and clone(2). Older kernels lack that flag, and some emulated kernels accept but
+//! ignore it. So a `pthread_atfork` handler also zeroes every cell before fork(2) returns in the
+//! child.
 
 #![allow(unsafe_code)]
 
@@ -107,7 +108,8 @@ extern "C" fn wipe_all() {
 
 /// Registers [`wipe_all`] as a fork handler. If registration fails, the next call retries.
 fn watch_forks() -> std::io::Result<()> {
-    // Not a lock, which a child could inherit in the locked state. Registering twice is harmless.
+    // Use an atomic flag, because a child could inherit a lock in the locked state. Registering
+    // twice is harmless.
     static WATCHED: AtomicBool = AtomicBool::new(false);
     if !WATCHED.load(Acquire) {
         // SAFETY: the handler only writes to memory, so it is async-signal-safe. Its address stays
@@ -126,8 +128,9 @@ pub(super) fn offset_of(index: u32) -> u32 {
     SLOTS_OFFSET as u32 + (index - 1) * size_of::<CounterSlot>() as u32
 }
 
-/// Returns the counters at `offset`, which is a result of [`offset_of`] plus the phase. An invalid
-/// offset from a corrupted permit is clamped, so the access is always in bounds.
+/// Returns the counters at `offset`, which is a result of [`offset_of`] plus the phase (the offset
+/// of one of the slot's two counter sets). An invalid offset from a corrupted permit is clamped, so
+/// the access is always in bounds.
 #[inline(always)]
 pub(super) fn counters(cell: GateRef, offset: u32) -> &'static PermitCounters {
     let slots = match cell.shared_slots() {
@@ -143,8 +146,8 @@ pub(super) fn counters(cell: GateRef, offset: u32) -> &'static PermitCounters {
     }
 }
 
-/// Returns whether `offset` is in a per-thread slot. Several threads may use a stripe, or a slot of
-/// a shared gate.
+/// Returns whether `offset` is in a per-thread slot. Stripes and the slots of a shared gate are not
+/// per-thread: several threads may use them.
 #[inline(always)]
 pub(super) fn is_owned(cell: GateRef, offset: u32) -> bool {
     offset < offset_of(SLOTS as u32 + 1) && cell.shared_slots() == 0
@@ -163,7 +166,8 @@ pub(super) fn boottime(address: u64) -> Option<u64> {
     if address == 0 {
         return None;
     }
-    // SAFETY: the address is nonzero, and the publisher only stores functions of this signature.
+    // SAFETY: the address is nonzero, and a cell only holds addresses of functions with this
+    // signature.
     let clock: ClockFn = unsafe { std::mem::transmute(address as usize) };
     let mut t = MaybeUninit::<libc::timespec>::uninit();
     // SAFETY: `t` is writable; it is initialised when the call succeeds.
@@ -181,7 +185,8 @@ pub(super) fn pin_clock(clock: Arc<dyn Clock>) -> u64 {
     Box::into_raw(Box::new(clock)) as u64
 }
 
-/// Reads BOOTTIME in nanoseconds from a pinned clock. Returns `None` if the address is 0.
+/// Reads BOOTTIME in nanoseconds from the clock that `pin_clock` leaked at `address`. Returns
+/// `None` if the address is 0.
 pub(super) fn injected(address: u64) -> Option<u64> {
     let clock = std::ptr::NonNull::new(address as usize as *mut Arc<dyn Clock>)?;
     // SAFETY: the address came from `pin_clock`, which leaks the object.

@@ -5,9 +5,9 @@
 //! A shard migration must stop writes to one shard without closing the gate that the shard shares
 //! with others. A writer loads the shard's entry, takes a permit from the gate in that entry, and
 //! reloads the entry. The write is admitted if the entry is unchanged. To stop writes, the
-//! [`RoutePublisher`] updates the entry. Its caller then waits for a *grace period*
-//! ([`GateRef::grace`]), which lasts until all permits that were outstanding at its start have
-//! finished.
+//! [`RoutePublisher`] updates the entry. The code that requested the update then waits for a *grace
+//! period* ([`GateRef::grace`]), which lasts until all permits that were outstanding at its start
+//! have finished.
 //!
 //! This is safe because the writer takes its permit before the reload. Either the grace period
 //! waits for that permit, or the reload sees the new entry.
@@ -190,8 +190,8 @@ impl RouteRef {
         }
     }
 
-    /// Returns the gate of `shard`, whether or not it is open. A permit of that gate that was taken
-    /// before this call covers the shard.
+    /// Returns the gate of `shard`, whether or not the gate is open. If the caller took a permit
+    /// from that gate before this call, the permit also covers writes to `shard`.
     ///
     /// # Errors
     /// The reason why the routing entry rejects writes.
@@ -199,8 +199,8 @@ impl RouteRef {
         self.decode(self.entry(shard).ok_or(RouteDenial::Unknown)?.load(Acquire))
     }
 
-    /// Returns a stamp if this process currently owns `shard` and may serve reads. Call it before
-    /// and after a read: equal stamps prove ownership throughout the read.
+    /// Returns a stamp if this process currently owns `shard` and may serve reads. Call this method
+    /// before and after a read: equal stamps prove ownership throughout the read.
     ///
     /// # Errors
     /// Same as [`RouteRef::enter`].
@@ -252,13 +252,14 @@ impl RoutePermit {
     }
 }
 
-/// Updates a node's routing table. The owner must guard it with a lock.
+/// Updates a node's routing table. The caller must guard the publisher with a lock.
 #[derive(Debug)]
 pub struct RoutePublisher {
     routes: RouteRef,
     /// Capacity of `words`, in shards.
     capacity: u32,
-    /// Table version. Incremented by each update, and stored in the entries that it changes.
+    /// Table version. An update that changes entries increments the version, and stores it in those
+    /// entries.
     version: u32,
 }
 

@@ -2,23 +2,24 @@
 //!
 //! # Problem
 //! Servers such as PostgreSQL run one process per worker. Only one process, the *owner*, can hold
-//! the lease. Copying its deadline to shared memory is not enough: a drain would not see the
-//! workers' writes, so they could be acknowledged after the lease has been released.
+//! the lease. Copying the lease's deadline to shared memory is not enough: a drain would not see
+//! the workers' writes, so those writes could be acknowledged after the lease has been released.
 //!
 //! # Algorithm
-//! A shared gate is a second [`GateCell`] in shared memory, followed by one slot of permit counters
-//! per worker. The owner's [`Publisher`] stores every epoch and deadline in both cells. Drains,
-//! grace periods and statistics read the slots of both. Workers run the protocol of the `protocol`
+//! A *cell* ([`GateCell`]) holds a gate's epoch and deadlines. A shared gate is a second cell in
+//! shared memory, followed by one *slot* of permit counters per worker. The owner's [`Publisher`]
+//! stores every epoch and deadline in both cells. Drains, grace periods (waits for the outstanding
+//! permits) and statistics read the slots of both cells. Workers run the protocol of the `protocol`
 //! module, and need no thread of their own.
 //!
 //! # Why it is safe
 //! - Workers read the clock themselves. If the owner dies or is paused, the deadline passes within
-//!   one refresh window, and before the lease expires.
+//!   one refresh window (`gate.refresh_window_ms`), and before the lease expires.
 //! - A private membarrier(2) does not reach other processes, so workers issue a full fence between
 //!   counting a permit and reading the deadline. `model_test` checks this variant too.
-//! - A shared gate has at most one owner. Another process can claim it only after the owner has
-//!   closed its gate or exited. The new owner clears the old deadlines before it stores its own
-//!   epoch.
+//! - A shared gate has at most one owner. Another process can become the owner only after the
+//!   current owner has shut its gate down or exited. The new owner clears the old deadlines before
+//!   it stores its own epoch.
 //! - A dead worker acknowledges nothing, so [`SharedGate::reap`] may release its permits.
 
 #![allow(unsafe_code)]
@@ -81,8 +82,8 @@ impl SharedGate {
     ///
     /// # Safety
     /// `memory` must be writable for [`SharedGate::size`] bytes, and no process may be using it. It
-    /// must stay mapped while a process uses the handle or its permits. The owner must keep it
-    /// mapped until it exits.
+    /// must stay mapped while a process uses the handle or its permits. The owner must keep the
+    /// memory mapped until the owner exits.
     pub unsafe fn init(memory: *mut u8, slots: u32) -> Result<SharedGate> {
         check_slot_count(slots)?;
         let address = cell_address(memory)?;
@@ -165,8 +166,8 @@ impl SharedGate {
     }
 
     /// Releases the permits of a worker that has exited, so that drains no longer wait for them.
-    /// Call it before the slot is reused. Reaping the slot of a live worker is unsafe: a drain
-    /// could then miss its writes.
+    /// Call this method before the slot is reused. Reaping the slot of a live worker is unsafe: a
+    /// drain could then miss its writes.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if `slot` does not exist.
@@ -240,7 +241,8 @@ impl Publisher {
         theirs.reason.store(own.reason.load(Relaxed), Release);
         own.attached.store(shared.as_ptr() as u64, Release);
         self.owns_shared = true;
-        // Do not report the rejections under earlier owners as new.
+        // The shared gate's counters include rejections under earlier owners. Do not report those
+        // as new.
         self.reported_rejections = stats::rejections(self.cell);
         self.publish_mode();
         self.refresh(now, events);

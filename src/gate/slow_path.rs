@@ -82,7 +82,7 @@ pub(super) fn enter_slot(
             &clock,
         ) {
             // Releasing a shared slot needs an atomic increment, which the inline C code cannot do.
-            // `LIBRARY` mode makes it call the library to finish this permit.
+            // `LIBRARY` mode makes that code call the library to finish this permit.
             let mode = if region::is_owned(cell, offset) { cell_mode } else { mode::LIBRARY };
             return Ok(RawPermit::counted(cell, epoch, offset, mode));
         }
@@ -133,7 +133,8 @@ fn denial_reason(fields: &GateCell) -> DenialReason {
         kind::SHARED => region::boottime(region::clock_address()),
         _ => region::boottime(fields.clock.load(Relaxed)),
     };
-    // If the lease is still valid, the publisher missed the refresh window.
+    // If the lease is still valid, the deadline passed only because the publisher did not refresh
+    // it in time.
     if now.is_some_and(|now| now < fields.lease_end.load(Relaxed)) {
         DenialReason::Clock
     } else {
@@ -195,7 +196,7 @@ fn margin(fields: &GateCell, permit: &RawPermit) -> Option<u64> {
             protocol::verdict(fields, window, permit.epoch, &clock)
         } else {
             // The write was admitted untracked under an unsafe mode that has since been turned off.
-            // Confirm it only if it would be admitted now.
+            // Allow the acknowledgement only if the write would be admitted now.
             protocol::peek(fields, window, &clock).map(|_| u64::MAX)
         };
         if margin.is_some() || fields.kind.load(Acquire) == kind {
@@ -207,9 +208,9 @@ fn margin(fields: &GateCell, permit: &RawPermit) -> Option<u64> {
     }
 }
 
-/// Records the minimum margin. The counter holds the margin's bitwise complement, so a larger value
-/// means a smaller margin. Concurrent updates can lose a sample, which is acceptable for a
-/// statistic.
+/// Records the minimum margin. The *margin* is the time that a write had left until its deadline.
+/// The counter holds the margin's bitwise complement, so a larger value means a smaller margin.
+/// Concurrent updates can lose a sample, which is acceptable for a statistic.
 fn record_margin(counters: &PermitCounters, margin: Option<u64>) {
     if let Some(closeness) = margin.map(|m| !m).filter(|c| *c > counters.closest.load(Relaxed)) {
         counters.closest.store(closeness, Relaxed);

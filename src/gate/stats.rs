@@ -1,4 +1,7 @@
 //! Gate state and counters, for status and metrics.
+//!
+//! A gate's *cell* is the memory that holds its epoch and deadlines. Each thread counts its permits
+//! in its own *slot*, which follows the cell. A *refresh* moves the deadlines in the cell forward.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
@@ -57,8 +60,8 @@ pub struct GateStatus {
     pub ttl_ms: u64,
     /// Clock source for deadline checks: `boottime`, `tsc` (an unsafe option) or `injected`.
     pub clock: &'static str,
-    /// How a drain synchronizes with writers: `membarrier`, or the slower per-write `fence` if
-    /// membarrier(2) is unavailable.
+    /// How a drain synchronizes with writers: `membarrier`, or `fence`, a slower memory fence in
+    /// every write, if membarrier(2) is unavailable.
     pub barrier: &'static str,
     /// Unsafe option: writes are admitted until the first grant.
     pub start_open: bool,
@@ -94,7 +97,7 @@ pub struct GateStatus {
     pub passed: u64,
     /// Like `passed`, for the last one to two minutes.
     pub passed_recent: u64,
-    /// Writes that finished without a provably valid lease (late acknowledgements avoided).
+    /// Writes that finished without a provably valid lease (their outcome is uncertain).
     pub uncertain: u64,
     /// Latency of the last renewal in microseconds, from sending the request (or issuing the
     /// heartbeat's nonce) to acceptance. This much of the TTL was already used up on arrival.
@@ -107,7 +110,7 @@ pub struct GateStatus {
     /// Smallest time that any write had left until its deadline when it finished, in microseconds.
     /// Deadlines are at most `gate.refresh_window_ms` ahead, which bounds this value. `None` if no
     /// write was sampled. Writes that finish through `tenure/permit.h` are sampled only in the last
-    /// quarter of the window, and writes checked against the TSC are never sampled.
+    /// quarter of the time until their deadline. Writes checked against the TSC are never sampled.
     pub min_margin_us: Option<u64>,
     /// Longest interval between two refreshes while the gate was open, in microseconds.
     pub longest_gap_us: u64,

@@ -3,9 +3,9 @@
 //! called *stripes*.
 //!
 //! An index is reused only after the kernel confirms that its owner has exited. A thread-exit hook
-//! would release the index too early. The host's own exit hooks may run after ours and still take
-//! permits, using the index that the C header caches in a thread-local variable. The table is
-//! lock-free because a forked child could inherit a held lock.
+//! would release the index too early. The host's own exit hooks may run after the library's hook
+//! and still take permits, using the index that the C header caches in a thread-local variable. The
+//! table is lock-free because a forked child could inherit a held lock.
 
 use std::cell::Cell as Local;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, SeqCst};
@@ -20,8 +20,8 @@ type IndexOwner = u64;
 /// Marks an index that is never reassigned.
 const RETIRED: u32 = u32::MAX;
 /// Number of assigned indices that a new thread checks for an exited owner before it takes an
-/// unused index. Two would be enough to keep up with thread churn. If no unused index is left, the
-/// thread checks all of them.
+/// unused index. Checking two indices would be enough to keep up with threads that exit and start.
+/// If no unused index is left, the thread checks all assigned indices.
 const PROBES: usize = 4;
 
 struct ThreadTable {
@@ -83,7 +83,8 @@ impl ThreadTable {
     }
 
     /// Retires every index after a fork. The thread that called fork may still use its cached
-    /// index. It has a new thread ID in the child, so the table cannot tell which index that is.
+    /// index. That thread has a new thread ID in the child, so the table cannot tell which index
+    /// that is.
     fn retire_all(&self) {
         for owner in &self.owners[..self.assigned.load(Acquire).min(SLOTS)] {
             owner.store(u64::from(RETIRED), SeqCst);
@@ -172,8 +173,8 @@ mod tests {
         let t = ThreadTable::new();
         t.claim(10, |_| false);
         let seen = t.owners[0].load(Relaxed);
-        // Another thread saw that the owner had exited. Before it can claim the index, a new thread
-        // with the same ID claims it.
+        // Thread 12 saw that the owner, thread 10, had exited. Before thread 12 can claim the
+        // index, a new thread reuses ID 10 and claims the index.
         assert_eq!(t.claim(10, |_| false), 1);
         assert!(!t.take(0, seen, 12));
     }

@@ -57,8 +57,8 @@ impl Op {
         }
     }
 
-    /// Returns the feature level that introduced the operation. Every operation added after the
-    /// first release needs its own match arm here.
+    /// Returns the feature level (the version of the replicated formats) that introduced the
+    /// operation. Every operation added after the first release needs its own match arm here.
     pub fn feature_level(&self) -> FeatureLevel {
         match self {
             #[cfg(test)]
@@ -153,7 +153,8 @@ impl LogEntry {
                 ),
             );
         }
-        // A committed entry that cannot be decoded could not be applied by any replica.
+        // Check that the entry decodes. If an undecodable entry were committed, no member could
+        // apply it.
         match codec::decode::<LogEntry>(EnvelopeKind::Entry, &out[start..], ENTRY_MAX) {
             Ok(decoded) if decoded == *self => Ok(()),
             Ok(_) => reject(out, "cannot log entry: encoding is not reversible".to_owned()),

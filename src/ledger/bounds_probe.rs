@@ -195,8 +195,9 @@ pub(super) fn catalog(op: CatalogOp) -> Op {
     Op::Component(ComponentOp::Catalog(op))
 }
 
-/// Builds a catalog batch. Its ID is derived from the length of the first name and the number of
-/// steps, so that it is not deduplicated as a retry of another batch.
+/// Builds a catalog batch: an atomic list of steps, such as create or alter. The ledger treats a
+/// repeated batch ID as a retry. To keep IDs distinct, the ID is derived from the length of the
+/// first name and the number of steps.
 pub(super) fn batch(steps: Vec<CatalogStep>) -> Op {
     let id = steps.first().map_or(0, |step| step.name().name.len() as u128);
     catalog(CatalogOp::Commit { id: id << 64 | steps.len() as u128, steps, seed: 1 })
@@ -212,7 +213,8 @@ fn alter_step(name: &str, edit: ObjectEdit) -> CatalogStep {
     CatalogStep::Alter { name, edit, expected: None, if_exists: true }
 }
 
-/// Builds steps whose names and payloads total `bytes` bytes.
+/// Builds steps whose names and payloads total `bytes` bytes. The kind and name of each step take 5
+/// bytes.
 fn steps_with_size(mut bytes: usize) -> Vec<CatalogStep> {
     let mut steps = Vec::new();
     while bytes > 0 {

@@ -1,5 +1,6 @@
 //! Checks that every admitted operation can be decoded, applied, included in a snapshot and
-//! restored.
+//! restored. An operation is *admitted* if it passes `Request::admit`, the validation that precedes
+//! the log append.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use proptest::prelude::*;

@@ -1,9 +1,9 @@
 //! The ledger clock: a replicated, monotonic measure of elapsed time.
 //!
-//! All replicas must expire a lease at the same log entry, so none of them can consult a local
-//! clock. Instead, the *proposer* (the process that creates the log entry; in a cluster, the Raft
-//! leader) puts a [`Stamp`] from its own monotonic clock into every entry, and each replica derives
-//! the ledger clock from the stamps:
+//! All replicas of the ledger must expire a lease at the same log entry, so none of them can
+//! consult a local clock. Instead, the *proposer* (the process that creates the log entry; in a
+//! cluster, the Raft leader) puts a [`Stamp`] from its own monotonic clock into every entry, and
+//! each replica derives the ledger clock from the stamps:
 //!
 //! 1. If a stamp has the same term and process as the previous stamp, the clock advances by the
 //!    difference between the two. This *step* is clamped to `Params::max_step_ms`.
@@ -102,7 +102,8 @@ impl ReplicatedClock {
             // The entry was stamped in an older term and appended later, after an unknown delay.
             return;
         }
-        // The term alone does not identify a clock: the proposer may have restarted within it.
+        // The term alone does not identify a clock: the proposer may have restarted within the
+        // term.
         if stamp.term != self.term
             || (stamp.instance_id != self.instance_id && !mutant!("clock-anchored-by-term"))
         {
@@ -112,8 +113,8 @@ impl ReplicatedClock {
         }
         let elapsed = stamp.ticks_ms.saturating_sub(self.last_ticks);
         self.clamped += u64::from(elapsed > max_step);
-        // Store the full reading even if the step is clamped, so that the excess is never counted
-        // later. `max` keeps an out-of-order stamp from counting an interval twice.
+        // Store the stamp's full `ticks_ms` even if the step is clamped, so that the excess is
+        // never counted later. `max` keeps an out-of-order stamp from counting an interval twice.
         self.last_ticks = self.last_ticks.max(stamp.ticks_ms);
         self.now += if mutant!("clock-step-not-clamped") { elapsed } else { elapsed.min(max_step) };
     }

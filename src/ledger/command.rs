@@ -61,11 +61,11 @@ pub enum RenewalMode {
     /// within the grant's TTL.
     #[default]
     Session,
-    /// Only [`Op::Renew`] renews the grant. The grant still cannot outlive its session.
+    /// Only [`Op::Renew`] renews the grant. Even so, the grant cannot outlive its session.
     Manual,
     /// Like `Session`, but for a gate's lease. If the lease is revoked, the gate may still be
     /// admitting writes. The ledger therefore reassigns the lease only after the holder has
-    /// released it or it has expired.
+    /// released the lease or the lease has expired.
     Gate,
 }
 
@@ -144,8 +144,8 @@ pub enum Op {
         /// The request ID, as in `Acquire`.
         req: u64,
     },
-    /// Cancels request `req` on these keys: dequeues it if it is waiting, and releases the grant if
-    /// it was granted. If the request has not arrived yet, it is rejected on arrival.
+    /// Cancels request `req` on these keys: dequeues the request if it is waiting, and releases its
+    /// grant if it has one. If the request has not arrived yet, it is rejected on arrival.
     Cancel {
         /// The keys of the request.
         keys: Vec<Key>,
@@ -192,7 +192,7 @@ pub enum Op {
         /// The reason shown to the holder; at most [`REVOKE_REASON_MAX`] bytes.
         reason: String,
         /// Grace period after which the lock is forcibly released, in ms; `None` never forces a
-        /// release. An existing deadline can be brought forward, but not postponed.
+        /// release. A later `Revoke` can make the forced release earlier, but cannot postpone it.
         force_after_ms: Option<u32>,
     },
     /// Replaces the metadata of a grant. Has no effect unless `token` is this session's current
@@ -235,8 +235,9 @@ pub enum Op {
         /// queue receives the lock.
         to: String,
     },
-    /// A component operation. The component decides whether a session is required, except that a
-    /// request with a sequence number always requires one.
+    /// An operation on a component of the ledger, such as the routing table or the catalog. A
+    /// request with a sequence number requires a session. For other requests, the component decides
+    /// whether a session is required.
     Component(ComponentOp),
     /// Like `Component`, but subject to a client's permissions and quota. The member that admits a
     /// client's operation converts it to this form.

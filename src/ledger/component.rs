@@ -1,9 +1,9 @@
 //! [`Component`]: a sub-state-machine of the ledger with its own operations, queries and deadlines.
 //!
 //! Each component has its own mutex, separate from the sessions and locks, and accesses the rest of
-//! the ledger through a context. Its operations are replicated through the log like any other.
-//! Components are registered only in [`super::components`]. Engines, the wire protocol and
-//! snapshots handle all of them generically.
+//! the ledger through a context. A component's operations are replicated through the log, as lock
+//! operations are. Components are registered only in [`super::components`]. The engines that run
+//! the ledger, the wire protocol and snapshots handle all components generically.
 
 use std::sync::Mutex;
 
@@ -124,13 +124,14 @@ pub trait Component: Send {
     where
         Self: Sized;
 
-    /// Makes the state safe to use after a forced recovery, which has lost later changes that hosts
-    /// may have acted on. All sessions have ended at this point. There is no default, so that every
-    /// component considers this case.
+    /// Makes the state safe to use after a forced recovery, which restarts a cluster from an
+    /// outdated state. Hosts may have acted on the changes that were lost. All sessions have ended
+    /// at this point. The method has no default implementation, so that every component must handle
+    /// this case.
     fn recover(&mut self, recovery: Recovery, cx: &mut ComponentContext<'_>);
 
-    /// Returns whether a session may be granted a lock. Called only for reserved keys; see
-    /// [`Key::is_reserved`].
+    /// Returns whether a session may be granted a lock. Called only for reserved keys, which start
+    /// with `tenure/`; see [`Key::is_reserved`].
     fn eligibility(&self, _lock: &Key, _session: SessionId) -> Eligibility {
         Eligibility::Unrestricted
     }
@@ -198,7 +199,7 @@ pub trait LedgerAccess {
     /// Allocates the next fencing token.
     fn next_token(&self) -> Token;
 
-    /// Returns the lower bounds from the last forced recovery.
+    /// Returns the lower bounds that the last forced recovery set for fencing tokens and job ticks.
     fn floors(&self) -> RecoveryFloors;
 
     /// Returns the resource usage for each session name, sorted by name.
@@ -230,7 +231,7 @@ pub struct ComponentContext<'a> {
     /// The client that sent the operation; `None` if no permissions or quotas apply.
     pub(super) caller: Option<&'a Caller>,
     /// Whether the session holds [`Component::required_lock`]. The error contains the token of the
-    /// lock's first holder, or 0 if the lock is free.
+    /// lock's first (oldest) holder, or 0 if the lock is free.
     pub(super) lock_check: std::result::Result<(), Token>,
     /// The first holder of each lock in [`Component::locks_read`]; `None` if the lock is free.
     pub(super) lock_holders: Vec<Option<LockHolder>>,

@@ -1,11 +1,12 @@
 //! Checks that every operation and query costs O(log N) plus the size of its result.
 //!
-//! Each one runs against a small and a large ledger, and the test compares the element accesses
-//! that [`work`] counts. The tables below expand to exhaustive matches, so a new operation or query
-//! does not compile until it has a row.
+//! Each operation and query runs against a small and a large ledger, and the test compares the
+//! element accesses that [`work`] counts. The `rows!` lists below expand to exhaustive matches, so
+//! a new operation or query does not compile until it has a row.
 //!
-//! N scales the tables that any client can fill: locks, holders of one lock, queues, sessions,
-//! watches, claims and issued leases. Schedules, shards, gate campaigns and the catalog stay small.
+//! N is the size of the ledger's tables that any client can fill: locks, holders of one lock,
+//! queues, sessions, watches, claims of job ticks, and granter-issued leases. Schedules, shards,
+//! gate campaigns and the catalog stay small.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +65,7 @@ impl ScaledLedger {
             fixture.apply(SESSION, acquire(&name, LockMode::Exclusive, None, n));
             fixture.apply(SESSION, acquire("shared", SHARED, None, n));
             fixture.apply(SESSION, acquire("semaphore", SEMAPHORE, None, n));
-            // The remaining tables have lower limits.
+            // The remaining tables have lower size limits, so they get only N / 8 items.
             if n % 8 == 0 {
                 fixture.new_session();
                 fixture.apply(waiter, acquire(&name, LockMode::Exclusive, Some(u64::MAX), n));
@@ -139,7 +140,7 @@ struct CostRow<T> {
     is_match: fn(&T) -> bool,
 }
 
-/// Builds a table from `pattern => value, ...;` lines. The patterns must be exhaustive.
+/// Builds a list of test rows from `pattern => value, ...;` lines. The patterns must be exhaustive.
 macro_rules! rows {
     ($type:ty, $fixture:ident; $($pattern:pat => $($value:expr),+;)*) => {{
         let _exhaustive = |value: &$type| match value { $($pattern => ()),* };
@@ -287,7 +288,7 @@ fn operations() -> Vec<CostRow<Op>> {
         });
         Component(C::Catalog(CatalogOp::Close { .. })) =>
             probe::catalog(CatalogOp::Close { registration: 1 });
-        // `HistoryOp` has no values.
+        // `HistoryOp` is an empty enum, so `Op::Tick` serves as a placeholder.
         Component(C::History(_)) => Op::Tick;
     }
 }
@@ -404,7 +405,8 @@ fn measure_all(size: u64) -> Vec<Cost> {
 #[test]
 fn every_operation_and_query_costs_log_n_plus_its_result() {
     let [small, large] = SIZES.map(measure_all);
-    // log(100,000) / log(100) is 2.5. The constant covers the uneven fill of B-tree nodes.
+    // log(100,000) / log(100) is 2.5. The factor 4 and the 100 extra steps leave room for the
+    // uneven fill of B-tree nodes.
     let over_budget =
         |(small, large): &(&Cost, &Cost)| large.steps > 4 * small.steps + 100 + large.result_bytes;
     let report = |(small, large): (&Cost, &Cost)| {

@@ -51,10 +51,12 @@ pub enum Event {
         by: String,
         /// The requester's reason.
         reason: String,
-        /// Time until the lock is forcibly released, in ms; `None` if no release is scheduled.
+        /// Time until the lock is forcibly released, in ms; `None` if no forced release is
+        /// scheduled.
         force_after_ms: Option<u64>,
     },
-    /// The holders of a watched key or their metadata changed. See [`super::WatchRegistry`].
+    /// A watched key's holders changed, or a holder's metadata changed. See
+    /// [`super::WatchRegistry`].
     Changed(Box<HolderChange>),
     /// A session terminated. All its grants and waiting requests have been removed.
     SessionEnded {
@@ -63,8 +65,9 @@ pub enum Event {
         /// Why the session terminated.
         reason: TerminationReason,
     },
-    /// Component state relevant to a node changed, and the node should reread it. This is only a
-    /// wakeup: if it is missed, the node sees the change on its next read.
+    /// A component of the ledger, such as the routing table, changed in a way that concerns a node.
+    /// The node should reread that component. The event is only a wakeup: a node that misses it
+    /// sees the change on its next read.
     Wake {
         /// The node's session; 0 addresses the orchestrator's driver, the node that is elected to
         /// dispatch scheduled work.

@@ -9,7 +9,8 @@ use crate::base::Key;
 /// The keys that start with one of a set of prefixes, optionally after a pagination cursor.
 #[derive(Clone, Debug)]
 pub(crate) struct KeyRange<'a> {
-    /// Sorted, and none is a prefix of another, so the ranges are disjoint and in order.
+    /// The prefixes are sorted, and none starts with another, so their key ranges are disjoint and
+    /// in order.
     prefixes: Vec<&'a [u8]>,
     after: Option<&'a Key>,
 }

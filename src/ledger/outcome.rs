@@ -58,7 +58,7 @@ pub enum TerminationReason {
     Closed,
     /// The lock was revoked, and the holder did not release it within the grace period.
     Revoked,
-    /// The session was superseded: a new process of the same owner took it over, or the session
+    /// The session was superseded: a new process of the same owner took it over, or the owner
     /// failed to confirm the revocation of a gate lease in time.
     Superseded,
 }
@@ -145,7 +145,7 @@ pub enum Outcome {
     /// `HandOver` found no eligible single-key waiter with the given name, or the caller's gate
     /// lease has been revoked. Nothing was changed.
     NoSuccessor,
-    /// The outcome of a component operation.
+    /// The outcome of an operation on a component of the ledger, such as the routing table.
     Component(ComponentOutcome),
 }
 

@@ -7,8 +7,9 @@ use crate::base::codec::{Decode, Encode};
 /// snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Params {
-    /// Maximum amount by which one log entry advances the clock, in ms. If the proposer was
-    /// suspended, the clock advances by only this much, which leaves holders time to renew.
+    /// Maximum amount by which one log entry advances the clock, in ms. If the process that
+    /// timestamps the entries (in a cluster, the Raft leader) was suspended, the clock advances by
+    /// only this much. Holders thus have time to renew.
     pub max_step_ms: u64,
     /// Maximum number of grants, waiters and sessions that one log entry expires. Later entries
     /// process the remainder.

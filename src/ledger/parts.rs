@@ -1,4 +1,4 @@
-//! Splits snapshot content into parts that are small enough to decode.
+//! Splits snapshot content into parts of bounded size, which are encoded and decoded separately.
 
 use crate::base::codec::{self, Encode};
 

@@ -1,4 +1,4 @@
-//! Read-only ledger queries, shared by all engines and by cluster clients.
+//! Read-only ledger queries, used by every kind of node, including cluster clients.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Error, Key, Result, SessionId, Status};
@@ -37,7 +37,7 @@ pub enum Query {
         /// Maximum number of grants.
         limit: u64,
     },
-    /// A query of a component.
+    /// A query of a component of the ledger, such as the routing table or the catalog.
     Component(ComponentQuery),
     /// The locks with the most waiters.
     Busiest {

@@ -2,24 +2,27 @@
 //!
 //! # Problem
 //!
-//! A *forced recovery* restarts a cluster from a state that lacks later log entries: that of a
-//! surviving member, or that of a snapshot file. The lost entries issued fencing tokens, granted
-//! leases and claimed ticks, and hosts have acted on all of these.
+//! A *forced recovery* restarts a cluster from a state that lacks later log entries. The state
+//! comes from a surviving member (the *survivor*) or from a snapshot file. The lost entries may
+//! have issued fencing tokens, granted leases and claimed ticks (scheduled executions of jobs).
+//! Hosts may have acted on all of these.
 //!
 //! # Algorithm
 //!
 //! - Every counter jumps past the values that the lost entries can have used; see [`Recovery`].
-//! - All sessions are closed. Their holders may not know that yet, so each held lock stays
-//!   unavailable until its lease must have expired, and then for the lock-delay that its holder
+//! - All sessions are closed. Lock holders may not know that yet, so each held lock stays
+//!   unavailable until its lease has certainly expired, and then for the lock-delay that its holder
 //!   requested.
-//! - Each component discards the state that the lost entries may have changed, or marks it as
-//!   unconfirmed; see [`super::component::Component::recover`].
+//! - Each component of the ledger, such as the catalog, discards the state that the lost entries
+//!   may have changed, or marks it as unconfirmed; see [`super::component::Component::recover`].
 //!
-//! The caller waits until the leases that only the lost entries recorded have expired.
+//! The recovered ledger does not know the leases that the lost entries granted. The caller must
+//! wait until those leases have expired.
 //!
 //! # Why no token is issued twice
 //!
-//! A survivor lacks only the last few entries, so a fixed gap covers their tokens.
+//! A survivor lacks only the last few entries, so raising the token counter by a fixed amount (the
+//! *gap*) skips all their tokens.
 //!
 //! A fixed gap is not enough for a snapshot file. The file can be restored many times, and no disk
 //! remembers the earlier restores. Only the wall clock orders them, so a restore raises the token
@@ -28,8 +31,9 @@
 //! assumes that the clock is correct at each restore. Microseconds keep tokens below 2^53, which
 //! JSON and Prometheus represent exactly.
 //!
-//! A counter can be ahead of the clock, because a gap or an operator has raised it. It then
-//! advances by the age of the snapshot instead, which still orders the restores of one file.
+//! A counter can be ahead of the clock, because a gap or an operator has raised it. Such a counter
+//! advances by the age of the snapshot in microseconds instead. A later restore of the same file
+//! thus still starts at a higher value.
 
 use crate::base::Token;
 use crate::base::codec::{Decode, Encode};
@@ -38,11 +42,13 @@ use super::locks::all_stripes::AllStripes;
 use super::locks::common::{OpContext, OpTime};
 use super::state::Ledger;
 
-/// Exceeds the number of values that a survivor's lost entries can have taken from any counter.
+/// The amount by which counters jump. It exceeds the number of values that a survivor's lost
+/// entries can have taken from any counter.
 const COUNTER_GAP: u64 = 1 << 32;
-/// The gap for session serial numbers, which have only 40 bits. They need not follow the clock: a
-/// client never reaches two clusters that were restored from the same state, because it is pinned
-/// to the first.
+/// The gap for session serial numbers, which have only 40 bits. Unlike tokens, serial numbers need
+/// not follow the wall clock. Two clusters that were restored from the same state may issue the
+/// same session IDs, but no client sees both: a client stays with the first cluster that it
+/// reaches.
 const SESSION_GAP: u64 = 1 << 28;
 
 /// Describes what a forced recovery has lost.
@@ -66,7 +72,8 @@ impl Recovery {
             Recovery::Snapshot { saved_us, now_us } if now_us > saved_us => {
                 counter.saturating_add(now_us - saved_us).max(now_us)
             }
-            // The clock is behind, so the age of the snapshot is unknown.
+            // The wall clock is not past the time of the save, so the age of the snapshot is
+            // unknown.
             Recovery::Snapshot { saved_us, .. } => {
                 counter.saturating_add(COUNTER_GAP).max(saved_us)
             }
@@ -74,8 +81,8 @@ impl Recovery {
         }
     }
 
-    /// Returns the time up to which every tick counts as claimed, in Unix ms. A survivor knows all
-    /// but the last claims, so it skips no ticks.
+    /// Returns the time up to which every tick counts as claimed, in Unix ms. Returns `None` for a
+    /// survivor, which lacks only the last few claims and therefore skips no ticks.
     pub(super) fn tick_floor_ms(self) -> Option<i64> {
         match self {
             Recovery::Survivor => None,
@@ -84,11 +91,11 @@ impl Recovery {
     }
 }
 
-/// Lower bounds from the last forced recovery. They also cover leases and jobs that only the lost
-/// entries recorded.
+/// Lower bounds from the last forced recovery. The bounds apply to all leases and jobs, including
+/// those that are missing from the recovered state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct RecoveryFloors {
-    /// Tokens up to this one may have been issued before the recovery; 0 if there was none.
+    /// Tokens up to this one may have been issued before the recovery; 0 if there was no recovery.
     pub(super) token: Token,
     /// Ticks up to this time may have been claimed before the recovery, in Unix ms.
     pub(super) tick_ms: Option<i64>,
@@ -125,9 +132,9 @@ impl Ledger {
         let tick_ms = self.common.floors.tick_ms.max(recovery.tick_floor_ms());
         self.common.floors = RecoveryFloors { token: Token(last_token), tick_ms };
         // The lost entries may have renewed sessions at unknown times, so assume that every session
-        // was renewed just now. The lock-delays that start below must then run in full. Resetting
-        // the anchor keeps the next log entry from adding the downtime to the ledger clock, which
-        // would shorten them.
+        // was renewed just now. The lock-delays that start below must then run in full. Reset the
+        // clock's anchor (the timestamp from which it measures elapsed time). Otherwise the next
+        // log entry would add the downtime to the ledger clock, and so shorten the lock-delays.
         self.clock.reset_anchor();
         let mut all_stripes = AllStripes {
             stripes: &mut self.stripes,
@@ -166,6 +173,7 @@ mod tests {
     #[test]
     fn restores_of_any_snapshots_in_any_order_issue_increasing_tokens() {
         // Each cluster issues a million tokens per second for an hour, is saved, and is then lost.
+        // Each base-4 digit of `choices` selects the snapshot to restore in one round.
         for choices in 0..4usize.pow(4) {
             let (mut saved, mut highest) = (vec![(700, START_US)], 900);
             for round in 0..4 {

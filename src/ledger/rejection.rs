@@ -17,7 +17,8 @@ pub enum LimitKind {
     MetadataBytes,
     /// The number of keys in one request.
     KeysPerRequest,
-    /// The number of granter-issued leases, of gate campaigns, or of handover records.
+    /// The number of granter-issued leases, of gates that are registered as candidates for a lease,
+    /// or of handover records.
     Leases,
     /// The number of locks that one session takeover transfers.
     LocksPerTakeOver,
@@ -36,8 +37,8 @@ pub enum InvalidField {
     Units,
     /// The semaphore is in use with a different limit.
     SemaphoreLimit,
-    /// The key list is empty, has duplicates, or includes a lock that is granted by rank instead of
-    /// arrival order, such as the lock of a replica group's primary.
+    /// The key list is empty, has duplicates, or includes a lock that is not granted in arrival
+    /// order, such as the lock of a replica group's primary.
     Keys,
     /// The session or holder name is empty or exceeds the maximum length of a node ID.
     Name,

@@ -2,9 +2,12 @@
 //! states produce equal bytes, regardless of their memory layout.
 //!
 //! Sessions are sorted by ID, grants by token and waiters by ticket (a number that gives their
-//! arrival order). Inserting them in that order reproduces every list and queue. Timers are not
-//! stored: they are rebuilt from the grants and waiters, which are together called *records*. A
-//! *stripe* is a partition of the lock table.
+//! arrival order). Inserting them in that order reproduces every list and queue. Grants and waiters
+//! are together called *records*. Timers are not stored, because they can be rebuilt from the
+//! records.
+//!
+//! A *stripe* is a partition of the lock table. An *image* is the form in which an item is stored
+//! in a snapshot. An *envelope* is one encoded message with its header.
 
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::mutant::mutant;
@@ -56,10 +59,12 @@ enum SnapshotPart {
     End {
         digest: u64,
     },
-    /// The feature level required to read the ledger. If present, it is the first part after the
-    /// header. It is omitted at the initial level, so that the first release can read the snapshot.
+    /// The feature level (format version) required to read the ledger. If present, this is the
+    /// first part after the header. It is omitted at the initial level, so that the first release
+    /// can read the snapshot.
     Level(FeatureLevel),
-    /// Omitted unless the ledger has undergone a forced recovery.
+    /// The lower bounds that a forced recovery has set. Present only after such a recovery, which
+    /// restarts the cluster from a state that lacks later log entries.
     Floors(RecoveryFloors),
 }
 

@@ -78,7 +78,8 @@ fn parts_are_split_by_size() {
     assert_eq!(restore.finish().unwrap().state_hash().unwrap(), ledger.state_hash().unwrap());
 }
 
-// Budgets are stored in global lists, not per schedule. Those lists must also be split into parts.
+// The job scheduler's budgets (named semaphores) are stored in global lists, not per schedule.
+// Those lists must also be split into parts.
 #[test]
 fn budgets_are_split_into_parts() {
     let budget = |n: u32| Op::from(OrchOp::Budget { name: format!("{n:0>128}"), limit: 1 });

@@ -252,15 +252,16 @@ impl Ledger {
         self.clock.now()
     }
 
-    /// Returns the ledger time and its `ClockPeriod`: an interval in which the ledger clock counted
-    /// all elapsed time. Between two periods, such as at a leader change, uncounted time passes.
+    /// Returns the ledger time and its `ClockPeriod`. A period is an interval in which the ledger
+    /// clock counted all elapsed time. The clock does not count the time between two periods, for
+    /// example during a leader change.
     pub fn clock_reading(&self) -> LedgerTime {
         self.clock.reading()
     }
 
     /// Returns the *anchor*: the latest leader timestamp that the ledger clock has accepted. The
-    /// next log entry advances the clock by the difference between its own stamp and the anchor,
-    /// but only if both come from the same process and Raft term.
+    /// next log entry advances the clock by the difference between the entry's timestamp and the
+    /// anchor, but only if both timestamps come from the same process and Raft term.
     pub fn anchor(&self) -> Stamp {
         self.clock.anchor()
     }
@@ -292,9 +293,9 @@ impl Ledger {
         self.sessions().iter().map(|session| u64::from(session.ttl_ms)).max().unwrap_or(0)
     }
 
-    /// Returns the shortest TTL among the session and the grants that its renewals extend, in ms.
-    /// The result can be too low, because it does not rise when a grant is released. Returns 0 for
-    /// an unknown session.
+    /// Returns the shortest TTL, in ms, among the session itself and the grants that are renewed
+    /// together with the session. The result can be too low, because it does not rise when a grant
+    /// is released. Returns 0 for an unknown session.
     pub fn shortest_ttl_ms(&self, session: SessionId) -> u32 {
         self.common.sessions.find(session).map_or(0, |slot| slot.min_ttl())
     }
@@ -320,9 +321,9 @@ impl Ledger {
         Token(self.common.last_token())
     }
 
-    /// Returns whether `session` owns this grant, in which case a release is certain to remove it.
-    /// The leader uses this to acknowledge a release before applying it. Expiry is not checked:
-    /// whether the grant is released or has already expired, it no longer blocks the lock.
+    /// Returns whether `session` owns this grant, in which case a release is certain to remove the
+    /// grant. The leader can then acknowledge the release before applying it. Expiry is not
+    /// checked, because a released grant and an expired grant both stop blocking the lock.
     pub fn owns_grant(&self, key: &Key, session: SessionId, token: Token) -> bool {
         let (stripe, hashed) = self.locate(key);
         stripe.owns_grant(&self.cx(), &hashed, session, token)
@@ -374,7 +375,8 @@ impl Ledger {
         BusiestLocks { waiting, locks: keys.iter().filter_map(lock).collect() }
     }
 
-    /// Returns up to `limit` granter-issued leases whose names start with `prefix`, sorted by name.
+    /// Returns up to `limit` of the leases that a granter has issued, sorted by name. Only names
+    /// that start with `prefix` match.
     pub fn issued_leases(&self, prefix: &[u8], limit: usize) -> Vec<IssuedLeaseInfo> {
         lock(&self.common.components.issued_leases).infos(
             &KeyRange::prefix(prefix),

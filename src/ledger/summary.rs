@@ -17,7 +17,8 @@ pub struct LedgerSummary {
     pub has_acl: bool,
     /// Number of schedules.
     pub schedules: usize,
-    /// Number of jobs with a claimed tick.
+    /// Number of jobs for which a node has claimed a tick (a scheduled fire time) in order to run
+    /// it.
     pub jobs: usize,
     /// Number of objects in the catalog.
     pub catalog_objects: usize,

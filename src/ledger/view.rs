@@ -1,7 +1,8 @@
 //! Results of lock and session queries. An expired grant is never reported as held, even if the
 //! ledger has not removed it yet.
 //!
-//! A *lock-delay* keeps a key unavailable for a while after its holder has lost it.
+//! A *lock-delay* keeps a key unavailable for a while after its holder has lost it. A *replica*
+//! here is one member's copy of the ledger.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Key, SessionId, Token};
@@ -56,7 +57,7 @@ pub struct GrantId {
 pub enum GrantStatus {
     /// The session holds the grant.
     Held,
-    /// The grant is a revoked gate lease. Its holder must close the gate and release it.
+    /// The grant is a revoked gate lease. Its holder must close the gate and release the grant.
     Revoked,
     /// The grant was released or lost.
     Ended,
@@ -141,7 +142,8 @@ pub struct LedgerCounts {
     pub locks: u64,
     /// The last token issued.
     pub last_token: u64,
-    /// Number of log entries whose clock step was clamped to the maximum.
+    /// Number of log entries that would have advanced the ledger clock by more than `max_step_ms`,
+    /// and were clamped to that limit.
     pub clamped: u64,
 }
 
@@ -193,8 +195,9 @@ pub struct HolderChange {
 
 impl HolderChange {
     /// Returns whether the key is the watch key of a ledger component, such as the routing table.
-    /// For such a key, `holder` is a placeholder with session 0 whose token is the component's
-    /// revision. Such a key has no real holder, so only exact-key watches receive the change.
+    /// Such a key has no real holder: `holder` is a placeholder with session 0, and its token is
+    /// the component's revision. Prefix watches therefore do not receive the change; only watches
+    /// of that exact key do.
     pub(crate) fn is_revision(&self) -> bool {
         self.holder.as_ref().is_some_and(|holder| holder.session.0 == 0 && holder.name.is_empty())
     }

@@ -2,7 +2,8 @@
 //!
 //! The *directory* is the ledger's list of gossip participants, each with its session. A process is
 //! *listed* if it appears there. A peer's *incarnation* is a counter that the peer increments to
-//! refute a suspicion that it has failed.
+//! refute a suspicion that it has failed. A *direct probe* is a ping, and an *indirect probe* asks
+//! another peer to ping the target.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -35,8 +36,8 @@ pub struct DetectorOptions {
     pub indirect_timeout_ms: u64,
     /// Number of indirect probes.
     pub indirect_probes: usize,
-    /// Suspicion timeout multiplier, in probe intervals. Above ten processes, it is scaled by the
-    /// base-10 logarithm of the cluster size.
+    /// Base suspicion timeout, in probe intervals. With more than ten processes, it is multiplied
+    /// by the base-10 logarithm of the cluster size.
     pub suspicion_multiplier: u32,
     /// Minimum suspicion timeout, in milliseconds.
     pub suspicion_min_ms: u64,
@@ -51,9 +52,9 @@ pub enum GossipInput<'a> {
     Directory(&'a Directory),
     /// [`Detector::next_deadline_ms`] has been reached. Deliver any pending messages first.
     Deadline,
-    /// Requests an extra probe of this peer, because a connection to it closed, or because it is
-    /// suspected and this process depends on it. If the direct probe fails, the peer is suspected
-    /// without indirect probes.
+    /// Requests an extra probe of the named peer. The caller sends this input when a connection to
+    /// the peer closes, or when a peer that this process depends on is suspected. If the direct
+    /// probe fails, the peer is suspected without indirect probes.
     ExtraProbe(&'a str),
     /// This process is about to close its session.
     Leave,
@@ -64,13 +65,13 @@ pub enum GossipInput<'a> {
 pub enum GossipRejection {
     /// The message could not be decoded.
     Malformed,
-    /// It is from or about a previous session of the peer.
+    /// The message or update is from or about a previous session of the peer.
     OldSession,
     /// The directory does not list this name, or does not list this session yet.
     Unlisted,
 }
 
-/// A message for the caller to seal and send.
+/// A message for the caller to encrypt and send.
 #[derive(Clone, Debug)]
 pub struct OutgoingGossip {
     /// The recipient's name.
@@ -92,8 +93,8 @@ pub struct GossipOutputs {
     pub rejected: Vec<GossipRejection>,
     /// Peers that have just become unreachable: they failed a local probe, died or left.
     pub unreachable: Vec<Arc<str>>,
-    /// Peers have had a newer directory for a full probe interval. The caller should fetch it from
-    /// the ledger.
+    /// True if peers have had a newer directory than this process for a full probe interval. The
+    /// caller should then fetch the directory from the ledger.
     pub is_directory_stale: bool,
 }
 
@@ -275,7 +276,8 @@ impl Detector {
     }
 
     /// Sends a message with piggybacked updates. If this process considers the recipient suspect,
-    /// dead or departed, the first update says so, because only the recipient can refute that.
+    /// dead or departed, the first update reports that state, because only the recipient can refute
+    /// it.
     pub(super) fn send(&mut self, to: PeerIndex, kind: MessageKind, seq: u32, target: PeerIndex) {
         if self.listing == OwnListing::Replaced {
             return;
@@ -293,8 +295,8 @@ impl Detector {
         if receiver.state != PeerState::Alive && !mutant!("suspect-not-notified") {
             writer.update(&receiver.update());
         }
-        // Limit how often each update is retransmitted. It reaches all n peers in about log2(n)
-        // rounds, and the limit is twice that to allow for packet loss.
+        // Limit how often each update is retransmitted. An update reaches all n peers in about
+        // log2(n) rounds, and the limit is twice that number to allow for packet loss.
         let limit = (2.0 * (table.len() as f64 + 2.0).log2()).ceil() as u32;
         self.broadcasts.piggyback(to, limit, |peer| writer.update(&table[peer].update()));
         self.out.messages.push(OutgoingGossip {
@@ -307,8 +309,9 @@ impl Detector {
     fn run_timers(&mut self) {
         let late_ms = self.next_deadline_ms().map_or(0, |due| self.now_ms.saturating_sub(due));
         if late_ms > self.options.direct_timeout_ms / 2 && !mutant!("local-pause-ignored") {
-            // This process was paused and may have missed acks or refutations. Discard pending
-            // probes and postpone suspicion timeouts, to avoid declaring healthy peers dead.
+            // The timers are late, so this process was paused and may have missed acks or
+            // refutations. Discard pending probes and postpone suspicion timeouts, to avoid
+            // declaring healthy peers dead.
             self.probes.clear();
             self.grace_until_ms =
                 self.now_ms + 2 * self.options.direct_timeout_ms + self.gossip_interval_ms();
@@ -334,7 +337,8 @@ impl Detector {
                 }
             }
             GossipTimer::PingDead => {
-                // Recovery from partitions depends on this probe, so local health never slows it.
+                // Recovery from partitions depends on this probe, so a bad local health score does
+                // not lengthen its interval.
                 self.schedule(interval_ms, GossipTimer::PingDead);
                 if self.is_listed()
                     && let Some(peer) = self.table.random_dead(&mut self.rng)
@@ -387,8 +391,9 @@ impl Detector {
             MessageKind::Nack => self.on_nack(sender, head.seq),
             MessageKind::Gossip => {}
         }
-        // If the sender is not considered alive, notify it so that it can refute that. After a ping
-        // this is unnecessary, because the ack already carries the same update.
+        // If this process does not consider the sender alive, notify the sender so that it can
+        // refute that state. A ping needs no notification, because the ack already carries the same
+        // update.
         if head.kind != MessageKind::Ping {
             self.notify_accused(sender);
         }

@@ -31,8 +31,8 @@ pub enum OwnListing {
 pub(super) struct DepartedPeer {
     forget_ms: u64,
     peer: PeerIndex,
-    /// The peer's [`KnownPeer::last_listed`] at departure. It changes if the peer is listed again,
-    /// even with the same session.
+    /// The peer's [`KnownPeer::last_listed`] at departure. If the peer is listed again, even with
+    /// the same session, its current value no longer equals this saved value.
     last_listed: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Wire format of gossip messages. Each message is sent in one sealed datagram.
+//! Wire format of gossip messages. Each message is sent in one encrypted datagram.
 //!
 //! ```text
 //! kind u8 | sender | incarnation u64 | rev u64 | seq u32 | target (pings) | n u8 | n updates

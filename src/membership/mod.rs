@@ -6,21 +6,24 @@
 //!
 //! # Algorithm
 //! The ledger defines the membership ([`Directory`]); gossip only tracks liveness. In each probe
-//! interval, a process pings one peer in shuffled round-robin order. If no ack arrives, it requests
-//! indirect probes from a few other peers. If those fail too, it marks the peer as suspect and
-//! gossips that. The peer can refute the suspicion by incrementing its incarnation number. Only the
-//! peer itself increments this number, and an update with a higher one overrides older updates
-//! about that peer. Without a refutation, the peer is declared dead after the suspicion timeout.
+//! interval, a process pings one peer in shuffled round-robin order. If no ack arrives, the process
+//! asks a few other peers to send the ping (*indirect probes*). If those probes fail too, the
+//! process marks the peer as suspect and gossips the suspicion. The peer can refute the suspicion
+//! by incrementing its incarnation number. Only the peer itself increments this number, and an
+//! update with a higher incarnation overrides older updates about that peer. Without a refutation,
+//! the peer is declared dead after the suspicion timeout.
 //!
-//! Lifeguard reduces false positives. A process that appears unhealthy itself probes more slowly.
-//! The suspicion timeout starts long and shrinks with independent confirmations. Every message to a
-//! suspected peer includes the suspicion, so the peer can refute it quickly.
+//! Lifeguard reduces false positives. A process probes less often when there are signs that it is
+//! itself slow. The suspicion timeout starts long, and shrinks as other processes confirm the
+//! suspicion. Every message to a suspected peer includes the suspicion, so the peer can refute it
+//! quickly.
 //!
 //! # Why it is safe
-//! The result is only a hint: no lease or membership decision is based on it. Updates merge by
-//! taking the maximum `(incarnation, state)`, so reordering and duplication do not affect the
-//! result. Each session has its own incarnation range, so updates from before a restart are
-//! ignored. Dead peers are still probed, so the view converges after a partition heals.
+//! The detector's output is only advisory: no lease or membership decision is based on it. Updates
+//! merge by taking the maximum `(incarnation, state)`, so reordering and duplication do not affect
+//! the result. Each session has its own incarnation range, so updates from before a restart are
+//! ignored. Dead peers are still probed, so all processes agree again on the peers' states after a
+//! partition heals.
 //!
 //! The [`Detector`] has no threads, clocks or I/O. It takes messages, the directory and the time,
 //! and returns messages and state changes.

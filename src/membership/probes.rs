@@ -2,7 +2,10 @@
 //!
 //! A *direct probe* is a ping. If no ack arrives, the prober (the *origin*) starts an *indirect
 //! probe*: it asks a few other peers, the *relays*, to ping the target. A relay forwards the
-//! target's ack, or sends a *nack* if it gets none.
+//! target's ack, or sends a *nack* if the target does not reply.
+//!
+//! An *extra probe* is a direct probe that the detector's caller requests outside the regular
+//! schedule, for example after a connection closes.
 
 use super::detector::{Detector, GossipTimer};
 use super::message::MessageKind;
@@ -43,7 +46,8 @@ pub(super) struct PendingProbes {
 }
 
 impl PendingProbes {
-    /// Starts at a random sequence number, so that acks sent to a previous run do not match.
+    /// Starts at a random sequence number, so that acks sent to this process before a restart match
+    /// no new probe.
     pub(super) fn new(random: u64) -> PendingProbes {
         PendingProbes { last_seq: random as u32, own: Vec::new(), relayed: Vec::new() }
     }
@@ -136,8 +140,9 @@ impl Detector {
     fn fail_probe(&mut self, probe: PendingProbe) {
         if !probe.is_extra {
             // A relay should send a nack even if the target is dead. Each missing nack therefore
-            // suggests a fault in this process, and worsens its health score (Lifeguard). If there
-            // was no relay to ask, the score worsens by 1.
+            // suggests a fault in this process, and worsens its local health score, which slows
+            // down its probing (the Lifeguard extension to SWIM). If there was no relay to ask, the
+            // score worsens by 1.
             let is_alone = probe.pending_relays.is_empty() && !probe.has_nack;
             self.adjust_health(if is_alone { 1 } else { probe.pending_relays.len() as i64 });
         }
@@ -149,7 +154,8 @@ impl Detector {
             }
         }
         if probe.has_nack {
-            // This process is reachable, so the unresponsive relays may have crashed too.
+            // A nack arrived, so this process is reachable. The relays that did not respond may
+            // therefore have crashed too. Probe them.
             for relay in probe.pending_relays {
                 if self.table[relay].is_listed && self.table[relay].state == PeerState::Alive {
                     self.probe(relay, false);
@@ -187,7 +193,8 @@ impl Detector {
         }
         let seq = self.ping(target);
         self.probes.relayed.push(RelayedProbe { seq, origin, origin_seq });
-        // Time out early, so that the nack reaches the origin within its `indirect_timeout_ms`.
+        // Time out early, so that the nack reaches the origin within the origin's
+        // `indirect_timeout_ms`.
         self.schedule(self.options.indirect_timeout_ms * 4 / 5, GossipTimer::RelayTimeout(seq));
     }
 

@@ -1,5 +1,5 @@
-//! Lifeguard's dynamic suspicion timeout, which shrinks logarithmically as independent
-//! confirmations arrive.
+//! The dynamic suspicion timeout of Lifeguard, an extension of the SWIM failure detector. The
+//! timeout shrinks logarithmically as independent confirmations arrive.
 //!
 //! A peer that fails a probe is *suspected*, and is declared dead unless it refutes the suspicion
 //! before the timeout. An *accuser* is a process whose probe failed. Each accuser after the first

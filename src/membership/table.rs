@@ -1,4 +1,4 @@
-//! The peer table and the probe order.
+//! The gossip failure detector's table of peers, and the order in which it probes (pings) them.
 //!
 //! A peer is *listed* while it appears in the *directory*, the ledger's list of gossip
 //! participants. Its *incarnation* is a counter that it increments to refute a suspicion that it
@@ -102,7 +102,8 @@ pub(super) struct PeerTable {
     alive: usize,
     /// Listed peers that are suspect.
     suspects: Vec<PeerIndex>,
-    /// Listed peers that are dead or have left. Both are still probed, as the report may be false.
+    /// Listed peers that are dead or have left. They are still probed, because the gossip that
+    /// reported their state may be false.
     dead: Vec<PeerIndex>,
 }
 

@@ -3,7 +3,8 @@
 //! An *update* reports a peer's state at one *incarnation*, a counter that only that peer
 //! increments. A peer *refutes* a report that it is not alive by announcing a higher incarnation.
 //! Each session in the *directory*, the ledger's list of participants, has its own range of
-//! incarnations.
+//! incarnations. An *accuser* is a process whose probe of the peer failed. Each accuser after the
+//! first is a *confirmation*, which shortens the timeout after which the peer is declared dead.
 
 use super::detector::{Detector, GossipRejection, GossipTimer};
 use super::listing::OwnListing;
@@ -17,7 +18,8 @@ use super::table::{LOCAL, PeerIndex, incarnations_of};
 const SMALL_CLUSTER: usize = 5;
 
 impl Detector {
-    /// Validates a message's sender, and treats the message as an alive update from it.
+    /// Validates a message's sender, and treats the message as an update that reports the sender as
+    /// alive.
     pub(super) fn accept_sender(&mut self, name: &str, incarnation: u64) -> Option<PeerIndex> {
         match self.find_current(name, incarnation) {
             Ok(peer) if peer != LOCAL => {
@@ -67,7 +69,8 @@ impl Detector {
             && is_refutable(own.session, update.incarnation)
         {
             own.incarnation = update.incarnation + 1;
-            // Being suspected suggests that this process is slow (Lifeguard).
+            // Being suspected suggests that this process is slow, so worsen its local health score
+            // (the Lifeguard extension to SWIM).
             self.adjust_health(1);
             self.broadcast(LOCAL);
         }
@@ -180,7 +183,8 @@ impl Detector {
             return;
         };
         if self.listing != OwnListing::Listed {
-            // Peers ignore an unlisted process, so it would never receive a refutation.
+            // This process is not in the directory, so peers ignore it and it would never receive a
+            // refutation. Postpone the timeout.
             self.grace_until_ms = self.now_ms + self.options.interval_ms;
         }
         if suspicion.deadline_ms(few_peers).max(self.grace_until_ms) > self.now_ms {
@@ -191,9 +195,9 @@ impl Detector {
     }
 }
 
-/// Returns whether the session's range has a higher incarnation left. If not, the peer could never
-/// refute a report that it is suspect, dead or has left. Such a report is ignored, because it would
-/// mark a live peer as failed for the rest of its session.
+/// Returns whether the session's range contains an incarnation above `incarnation`. If not, the
+/// peer could never refute a report that it is suspect, dead or has left. Such a report is ignored,
+/// because it would mark a live peer as failed for the rest of its session.
 fn is_refutable(session: u64, incarnation: u64) -> bool {
     incarnation + 1 < incarnations_of(session).end
 }

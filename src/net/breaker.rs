@@ -3,10 +3,11 @@
 //! As in an electrical circuit, a *closed* breaker lets calls through and an *open* breaker blocks
 //! them. The breaker opens after several consecutive failures. While it is open, it admits one
 //! trial call after each waiting period, the *cooldown*, which grows exponentially. Any data
-//! received from the peer closes it.
+//! received from the peer closes the breaker.
 //!
-//! A peer that is merely slow does not open the breaker: a call sends a ping halfway through its
-//! timeout, and a timeout counts as a failure only if no data arrived after the call was sent.
+//! A peer that is merely slow does not open the breaker. A timeout counts as a failure only if no
+//! data arrived after the call was sent. Each waiting call sends a ping halfway through its
+//! timeout, and a slow peer still responds to that ping.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -20,7 +21,7 @@ use super::now;
 
 /// Value of `open_until` while the breaker is closed, that is, while calls are admitted.
 const CLOSED: u64 = 0;
-/// Maximum backoff between trial calls, as a multiple of the cooldown.
+/// Maximum backoff between trial calls, as a multiple of `BreakerSettings::cooldown`.
 const BACKOFF_FACTOR_MAX: u64 = 10;
 
 /// Settings for all circuit breakers, and for pinging peers whose breaker is open.
@@ -60,7 +61,8 @@ impl BreakerSettings {
     }
 }
 
-/// Circuit breaker for one link. Timestamps are nanoseconds since the breaker was created.
+/// Circuit breaker for the calls to one peer. Timestamps are nanoseconds since the breaker was
+/// created.
 #[derive(Debug)]
 pub(super) struct CircuitBreaker {
     settings: BreakerSettings,

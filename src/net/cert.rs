@@ -10,8 +10,8 @@ use super::hello::{Party, sanitized};
 
 const SCHEME: &str = "tenure://";
 
-/// The identity in a certificate, taken from its single `tenure://` SAN URI:
-/// `tenure://<cluster>/<node>` or `tenure://<cluster>/client/<name>`.
+/// The identity in a certificate, taken from its single `tenure://` subject alternative name (SAN)
+/// URI: `tenure://<cluster>/<node>` or `tenure://<cluster>/client/<name>`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
     /// Name of the cluster for which the certificate is valid.

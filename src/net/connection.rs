@@ -4,6 +4,10 @@
 //! The *dialler*, the side that opened the connection, sends requests. The other side, the
 //! *acceptor*, responds. Both sides can send events. Every resource that a peer can consume is
 //! bounded: in-flight requests, unprocessed request bytes, and the send buffer.
+//!
+//! Each connection carries one *class* of traffic, such as log appends, and the class sets the
+//! *payload cap*, the maximum message size. Incoming connections from non-members also share the
+//! *client memory budget*, a limit on the total size of their buffers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -62,7 +66,8 @@ impl Default for ConnectionLimits {
 }
 
 /// A future that resolves to a response. A response larger than the connection class's payload cap
-/// is sent in chunks, and the caller accepts it only if it raised [`CallOptions::response_cap`].
+/// is sent in chunks. To accept such a response, the caller must raise
+/// [`CallOptions::response_cap`].
 pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Bytes>> + Send>>;
 
 /// Handles incoming requests and events. Its methods run on the connection's task and must not
@@ -186,7 +191,8 @@ pub(super) struct ConnectionCore {
     pub handler: Arc<dyn ConnectionHandler>,
     /// The client memory budget, or `None` if this connection is exempt from it.
     budget: Option<Arc<MemoryBudget>>,
-    /// The circuit breaker to notify of received data and failures, if the link has one.
+    /// The circuit breaker to notify of received data and failures, if this connection has a
+    /// breaker.
     pub breaker: Option<Arc<CircuitBreaker>>,
     buffered: AtomicUsize,
     response_bytes: AtomicUsize,
@@ -243,7 +249,8 @@ impl ConnectionCore {
     }
 
     /// Updates the bytes that this connection counts against the memory budget shared by all
-    /// clients. They are the buffers in `state` plus `driver_bytes`, the I/O task's own buffers.
+    /// clients. The total is the size of the buffers in `state` plus `driver_bytes`, the I/O task's
+    /// own buffers.
     pub fn update_charge(&self, state: &ConnectionState, driver_bytes: usize) {
         let Some(budget) = &self.budget else { return };
         let charge = if state.close_reason.is_some() {
@@ -254,7 +261,8 @@ impl ConnectionCore {
         budget.change(self.buffered.swap(charge, Relaxed), charge);
     }
 
-    /// Charges a response that is waiting for send buffer space, until the guard is dropped.
+    /// Charges a response to the client memory budget while the response waits for send buffer
+    /// space. Dropping the returned guard removes the charge.
     pub fn charge_response(self: &Arc<ConnectionCore>, bytes: usize) -> ResponseCharge {
         if let Some(budget) = &self.budget {
             self.response_bytes.fetch_add(bytes, Relaxed);
@@ -264,8 +272,8 @@ impl ConnectionCore {
     }
 
     pub fn state(&self) -> MutexGuard<'_, ConnectionState> {
-        // Handlers never run under this lock, only code in this module and its siblings, so a
-        // handler panic cannot leave the state inconsistent.
+        // Only code in `net` runs under this lock. Handlers never do, so a handler panic cannot
+        // leave the state inconsistent.
         lock(&self.state)
     }
 
@@ -374,7 +382,7 @@ impl ConnectionCore {
         self.wait_until(|state| self.has_space(state, bytes)).await
     }
 
-    /// Waits until `condition` holds. It is rechecked as the send buffer drains.
+    /// Waits until `condition` holds. The condition is rechecked as the send buffer drains.
     async fn wait_until(&self, condition: impl Fn(&ConnectionState) -> bool) -> Result<()> {
         std::future::poll_fn(|cx| {
             let mut state = self.state();
@@ -393,7 +401,7 @@ impl ConnectionCore {
     }
 }
 
-/// Charges a response to the client memory budget while it waits for send buffer space.
+/// Charges a response to the client memory budget while the response waits for send buffer space.
 pub(super) struct ResponseCharge {
     core: Arc<ConnectionCore>,
     bytes: usize,

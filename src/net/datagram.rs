@@ -18,8 +18,9 @@ use super::{LOG_INTERVAL, now, socket};
 
 /// Maximum datagram size, in bytes. Small enough to avoid fragmentation on common networks.
 pub const DATAGRAM_MAX: usize = 1_200;
-/// Time for which a DNS result is reused. A peer that restarts under the same host name with a new
-/// IP address receives nothing until then, so this is shorter than the time to declare it dead.
+/// Time for which a DNS result is reused. If a peer restarts with a new IP address, it receives no
+/// datagrams until its host name is resolved again. The interval must therefore be shorter than the
+/// time that the failure detector takes to declare the peer dead.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// Time after which a lookup that has not finished is started again.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -140,7 +141,7 @@ impl Datagrams for UdpDatagrams {
 
     fn readable(&self) -> TransportFuture<'_, ()> {
         Box::pin(async {
-            // The next receive call reports the error again.
+            // Ignore an error here, because the next receive call gets the same error.
             let _ = self.socket.readable().await;
         })
     }

@@ -1,8 +1,8 @@
 //! A connection's I/O task, the *driver*. No other task reads or writes the byte stream.
 //!
 //! The *dialler* is the side that opened the connection and sends requests. The *acceptor* serves
-//! them. A *budgeted* connection is an incoming one from a non-member, whose buffers count against
-//! the memory budget shared by all clients.
+//! them. A *budgeted* connection is an incoming connection from a non-member. Its buffers count
+//! against the memory budget shared by all clients.
 
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -216,7 +216,8 @@ impl ConnectionDriver {
     }
 
     fn poll_io(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        // Frames queued during this poll are written below, so they need no wakeup.
+        // Frames queued during this poll are written below, so queuing them need not wake this
+        // task.
         self.core.state().driver = None;
         loop {
             self.poll_timer(cx)?;

@@ -1,5 +1,6 @@
-//! Wire format of the messages on a connection. Each frame is a [`crate::base::codec`] envelope
-//! with a fixed-size prelude before the payload.
+//! Wire format of the messages on a connection. Each frame is a [`crate::base::codec`] envelope: a
+//! header (version, kind, length and checksum) followed by a body. The body starts with a
+//! fixed-size *prelude*, which holds `id`, `method` and two reserved bytes. The payload follows.
 //!
 //! ```text
 //! envelope header (12) | id u64 | method u16 | zero u16 | payload       (integers little-endian)
@@ -21,7 +22,7 @@ pub const HELLO_MAX: usize = 4096;
 /// Maximum payload size of a failure frame (a status and a message), in bytes.
 pub const FAILURE_MAX: usize = 8192;
 /// Payloads smaller than this many bytes are copied out of the read buffer. Otherwise a small,
-/// long-lived payload would pin a large buffer.
+/// long-lived payload would keep the whole read buffer allocated.
 const COPY_BELOW: usize = 4096;
 
 /// Method ID of a request or event. Higher layers assign the IDs.

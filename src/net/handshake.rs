@@ -14,8 +14,8 @@
 //!    and identity, and the node that it expects to reach.
 //! 3. If a shared secret is configured, the acceptor sends a challenge and the dialler replies with
 //!    a proof. See [`super::secret`].
-//! 4. The acceptor validates the hello. It replies with a [`ConnectionRejection`], or with its own
-//!    hello (the welcome) followed, if there is a secret, by its own proof.
+//! 4. The acceptor validates the hello. It replies with a [`ConnectionRejection`] or with its own
+//!    hello, the *welcome*. If there is a secret, the acceptor then sends its own proof.
 //! 5. The dialler validates the welcome.
 //!
 //! Neither side relies on the other's checks. Each verifies that the protocol ranges overlap, that
@@ -324,7 +324,7 @@ async fn read_proof(
 }
 
 /// Challenges the dialler to prove that it knows the secret. On success, returns the dialler's
-/// nonce for this side's proof.
+/// nonce, which this side's own proof must cover.
 async fn challenge(
     shared: &NetCore,
     secret: &Secret,
@@ -393,8 +393,8 @@ pub(super) async fn accept(
         }
         Err(rejection) => {
             send_frame(&mut stream, &rejection.encode(), address).await?;
-            // All input has been read, so closing does not trigger a TCP reset that could discard
-            // the rejection.
+            // Closing a socket with unread input sends a TCP reset, which could discard the
+            // rejection. Closing is safe here, because all input has been read.
             drop(stream.shutdown().await);
             Err(rejection.into())
         }
@@ -412,8 +412,9 @@ fn validate_hello(
     let mut own = shared.hello_for(&hello);
     own.check_compatible(&hello)?;
     if matches!(hello.party, Party::Client(_)) {
-        // Reply with the current incarnation. The client adopts it and from then on rejects members
-        // of the old incarnation.
+        // Reply with the current incarnation. If the client sent an incarnation from before a
+        // recovery, the client adopts the current one, and from then on rejects members that still
+        // have the old incarnation.
         own = shared.own_hello();
     }
     if let (Some(to), Party::Node(me)) = (&hello.to, &own.party)

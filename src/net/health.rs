@@ -21,8 +21,8 @@ pub enum MemberHealth {
 }
 
 impl MemberHealth {
-    /// Combines the leader's report (`self`) with whether the member `responds` to an observer's
-    /// own request. A response alone never makes a member healthy.
+    /// Combines the leader's report (`self`) with a direct check: `responds` is true if the member
+    /// replied to the caller's own request. A response alone never makes a member healthy.
     #[must_use]
     pub fn observed(self, responds: bool) -> MemberHealth {
         match (self, responds) {

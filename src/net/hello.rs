@@ -13,7 +13,8 @@ use crate::base::{Error, FeatureLevel, NodeId, Result, Status};
 
 use super::frame::HELLO_MAX;
 
-/// The newest wire protocol version that this library supports. Equal to its [`FeatureLevel`].
+/// The newest wire protocol version that this library supports. Equal to the library's
+/// [`FeatureLevel`], the number that identifies the features of a release.
 pub const PROTOCOL: u16 = FeatureLevel::CURRENT.0;
 /// The oldest wire protocol version that this library supports.
 pub const PROTOCOL_MIN: u16 = 1;
@@ -23,9 +24,9 @@ pub const NAME_MAX: usize = 255;
 /// The identity of a connection endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub enum Party {
-    /// A node, identified by its node ID.
+    /// A cluster member or a node that is joining the cluster, identified by its node ID.
     Node(String),
-    /// A process that is not a node, identified by its client name.
+    /// A client of the cluster, identified by its client name.
     Client(String),
 }
 
@@ -58,7 +59,7 @@ pub enum PartyRole {
     Member,
     /// A node that is requesting to join the cluster.
     Joiner,
-    /// A process that is not a node.
+    /// A client, which uses the cluster without being a member.
     Client,
 }
 

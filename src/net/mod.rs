@@ -18,7 +18,8 @@
 //!
 //! The *dialler* of a connection is the side that opened it, and the *acceptor* is the other side.
 //! Each side identifies itself with a [`Hello`]. The hello includes the cluster's *incarnation*, a
-//! random ID that changes when the cluster is recovered from quorum loss.
+//! random ID that changes when the cluster is recovered from quorum loss. A *traffic class* is a
+//! kind of message, such as log appends, that gets its own connection.
 //!
 //! Each process instance has one [`Net`], whose tasks run on the tokio runtime that created it.
 //! With `simulated_network`, a paused clock and a seeded RNG, tests are deterministic: every run
@@ -107,14 +108,14 @@ impl TransportSecurity {
 /// Network timeouts and resource limits.
 #[derive(Clone, Debug)]
 pub struct NetSettings {
-    /// Timeout for establishing the transport connection. Calls also stop waiting for a DNS lookup
-    /// or a handshake after this long, although that step continues in the background.
+    /// Timeout for establishing the transport connection. A call also waits at most this long for a
+    /// DNS lookup or a handshake. The lookup or handshake then continues in the background.
     pub connect_timeout: Duration,
     /// Handshake timeout, for both incoming and outgoing connections.
     pub handshake_timeout: Duration,
     /// Maximum number of concurrent incoming handshakes per listen address. At the limit, a new
-    /// connection evicts the oldest handshake if that has run for at least [`HANDSHAKE_MIN`].
-    /// Otherwise the new connection is closed immediately.
+    /// connection evicts the oldest handshake if that handshake has run for at least
+    /// [`HANDSHAKE_MIN`]. Otherwise the new connection is closed immediately.
     pub max_handshakes: usize,
     /// Once this many connections are open, only members are accepted.
     pub max_connections: usize,
@@ -199,8 +200,8 @@ pub struct NetStatus {
     pub connections: usize,
     /// Total number of connections established, incoming and outgoing.
     pub established: u64,
-    /// Peers whose circuit breaker is open because they are unresponsive. Client requests to them
-    /// fail fast until they respond again.
+    /// Peers whose circuit breaker is open because they are unresponsive. Client requests to such a
+    /// peer fail immediately until the peer responds again.
     pub unreachable: Vec<String>,
     /// Number of connections that this process rejected, or closed to enforce the memory budget, by
     /// reason.
@@ -211,8 +212,8 @@ pub(crate) struct NetCore {
     transport: Arc<dyn Transport>,
     security: TransportSecurity,
     hello: Mutex<Hello>,
-    /// Includes every earlier incarnation from which the cluster was recovered. May also contain
-    /// other values.
+    /// Cluster incarnations that are accepted in addition to the current incarnation. The set is a
+    /// superset of the incarnations that the cluster had before its recoveries.
     former_incarnations: Mutex<BTreeSet<u128>>,
     settings: NetSettings,
     handler: Arc<dyn ConnectionHandler>,
@@ -246,8 +247,8 @@ impl NetCore {
     }
 
     /// Returns the hello to send in reply to `other`. If the peer is still on an incarnation from
-    /// before a recovery, the reply uses that incarnation. This lets former members learn that they
-    /// were removed, and lets clients keep working.
+    /// before a recovery, the reply uses that incarnation. The peer then passes the incarnation
+    /// check, so a former member can learn that it was removed, and a client can keep working.
     fn hello_for(&self, other: &Hello) -> Hello {
         let own = self.own_hello();
         match lock(&self.former_incarnations).contains(&other.incarnation) {
@@ -259,8 +260,9 @@ impl NetCore {
     /// Pins a client to the cluster incarnation of the first member that it reaches.
     ///
     /// `offered` is the incarnation that the client sent in its hello. A member accepts only its
-    /// own incarnation and those from which its cluster was recovered. A different incarnation in
-    /// the member's reply is therefore a legitimate successor, and the client adopts it.
+    /// current incarnation and the incarnations that its cluster had before a recovery. If the
+    /// member accepts `offered` but replies with another incarnation, the cluster must have been
+    /// recovered, so the client adopts the new incarnation.
     fn pin_cluster(
         &self,
         offered: u128,
@@ -270,9 +272,9 @@ impl NetCore {
         if member.incarnation == own.incarnation {
             return Ok(());
         }
-        // Reject a member that does not know its incarnation yet (0). Also reject it if `offered`
-        // is out of date: a concurrent handshake has then pinned the client to another incarnation,
-        // which this member has not validated.
+        // Reject a member that does not know its incarnation yet (0). Also reject the member if
+        // `offered` is out of date. In that case a concurrent handshake has pinned the client to
+        // another incarnation, which this member has not validated.
         if member.incarnation == 0 || offered != own.incarnation {
             let text = format!(
                 "{} does not belong to cluster incarnation {:032x}, to which this client is pinned",
@@ -519,7 +521,7 @@ impl Net {
     }
 
     /// Returns the feature level of each connected node. If a node has several connections, the
-    /// newest wins, because the node may have restarted with a different release.
+    /// newest connection is used, because the node may have restarted with a different release.
     pub fn levels(&self) -> BTreeMap<String, FeatureLevel> {
         let connections = lock(&self.0.connections);
         let hellos = connections.values().filter(|c| c.is_open()).map(|c| &c.remote().hello);

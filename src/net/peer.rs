@@ -60,7 +60,7 @@ struct ReconnectingLink {
     class: ConnectionClass,
     state: watch::Sender<LinkState>,
     wakeup: Notify,
-    /// When the connection was last requested.
+    /// When a caller last requested this link's connection.
     last_used: Mutex<Instant>,
     /// Set while an idle link waits out its long reconnect interval.
     is_idle: AtomicBool,
@@ -86,7 +86,7 @@ impl Drop for PeerCore {
 }
 
 impl PeerCore {
-    /// Skips the reconnect backoff if this peer is `node`, which is known to be alive.
+    /// Skips the reconnect backoff if this peer is `node`. The caller knows that `node` is alive.
     pub fn retry_now(&self, node: &str) {
         if self.target.node.as_ref().is_some_and(|id| id.as_str() == node) {
             self.links
@@ -176,7 +176,8 @@ impl Peer {
         });
         *lock(&link.last_used) = now();
         if link.is_idle.swap(false, Relaxed) {
-            // The last error is stale, so make calls wait for a new attempt.
+            // An idle link is rarely redialled, so its last error is out of date. Make calls wait
+            // for a new attempt.
             link.state.send_replace(LinkState::Connecting);
             link.wakeup.notify_one();
         }
@@ -261,8 +262,9 @@ async fn attempt(
     let lookup = shared.transport.resolve(address);
     let step_name = format!("the DNS lookup of {address}");
     let mut resolved = slow_step(shared, link, &step_name, LOOKUP_TIMEOUT, lookup).await??;
-    // Start with another record after each failure. The first one may accept connections but fail
-    // every handshake, for example because its IP address was reassigned.
+    // Start with a different DNS record after each failure. Otherwise the link could get stuck on a
+    // record whose machine accepts connections but fails every handshake, for example because the
+    // IP address was reassigned.
     let first = address_index / target.addresses.len() % resolved.len().max(1);
     resolved.rotate_left(first);
     if matches!(shared.security, TransportSecurity::Loopback) {
@@ -276,8 +278,9 @@ async fn attempt(
             }
         }
     }
-    // Keep this timeout short. The kernel retransmits a lost SYN with exponential backoff, so a new
-    // attempt connects sooner than a long-running one once the network recovers.
+    // Keep this timeout short. The kernel retransmits a lost SYN with exponential backoff. When the
+    // network recovers, an old attempt may still be waiting for its next retransmission, whereas a
+    // new attempt connects at once.
     let limit = settings.connect_timeout;
     let stream = timeout(limit, shared.transport.dial(&resolved)).await.map_err(|_| {
         Error::new(Status::Unavailable, format!("cannot connect to {address} within {limit:?}"))
@@ -306,7 +309,8 @@ async fn slow_step<T>(
     if let Ok(result) = timeout(first_wait, &mut step).await {
         return Ok(result);
     }
-    // While an old connection is being replaced, calls keep using it.
+    // Do not mark the link down if this attempt replaces an aged connection that is still open.
+    // Calls keep using that connection.
     if !matches!(&*link.state.borrow(), LinkState::Up(connection) if connection.is_open()) {
         link.state.send_replace(LinkState::Down { error: timed_out(first_wait) });
     }

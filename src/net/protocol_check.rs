@@ -1,4 +1,4 @@
-//! Detects a peer that uses the wrong protocol for a port, and tells it which one to use.
+//! Detects a peer that uses the wrong protocol for a port, and replies with an explanation.
 //!
 //! The first byte of a connection distinguishes TLS, plain-text Tenure and HTTP. The response is a
 //! fixed text, so it reveals nothing to an unauthenticated peer.
@@ -15,7 +15,7 @@ use crate::base::{Error, Status};
 
 /// The content type of a TLS handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// The first byte of a Tenure envelope.
+/// The first byte of every plain-text Tenure message.
 const ENVELOPE: u8 = b'T';
 /// How long to wait for a rejected peer to close the connection.
 const LINGER: Duration = Duration::from_millis(250);
@@ -23,13 +23,14 @@ const HTTP_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/pl
     Connection: close\r\n\r\n\
     This port serves the Tenure cluster protocol. Send HTTP requests to the ops_listen address.\n";
 
-/// Waits for the first byte of an incoming connection. Returns the stream, with that byte still
-/// unread, unless the peer uses another protocol.
+/// Waits for the first byte of an incoming connection. Rejects a peer that uses the wrong protocol.
+/// Otherwise returns the stream, with that byte still unread.
 pub(super) async fn check(
     stream: Box<dyn Duplex>,
     uses_tls: bool,
 ) -> Result<Box<dyn Duplex>, HandshakeError> {
-    // Reads that are at least as large as the buffer bypass it, so it costs nothing later.
+    // The one-byte buffer is only for peeking. `BufReader` bypasses its buffer for any read of at
+    // least the buffer's size, so later reads are not slowed down.
     let mut stream = BufReader::with_capacity(1, stream);
     let received = stream.fill_buf().await.map_err(|error| {
         Error::new(Status::Unavailable, format!("cannot read the handshake: {error}"))

@@ -6,10 +6,11 @@
 //! version u8 = 1 | key id u32 | instance ID u64 | counter u64 | sealed message | tag (16 bytes)
 //! ```
 //! Integers are little-endian. The cipher is AES-256-GCM. Each sender derives its own key with
-//! HKDF-SHA256 from the cluster key and the sender's random instance ID. The nonce is
-//! the sender's counter, a single sequence for all receivers, so no nonce repeats under a derived
-//! key. The associated data is the cleartext header, the cluster name and the receiver's name, so a
-//! datagram cannot be redirected. Receivers detect replays with a sliding window per sender.
+//! HKDF-SHA256 from the cluster key and the sender's *instance ID*, a random number that identifies
+//! one run of a process. The nonce is the sender's counter. A sender uses one counter for all
+//! receivers, so no nonce repeats under a derived key. The associated data is the cleartext header,
+//! the cluster name and the receiver's name, so a datagram fails authentication at any other
+//! receiver. Receivers detect replays with a sliding window per sender.
 
 use std::collections::HashMap;
 
@@ -129,7 +130,8 @@ impl DatagramSealer {
     }
 
     /// Switches to a new random instance ID. Call this after the machine is restored from a
-    /// snapshot, which may have rolled back the counter and would cause nonce reuse.
+    /// snapshot. A restore may roll back the counter, so nonces would repeat under the old derived
+    /// key. The new ID yields a new key.
     pub fn set_instance_id(&mut self, instance_id: u64) {
         self.instance_id = instance_id;
         self.sealing_key =

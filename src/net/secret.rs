@@ -4,8 +4,9 @@
 //! Authentication is mutual challenge-response. Each side sends an HMAC-SHA256 over three values:
 //! its role, a nonce chosen by the other side, and its own *hello* (the handshake message that
 //! identifies it). The role is *dialler* for the side that opened the connection, and *acceptor*
-//! for the other. The nonce prevents replay, and the role prevents reflection. The secret itself is
-//! never sent. Messages after the handshake are neither encrypted nor authenticated.
+//! for the other. The nonce prevents replay, and the role prevents an attacker from sending a
+//! side's own proof back to that side. The secret itself is never sent. Messages after the
+//! handshake are neither encrypted nor authenticated.
 
 use std::fmt;
 use std::path::Path;
@@ -66,7 +67,7 @@ impl Secret {
     }
 
     /// Builds the proof frame for `challenge`, the peer's nonce. `hello` is this side's encoded
-    /// hello, and `nonce` is this side's nonce for the peer's proof.
+    /// hello, and `nonce` is this side's nonce, which the peer's proof must cover.
     ///
     /// # Errors
     /// Same as [`codec::encode`].

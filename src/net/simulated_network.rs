@@ -204,7 +204,7 @@ impl SimulatedNetwork {
             }
         }
         state.wake_all();
-        // Release the lock first, because dropping a connection acquires it.
+        // Release the lock first, because dropping a connection takes the same lock.
         drop(state);
         drop(unaccepted);
     }
@@ -343,7 +343,7 @@ struct SimulatedListener {
 impl Drop for SimulatedListener {
     fn drop(&mut self) {
         let queue = self.network.state().listeners.remove(&self.address);
-        // Drop outside the lock, because dropping an unaccepted connection acquires it.
+        // Drop outside the lock, because dropping an unaccepted connection takes the same lock.
         drop(queue);
     }
 }

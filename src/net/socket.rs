@@ -43,7 +43,7 @@ impl Default for TcpOptions {
 const RESERVED_DESCRIPTORS: u64 = 192;
 
 /// Returns whether the process is close to its file descriptor limit. The kernel allocates the
-/// lowest free descriptor, so a high number means that nearly all are in use.
+/// lowest free descriptor, so if `stream` has a high descriptor, nearly all descriptors are in use.
 pub(super) fn is_low_on_fds(stream: &TcpStream) -> bool {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the pointer refers to a live `rlimit`.

@@ -1,8 +1,9 @@
 //! Mutual TLS 1.3, with certificate files that can be rotated at run time.
 //!
 //! A peer is identified by the URI in its certificate ([`Certificate`]), not by a DNS name.
-//! [`super::handshake`] compares that identity with the peer's hello. Session resumption is
-//! disabled, so every connection must present a currently valid certificate.
+//! [`super::handshake`] compares that identity with the peer's *hello*, the handshake message in
+//! which the peer names itself. Session resumption is disabled, so every connection must present a
+//! currently valid certificate.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -331,8 +332,9 @@ impl Tls {
 
     /// Reloads the files if any has changed, and returns whether a reload happened.
     ///
-    /// On error the old certificates stay in use, for example when the certificate has been
-    /// replaced but its key has not. A valid revocation list is applied even then.
+    /// A reload can fail, for example when the certificate has been replaced but its key has not.
+    /// The old certificates then stay in use, but the revocation list is still updated if its file
+    /// is valid.
     ///
     /// # Errors
     /// Same as [`Tls::open`].

@@ -16,7 +16,7 @@ use crate::base::{Error, Result, Status};
 
 use super::socket::{self, TcpOptions};
 
-/// Delay before dialling a machine's next address in parallel with the attempts still pending.
+/// Delay before the next address of a machine is dialled. Earlier attempts continue in parallel.
 const STAGGER: Duration = Duration::from_millis(250);
 
 /// The boxed future returned by this module's traits.

@@ -106,7 +106,8 @@ fn open_durable_or_cluster(
     env: &mut Env,
     sink: Arc<dyn EventSink>,
 ) -> Result<Option<(Engine, NodeId)>> {
-    // Ignoring any of these would leave the host with less safety than it configured.
+    // This build has no cluster support. Reject the cluster settings, because ignoring them would
+    // silently give the host weaker guarantees than it configured.
     for name in ["connect", "listen", "peers", "seeds", "gossip_listen"] {
         if !config.get(name)?.is_empty() {
             return Err(Error::not_in_minimal_build(format_args!("use the setting {name}")));

@@ -23,15 +23,15 @@ use crate::base::mutant::mutant;
 use crate::base::{Clock, Config, Moment, Result};
 
 const MS: u64 = 1_000_000;
-/// A suspend is detected if, between two checks, BOOTTIME advances further than RAW by more than
-/// this threshold plus an eighth of the elapsed time. The eighth allows for slewing, which changes
-/// the rate by at most 10%.
+/// Threshold for detecting a suspend. Between two checks, BOOTTIME may advance further than RAW by
+/// this threshold plus an eighth of the elapsed time. A larger difference is a suspend. The eighth
+/// allows for slewing, which changes the rate by at most 10%.
 const SUSPEND_THRESHOLD_NS: u64 = 100 * MS;
 /// A wall clock jump is detected if REALTIME and BOOTTIME diverge by more than this threshold plus
 /// an eighth of the elapsed time between two checks.
 const JUMP_THRESHOLD_NS: u64 = 500 * MS;
-/// Length of the window, measured on RAW, over which the rate of BOOTTIME is compared with that of
-/// RAW to detect slewing.
+/// To detect slewing, the rates of BOOTTIME and RAW are compared over windows of this length. The
+/// length is measured on RAW.
 const RATE_WINDOW_NS: u64 = 5_000 * MS;
 /// Interval at which the machine's identity is read.
 const IDENTITY_POLL_INTERVAL_NS: u64 = 1_000 * MS;
@@ -158,7 +158,8 @@ fn changed(before: &Option<Vec<u8>>, now: &Option<Vec<u8>>) -> bool {
     matches!((before, now), (Some(before), Some(now)) if before != now)
 }
 
-/// The clock and machine checks that the keeper thread runs in each round.
+/// The clock and machine checks that run in each iteration of the keeper, the background thread
+/// that renews sessions and refreshes gates.
 pub(super) struct ClockMonitor {
     clocks: ClockComparator,
     machine: MachineIdentity,
@@ -227,7 +228,7 @@ impl ClockMonitor {
     }
 }
 
-/// Number of past renewals that a new one is compared with.
+/// Number of past renewals that each new renewal is compared with.
 const SAMPLES_MAX: usize = 32;
 /// After the local clock was found slow, this many renewals must show no discrepancy before gates
 /// request their leases again.
@@ -237,13 +238,14 @@ const CLEAN_RENEWALS_REQUIRED: u32 = 3;
 const TOLERANCE_MS: u64 = 10;
 
 /// Compares the local clock with the ledger clock over recent renewals. The ledger clock runs at
-/// most 1% fast and never catches up on missed time. So if the ledger clock has advanced further
-/// than the local clock by more than the tolerated drift (1% for each clock), the local clock is
+/// most 1% fast and never jumps ahead to make up for a pause. A healthy local clock runs at most 1%
+/// slow. So if the ledger clock has advanced over 2% more than the local clock, the local clock is
 /// slow or was stopped.
 #[derive(Default)]
 pub(super) struct LedgerClockCheck {
     samples: VecDeque<(Moment, u64)>,
-    /// Number of renewals that must agree before the local clock is trusted again.
+    /// Number of further renewals that must show no discrepancy before the local clock is trusted
+    /// again.
     clean_renewals_needed: u32,
 }
 

@@ -83,7 +83,7 @@ impl Node {
     /// member and let the new machine join.
     ///
     /// The leader rejects the removal of a healthy voter while another voter is unhealthy. `force`
-    /// skips that check. The cluster may then be unavailable until the other voter returns.
+    /// skips that check. The cluster may then be unavailable until the unhealthy voter recovers.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if there is no such member; [`Status::Misuse`] for the last
@@ -103,7 +103,7 @@ impl Node {
         self.cluster_engine()?.snapshot(self.0.context.clock.realtime_ns() / 1_000)
     }
 
-    /// Returns whether the cluster is closed to arbitrary local users, because this node uses TLS
+    /// Returns whether access to the cluster is restricted. That is the case if this node uses TLS
     /// or a shared secret, or is a member that enforces an ACL. A service that exposes this node's
     /// data must then authenticate its own users. Never fails and contacts no other node.
     pub fn restricts_access(&self) -> bool {
@@ -118,7 +118,7 @@ impl Node {
     /// if none is set.
     ///
     /// # Errors
-    /// [`Status::Forbidden`] unless a client has `admin`, or `read` on all names; the common
+    /// [`Status::Forbidden`] if a client has neither `admin` nor `read` on all names; the common
     /// administration errors.
     pub fn acl(&self) -> Result<String> {
         self.cluster_engine()?;

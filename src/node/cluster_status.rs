@@ -50,10 +50,11 @@ pub struct ClusterStatus {
     pub log: LogStatus,
     /// Operations that have not reached the log yet.
     pub pending: PendingStatus,
-    /// For each member that rejects this member, its node ID and its reason. Normally empty.
+    /// Maps the node ID of each member that rejects this member to the reason for the rejection.
+    /// Normally empty.
     pub rejected_by: BTreeMap<String, String>,
-    /// For each node, the index after the last log entry that it is known to have persisted. A node
-    /// that restarts with a shorter log has lost data and is rejected.
+    /// For each node, the index after the last log entry that the node is known to have persisted.
+    /// A node that restarts with a shorter log has lost data and is rejected.
     pub persisted_log_ends: BTreeMap<String, u64>,
     /// Why this node has not bootstrapped or joined a cluster yet. `None` once it is a member.
     pub waiting_reason: Option<String>,
@@ -134,7 +135,7 @@ fn client(engine: &ClientEngine) -> ClusterStatus {
     }
 }
 
-/// Adds the cluster, gossip and permissions to the status of a member or client.
+/// Adds the cluster, gossip and ACL sections to the status of a member or client.
 pub(super) fn add_to(status: &mut NodeStatus, core: &NodeCore) {
     let context = &core.context;
     let Some(engine) = context.engine.as_cluster().filter(|_| !context.is_forked()) else { return };

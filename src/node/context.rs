@@ -51,7 +51,8 @@ pub(super) struct NodeContext {
     disk_jobs: Option<Arc<WorkerPool>>,
     /// Threads for one-off jobs, which may block indefinitely in host code.
     pub(super) workers: Arc<WorkerPool>,
-    /// Serial numbers of the sessions that the keeper must visit in its next round.
+    /// Sessions that the keeper must process in its next iteration, identified by their node-local
+    /// serial numbers.
     pub(super) urgent_sessions: Mutex<BTreeSet<u64>>,
     /// Set while a shard host, the component that serves this node's shards, is running.
     pub(super) has_shard_host: AtomicBool,
@@ -85,7 +86,8 @@ pub(super) struct ContextParts {
     pub(super) manual: bool,
 }
 
-/// Handle to the node's random number generator that locks it separately for each number.
+/// Handle to the node's random number generator. The handle locks the generator separately for each
+/// number.
 pub(super) struct NodeRng<'a>(&'a NodeContext);
 
 impl Rng for NodeRng<'_> {
@@ -167,8 +169,9 @@ impl NodeContext {
         "the session is not open: it has expired and is being reopened".to_owned()
     }
 
-    /// Returns the log's status, or `None` in a forked child, where a mutex that another thread
-    /// held during the fork would stay locked forever.
+    /// Returns the status of the node's storage. Returns `None` in a forked child, because reading
+    /// the status takes a mutex. If another thread held that mutex during the fork, it stays locked
+    /// forever.
     pub(super) fn storage(&self) -> Option<StorageStatus> {
         if self.is_forked() { None } else { self.engine.storage() }
     }
@@ -186,8 +189,7 @@ impl NodeContext {
         self.lifecycle.swap(CLOSED, SeqCst) != CLOSED
     }
 
-    /// Marks the node as poisoned. Returns false and changes nothing unless
-    /// the node was running.
+    /// Marks the node as poisoned. If the node is not running, returns false and changes nothing.
     pub(super) fn begin_poison(&self, reason: &str) -> bool {
         let first = self.lifecycle.compare_exchange(RUNNING, POISONED, SeqCst, SeqCst).is_ok();
         if first {
@@ -204,7 +206,8 @@ impl NodeContext {
         f(&mut **lock(&self.rng))
     }
 
-    /// Like [`NodeContext::with_rng`], for callers that may run for a long time between draws.
+    /// Like [`NodeContext::with_rng`], but holds the generator's lock only while one number is
+    /// generated. Use it in long-running code.
     pub(super) fn rng(&self) -> NodeRng<'_> {
         NodeRng(self)
     }
@@ -234,7 +237,7 @@ impl NodeContext {
         pool.submit(Box::new(job))
     }
 
-    /// Drops the queued disk jobs and waits briefly for the running one.
+    /// Drops the queued disk jobs and waits up to one second for the running job.
     pub(super) fn stop_disk_jobs(&self) {
         if let Some(pool) = &self.disk_jobs {
             pool.stop();

@@ -11,11 +11,13 @@ use crate::base::{Error, Key, Result, Status, Token};
 use crate::ledger::{self, Outcome, Spec, WaitAbortReason};
 
 /// Validates the options and returns whether they require the session to track the grant's deadline
-/// locally. If they do not, the engine may still require it (see `Session::is_tracked`).
+/// locally. Even if this returns false, a ledger in another process may require tracking (see
+/// `Session::is_tracked`).
 #[inline]
 pub(super) fn needs_tracking(terms: &LockTerms<'_>) -> Result<bool> {
     terms.check()?;
-    // The reentrancy count is kept with the tracked grant.
+    // A nonzero `owner` makes the lock reentrant. The reentrancy count is stored with the tracked
+    // grant, so such a lock needs tracking.
     Ok(terms.renew == Renew::Auto || terms.owner != 0)
 }
 

@@ -1,4 +1,5 @@
-//! The node's registry of sessions and gates, and the routing of engine events to them.
+//! The node's registry of sessions and gates, and the routing of engine events to them. The
+//! *engine* executes the node's operations on the ledger.
 //!
 //! A session has two identifiers. Its *serial number* is local to the node and never changes. Its
 //! *session ID* comes from the ledger, and changes when the session expires and is reopened. The
@@ -157,8 +158,9 @@ impl NodeCore {
         self.context.emit(Event::Poisoned { message: reason.to_owned() });
     }
 
-    /// Checks each grant against the local ledger replica and reports those that are lost. A member
-    /// that installs a snapshot skips log entries, and so misses their loss events.
+    /// Checks each grant against the local ledger replica and reports the grants that are lost. A
+    /// member that installs a snapshot skips log entries, and so misses any grant losses that those
+    /// entries caused.
     pub(super) fn verify_grants(&self) {
         for state in self.session_list() {
             let session = state.id();
@@ -196,10 +198,12 @@ impl NodeCore {
         let session_state = self.session(session);
         // Record the loss in the session's grant table first. A gate that is concurrently receiving
         // this lease checks that table, and so sees the loss. Notify the host only if the session
-        // has not already detected the loss on its own clock and reported it.
+        // has not already detected the loss from its local deadline and reported the loss.
         let unnotified = session_state.filter(|s| s.grants.record_loss(token));
         if matches!(reason, LossReason::Forced | LossReason::Revoked) {
-            // The ledger waits for this release before it reassigns a gate's lease.
+            // If the grant is a gate's lease, close the gate and release the lease. After a forced
+            // release or revocation, the ledger waits for the holder's release before it grants
+            // that lease again.
             self.gates.close_and_release(token);
         }
         self.gates.lease_lost(token);
@@ -262,8 +266,8 @@ impl SessionObserver for NodeCore {
     }
 }
 
-/// Receives engine events for a node. The engine is created before the node, so the sink is
-/// connected later.
+/// Receives engine events for a node. The engine is created before the node, so `connect` attaches
+/// the sink to the node later.
 #[derive(Default)]
 pub(super) struct NodeEventSink {
     core: OnceLock<Weak<NodeCore>>,
@@ -305,7 +309,7 @@ impl EventSink for NodeEventSink {
                     core.context.wake.raise();
                 }
             }
-            // Local requests receive these outcomes through their completions.
+            // A local request receives these outcomes through its own completion callback.
             ledger::Event::Granted { .. } | ledger::Event::WaitEnded { .. } => {}
             ledger::Event::RevokeRequested { session, key, token, by, reason, force_after_ms } => {
                 // Every member receives this event, but only the holder's node notifies its host.

@@ -87,7 +87,8 @@ impl ListenerSwitch {
         Some(ListenerInvocation { switch: self, _running: running })
     }
 
-    /// Disables the listener and waits for a running invocation, unless called from within it.
+    /// Disables the listener and waits for a running invocation to return. Does not wait if the
+    /// listener itself is the caller.
     pub(super) fn disable(&self) {
         self.is_disabled.store(true, SeqCst);
         let is_current_thread = *lock(&self.thread) == Some(current().id());
@@ -241,8 +242,8 @@ impl HostDelivery {
 
 impl Drop for HostDelivery {
     fn drop(&mut self) {
-        // Do not join: this may run on the delivery thread itself, or in a forked child that has no
-        // such thread.
+        // Do not join the delivery thread: `drop` may run on the delivery thread itself, or in a
+        // forked child that has no such thread.
         self.shared.queue.close();
     }
 }

@@ -1,7 +1,7 @@
 //! Node drain: transfers a running node's leases and Raft leadership to other nodes.
 //!
 //! A node drain includes a *gate drain* of each gate, which stops admitting writes and waits for
-//! those in flight. To *campaign* is to request a gate's lease and wait in its queue.
+//! the writes in flight. To *campaign* is to request a gate's lease and wait in its queue.
 
 use std::sync::TryLockError;
 use std::sync::atomic::Ordering::SeqCst;
@@ -33,8 +33,8 @@ impl Node {
     /// expiry. Raft leadership is then transferred to another member. No gate campaigns until
     /// [`Node::undrain`]. Concurrent calls are serialized.
     ///
-    /// A replica group's primary switches over to a replica once that has caught up. If none does,
-    /// it keeps its lease and continues to admit writes.
+    /// A replica group's primary switches over to a replica once that replica has caught up. If no
+    /// replica catches up, the primary keeps its lease and continues to admit writes.
     ///
     /// `timeout` limits the wait for in-flight writes. Call again to resume an incomplete drain.
     ///
@@ -47,7 +47,8 @@ impl Node {
         check_may_block()?;
         let deadline = Deadline::after(timeout);
         context.draining.store(true, SeqCst);
-        // `lock` could deadlock: a signal handler may call this while its own thread is draining.
+        // Poll with `try_lock`. A blocking `lock` could deadlock, because a signal handler may call
+        // `drain` on a thread that already holds the drain lock.
         let _guard = loop {
             match self.0.drain_lock.try_lock() {
                 Ok(guard) => break guard,

@@ -17,7 +17,7 @@ pub enum LossReason {
     Forced,
     /// The node was closed.
     Closed,
-    /// The node was poisoned by an earlier failure.
+    /// The node was poisoned: a fatal error has disabled it.
     Poisoned,
     /// The holder did not release the lock before a revocation deadline.
     Revoked,
@@ -25,12 +25,13 @@ pub enum LossReason {
     Superseded,
     /// Renewals received no response: the quorum or the disk was unavailable for too long.
     NodeLost,
-    /// The local clocks disagree, as after a suspend, and the grant has expired on one of them.
+    /// The local clocks disagree, as after a suspend, and the grant has expired according to one
+    /// clock.
     Clock,
     /// This process is a forked child: the grant belongs to its parent.
     Forked,
-    /// The machine was restored from a snapshot, cloned or live-migrated. Another copy of it may
-    /// hold the same grant.
+    /// The machine was restored from a snapshot, cloned or live-migrated. Another copy of the
+    /// machine may hold the same grant.
     Restored,
 }
 
@@ -127,11 +128,13 @@ pub enum Event {
         id: u64,
         /// `resumed`, `cleaned_up` or `aborted`.
         event: &'static str,
-        /// The current step of a continuing migration, or why it was rolled back, with details.
+        /// Details: the current step if the migration continues, or the reason if it was rolled
+        /// back.
         note: String,
     },
-    /// The routing of requests may have changed: a shard was fenced, unfenced or migrated, a group
-    /// changed its primary, or a group's gate on this node opened or closed. Retry held requests.
+    /// The routing of requests may have changed: a shard was migrated, its writes were blocked or
+    /// unblocked for a migration, a group changed its primary, or a group's gate on this node
+    /// opened or closed. The host should retry the requests that it has been holding back.
     RoutingChanged {
         /// The new routing version.
         version: u64,

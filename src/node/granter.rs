@@ -5,10 +5,11 @@
 //! lock, and is unrelated to Raft terms.
 //!
 //! A controller must not promote a successor while the old holder's lease may still be valid, even
-//! if the controller itself has failed over. It therefore acts only while holding its own lock, and
-//! records each lease in the ledger, on the ledger clock, before sending it. The ledger fences a
-//! deposed granter, and rejects a promotion until the recorded lease has expired or its holder has
-//! confirmed stepping down. Leases are thus as durable and as replicated as the ledger.
+//! if the controller itself has failed over. The controller therefore acts only while it holds its
+//! own lock. It records each lease in the ledger before it sends the lease to the holder. The
+//! ledger times the lease on the ledger clock, and fences a deposed granter. The ledger also
+//! rejects a promotion until the recorded lease has expired or its holder has confirmed stepping
+//! down. Leases are thus as durable and as replicated as the ledger.
 
 use crate::engine::LedgerReader;
 use std::collections::HashMap;
@@ -80,7 +81,7 @@ fn serialize_ms<S: serde::Serializer>(
 
 /// A controller that issues and extends leases for other nodes while it holds the granter lock.
 /// Once it loses the lock, its updates fail with [`Status::Fenced`], and its successor is bound by
-/// the leases that it recorded. Thread-safe; clones share the granter.
+/// the leases that this granter recorded. Thread-safe; clones share the granter.
 #[derive(Clone)]
 pub struct Granter {
     session: Session,
@@ -155,8 +156,9 @@ impl Granter {
     }
 
     /// Assigns the lease `key` to `holder` and returns the new epoch: `epoch` if given,
-    /// otherwise the previous epoch plus 1, or more after a recovery or a restore. The holder may
-    /// not act until it receives its first lease grant from [`Granter::heartbeat`].
+    /// otherwise the previous epoch plus 1. After a recovery or a restore, the epoch can increase
+    /// by more than 1. The holder may not act until it receives its first lease grant from
+    /// [`Granter::heartbeat`].
     ///
     /// # Errors
     /// - [`Status::TooEarly`] while the previous holder may still act. [`Error::retry_after_ms`]
@@ -207,8 +209,9 @@ impl Granter {
     ///
     /// `nonce` comes from the holder: from [`super::Gate::next_nonce`] or its last heartbeat reply.
     /// The lease starts when the nonce was issued, so even if the grant is delayed in transit, the
-    /// holder's lease expires before the one recorded in the ledger. Without a nonce the lease
-    /// starts on receipt, however late that is. See the `granter_trust_receipt` setting.
+    /// holder's lease expires before the one recorded in the ledger. Without a nonce, the holder's
+    /// lease starts when the holder receives the grant, however late that is. See the
+    /// `granter_trust_receipt` setting.
     ///
     /// # Errors
     /// [`Status::Fenced`] if this granter has lost its lock; [`Status::NotHolder`] if the lease is

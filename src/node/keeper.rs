@@ -42,7 +42,7 @@ pub(super) struct SessionTimers {
     next_sweep_ns: u64,
 }
 
-/// Runs one round at `now`. Returns the time until the next one is due, in ns.
+/// Runs one round at `now`. Returns the time until the next round is due, in ns.
 pub(super) fn step(core: &Arc<NodeCore>, now: Moment) -> u64 {
     let mut next = SLEEP_MAX_NS;
     check_clocks(core);
@@ -75,7 +75,7 @@ pub(super) fn step(core: &Arc<NodeCore>, now: Moment) -> u64 {
     next
 }
 
-/// Visits the sessions that are due. Returns the time until the next one is due, in ns.
+/// Visits the sessions that are due. Returns the time until the next session is due, in ns.
 fn maintain_sessions(core: &NodeCore, now: Moment) -> u64 {
     let now_ns = now.boottime_ns;
     let mut serials = std::mem::take(&mut *lock(&core.context.urgent_sessions));
@@ -148,14 +148,15 @@ fn check_clocks(core: &NodeCore) {
     }
 }
 
-/// Body of the keeper thread. It holds a strong reference only during a round, so dropping the last
-/// handle stops the thread.
+/// Body of the keeper thread. The thread holds a strong reference to `core` only during a round, so
+/// dropping the last handle to the node stops the thread.
 pub(super) fn run(core: &Weak<NodeCore>, wake: &WakeSignal) {
     loop {
         let next = {
             let Some(core) = core.upgrade() else { return };
-            // This guard must be dropped before `core`. Dropping the last reference to `core`
-            // closes the engine and calls fsync, which is not allowed under the guard.
+            // This guard marks the thread as timing-critical, and must be dropped before `core`.
+            // Dropping the last reference to `core` closes the engine and calls fsync, which is not
+            // allowed under the guard.
             let _timekeeping = TimingCriticalGuard::enter();
             step(&core, core.context.now())
         };

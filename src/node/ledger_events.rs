@@ -25,7 +25,7 @@ pub struct LedgerEvent {
     /// Strictly increasing sequence number.
     pub number: u64,
     /// Time of the event, in Unix ms. The ledger clock pauses while there is no quorum, so an event
-    /// that preceded an outage appears later than it was.
+    /// that preceded an outage is reported with a time that is later than its real time.
     pub at_ms: u64,
     /// `lock_lost`, `run_failed`, `switchover_requested`, `handed_over`, `switchover_failed` or
     /// `failover`.
@@ -100,8 +100,8 @@ impl Node {
     }
 
     /// Estimates wall clock time minus ledger time. The ledger time that a query returns is that of
-    /// the last log entry, so it lags and inflates the offset. The smallest offset observed is
-    /// therefore the most accurate.
+    /// the last log entry, so it lags behind the present, which makes the observed offset too
+    /// large. The smallest offset observed is therefore the most accurate.
     fn wall_clock_offset_ms(&self, page: &HistoryPage) -> u64 {
         let now_ms = self.clock().realtime_ns() / NS_PER_MS;
         let observed_ms = now_ms.saturating_sub(page.clock_ms);

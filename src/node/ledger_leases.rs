@@ -1,7 +1,7 @@
 //! The gate leases in a node's copy of the ledger, for its report to operators.
 //!
-//! A database server is usually a client of the cluster, and clients are not asked for reports.
-//! The ledger is then the only source of information about its gates.
+//! A database server is usually a client of the cluster, and the status tools request reports only
+//! from members. The ledger is then the only source of information about that server's gates.
 
 use serde::{Deserialize, Serialize};
 
@@ -43,7 +43,8 @@ pub(super) fn read(context: &NodeContext) -> Option<Vec<LedgerLease>> {
     context.check().ok()?;
     let age_ms = match context.engine.as_cluster() {
         Some(ClusterEngine::Client(_)) => return None,
-        // The ledger clock stands still between entries, and thus during a quorum loss.
+        // The ledger clock stands still between log entries, and thus during a quorum loss. The
+        // time since the last entry must therefore be subtracted from each lease's remaining time.
         Some(ClusterEngine::Member(engine)) => engine.consensus().applied_age().as_millis() as u64,
         None => 0,
     };
@@ -71,7 +72,8 @@ fn read_all(ledger: &LocalLedger<'_>) -> Result<Vec<LedgerLease>> {
         remaining_ms: lease.remaining_ms,
         candidates: lease.candidates,
     });
-    // A granter's record outlives the use of its lease, so an expired one is not an outage.
+    // The ledger keeps a granter's lease even when nobody uses it any more. An expired lease
+    // therefore does not indicate an outage, and is omitted.
     let issued = ledger.issued_leases(b"", LEASES_MAX)?.into_iter();
     let issued = issued.filter(|lease| lease.remaining_ms != 0).map(|lease| LedgerLease {
         gate: String::from_utf8_lossy(lease.lease_key.as_bytes()).into_owned(),

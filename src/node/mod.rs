@@ -381,7 +381,8 @@ impl Node {
         let mut takeover = secrets.as_ref().map_or(Ok(None), |store| store.takeover(keep))?;
         if let Some(takeover) = &mut takeover {
             // `predecessor_exited` was inferred from the boot ID and the data directory's inode. A
-            // cloned machine shares both with the original, whose process may still run.
+            // cloned machine shares both with the original, whose process may still run, so the
+            // inference is not valid on a clone.
             takeover.predecessor_exited &= !clock_monitor.restored;
         }
         let context = NodeContext::new(ContextParts {
@@ -426,8 +427,8 @@ impl Node {
         Ok(Node(Arc::new(node)))
     }
 
-    /// Keeps `companion` alive until the node closes. It must refer to the node through a
-    /// [`WeakNode`] to avoid a reference cycle.
+    /// Keeps `companion` alive until the node closes. The companion must refer to the node through
+    /// a [`WeakNode`] to avoid a reference cycle.
     pub(crate) fn attach(&self, companion: Box<dyn Any + Send>) {
         *lock(&self.0.companion) = Some(companion);
     }
@@ -495,8 +496,8 @@ impl Node {
     ///
     /// # Errors
     /// See [`Node::open_session`]. Also [`Status::Expired`] if the old session no longer exists,
-    /// and [`Status::Limit`] if `keep` is set and it holds more than 4096 locks, the maximum that
-    /// can be transferred atomically.
+    /// and [`Status::Limit`] if `keep` is set and the old session holds more than 4096 locks, the
+    /// maximum that can be transferred atomically.
     pub fn take_over(
         &self,
         name: &str,

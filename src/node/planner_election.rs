@@ -29,14 +29,14 @@ pub(super) const LOCK_POLL_INTERVAL_NS: u64 = 200 * NS_PER_MS;
 const FORCED_ATTEMPT_INTERVAL_NS: u64 = 10_000 * NS_PER_MS;
 /// Default sleep of the elected node when nothing is scheduled.
 const IDLE_SLEEP_NS: u64 = 1_000 * NS_PER_MS;
-/// Maximum number of calls of [`ElectedPlanner::plan`] (*passes*) in one call of
-/// [`PlannerElection::run`] (a *round*).
+/// Maximum number of passes per round. A *pass* is one call of [`ElectedPlanner::plan`], and a
+/// *round* is one call of [`PlannerElection::run`].
 const PASSES_MAX: usize = 16;
 
 /// Operation that a planner proposes to the ledger.
 pub(super) trait Proposal: Clone + Into<Op> {
     type Response: Send + 'static;
-    /// Whether the ledger needs the proposer's session ID.
+    /// Whether the ledger needs the ID of the session that submits the proposal.
     const NEEDS_SESSION: bool = false;
 
     /// Extracts the response from an outcome, or converts an unexpected outcome to an error.
@@ -55,8 +55,8 @@ pub(super) trait ElectedPlanner {
     /// Creates the planner for a node elected at `now_ns` (BOOTTIME) with the given lock token.
     fn new(now_ns: u64, token: Token) -> Self;
 
-    /// Refreshes the copy and plans. Returns the proposals that are due, and the time in ns until
-    /// the next pass if nothing changes earlier.
+    /// Refreshes the planner's copy of replicated state, and plans. Returns the proposals that are
+    /// due, and the time in ns until the next pass if nothing changes earlier.
     fn plan(&mut self, owner: &Self::Owner) -> Result<(Vec<Self::Op>, Option<u64>)>;
 
     /// Handles the responses to `ops`, in the same order. The batch took `latency_ms`. Returns any
@@ -72,8 +72,8 @@ pub(super) trait ElectedPlanner {
 
 /// One node's participation in the planner election.
 ///
-/// The owner keeps this in a mutex. To shut down, it sets its closed flag and then locks the mutex
-/// to resign. It must check that flag under the mutex before each call of
+/// The owner keeps this struct in a mutex. To shut down, the owner sets its closed flag and then
+/// locks the mutex to resign. The owner must check that flag under the mutex before each call of
 /// [`PlannerElection::elect`], or a closed owner could be re-elected.
 pub(super) struct PlannerElection<P: ElectedPlanner> {
     session: Session,
@@ -136,7 +136,8 @@ impl<P: ElectedPlanner> PlannerElection<P> {
             self.lock_request = self.request_lock(now_ns);
         }
         let lock_request = self.lock_request.as_ref()?;
-        // The callback holds the only other reference. Once it is dropped, no response can arrive.
+        // The callback holds the only other reference. Once the callback is dropped, no response
+        // can arrive.
         let (is_finished, response) = (Arc::strong_count(lock_request) == 1, lock_request.take());
         if !is_finished && response.is_none() {
             return None;

@@ -31,8 +31,8 @@ impl<T> CallbackQueue<T> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Appends an item, or returns it if the queue is closed. Calls `raise`, under the lock, if
-    /// the queue was empty.
+    /// Appends an item, or returns it if the queue is closed. If the queue was empty, calls `raise`
+    /// under the lock, so that the caller can signal that items are waiting.
     pub(super) fn push(&self, item: T, raise: impl FnOnce()) -> Result<(), T> {
         let mut state = self.lock();
         if state.closed {
@@ -46,7 +46,8 @@ impl<T> CallbackQueue<T> {
         Ok(())
     }
 
-    /// Dequeues the first item, if any. Calls `lower`, under the lock, if the queue is then empty.
+    /// Dequeues the first item, if any. If the queue is then empty, calls `lower` under the lock,
+    /// so that the caller can clear the signal that `push` raised.
     pub(super) fn take(&self, lower: impl FnOnce()) -> Option<T> {
         let mut state = self.lock();
         let item = state.items.pop_front();

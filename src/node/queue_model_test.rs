@@ -1,5 +1,8 @@
 //! Model checks the callback queue with loom, exploring the interleavings of two producers, a
-//! consumer and a thread that closes the queue. The checker must also catch each known mutant.
+//! consumer and a thread that closes the queue. The checker must also catch each *mutant*, a
+//! deliberately introduced bug.
+//!
+//! The *descriptor* is the file descriptor that the host polls to learn that callbacks are queued.
 
 #![allow(clippy::unwrap_used, clippy::panic)]
 // `queue.rs` is compiled a second time here, against loom's primitives.

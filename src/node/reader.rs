@@ -123,7 +123,8 @@ impl LevelReader<'_> {
         read_groups(self, &table, groups.collect(), &primaries)
     }
 
-    /// Returns the last error of each host callback on each node, those that persist first.
+    /// Returns the last error of each host callback on each node, with the callbacks that are still
+    /// failing listed first.
     ///
     /// # Errors
     /// Any engine error.
@@ -161,8 +162,9 @@ pub(super) fn read_primaries<'a>(
     let mut primaries = BTreeSet::new();
     for group in serving {
         let Some(key) = group_lock_key(&group.name) else { continue };
-        // A scan omits the locks that a client may not read. Reading such a lock fails instead, so
-        // that the group is not reported as having no primary.
+        // A scan silently omits the locks that a client has no permission to read, which would make
+        // their groups appear to have no primary. So read each missing lock individually: that read
+        // fails if the permission is missing.
         let lock = locks.remove(&key).map_or_else(|| ledger.lock(&key), |lock| Ok(Some(lock)))?;
         if lock.is_some_and(|lock| lock.holders.iter().any(|holder| holder.token == group.epoch)) {
             primaries.insert(group.number);

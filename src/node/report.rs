@@ -59,8 +59,7 @@ pub struct NodeReport {
     /// The process's wall clock time, in Unix ms.
     pub now_ms: u64,
     /// p99 log fsync latency over the last one to two minutes, in microseconds, rounded up. The 4
-    /// slowest samples are always excluded as outliers, so this is `None` unless there are more
-    /// than 4 samples.
+    /// slowest samples are always excluded as outliers, so this is `None` with 4 samples or fewer.
     pub fsync_p99_us: Option<u64>,
     /// Set while the disk has too little space for new sessions and locks.
     pub disk_full: bool,
@@ -110,16 +109,17 @@ impl ProcessInfo {
 /// One member's response to [`Node::member_reports`].
 #[derive(Clone, Debug, Default)]
 pub struct MemberReportResult {
-    /// The member's node ID. Empty if no responding member knows the address.
+    /// The member's node ID. Empty if the member is unreachable and no responding member has
+    /// `address` in its member list.
     pub name: String,
     /// Address that was queried.
     pub address: String,
     /// Round-trip time, or `None` if the member is unreachable.
     pub round_trip: Option<Duration>,
     /// The member's [`NodeReport`], in the schema of its own version. `None` if the member is
-    /// unreachable, predates reports, or denies this client access.
+    /// unreachable, runs a version without reports, or denies this client access.
     pub report: Option<Value>,
-    /// Why the member is unreachable. Empty otherwise.
+    /// Why the member is unreachable. Empty if it responded.
     pub error: String,
 }
 
@@ -161,7 +161,7 @@ pub struct ScheduleOverview {
     pub records: Vec<HistoryRecord>,
     /// Up to 49 upcoming ticks in Unix ms: the next one, and any others within a day.
     pub next_ticks: Vec<i64>,
-    /// Why no worker can execute this schedule's runs. Empty otherwise.
+    /// Why no node can execute this schedule's runs. Empty if some node can.
     pub blocked_reason: String,
 }
 
@@ -191,7 +191,8 @@ pub struct MigrationOverview {
     pub from: String,
     /// Destination group or replica. Empty if there is none.
     pub to: String,
-    /// Current step: `copy`, `fence`, `cleanup`, `catch_up`, `replace` or `rollback`.
+    /// Current step. A shard migration has `copy`, `fence` (writes are paused for the final copy)
+    /// and `cleanup`. A replica migration has `catch_up`, `replace` and `rollback`.
     pub step: &'static str,
     /// Amount of existing data copied so far, in the host's own unit.
     pub copied: u64,
@@ -226,9 +227,10 @@ pub struct RouteOverview {
     pub groups: Vec<GroupOverview>,
     /// Total number of groups.
     pub group_count: u64,
-    /// The status of up to 200 groups, sorted by name. The least healthy groups take precedence.
+    /// The status of up to 200 groups, sorted by name. If there are more groups, the least healthy
+    /// ones are listed.
     pub statuses: Vec<GroupStatus>,
-    /// Up to 200 callback errors, those that persist first.
+    /// Up to 200 callback errors. Callbacks that are still failing come first.
     pub callback_errors: Vec<NodeCallbackError>,
     /// Migrations in progress.
     pub migrations: Vec<MigrationOverview>,
@@ -471,8 +473,9 @@ impl From<MemberResponse> for MemberReportResult {
     }
 }
 
-/// Converts a client's survey results. Only the address of an unreachable member is known, so its
-/// name is looked up in the member list of the respondent with the highest Raft term.
+/// Converts the responses that a client received when it queried all members. Only the address of
+/// an unreachable member is known, so its name is looked up in the member list of the respondent
+/// with the highest Raft term.
 fn from_survey(surveyed: Vec<(String, Result<MemberReport>)>) -> Vec<MemberReportResult> {
     let latest =
         surveyed.iter().filter_map(|(_, result)| result.as_ref().ok()).max_by_key(|m| m.term);
@@ -550,8 +553,9 @@ fn needs_attention(group: &GroupRow) -> bool {
         || group.trust_restarted_disks
 }
 
-/// Returns the callback errors of all nodes, those that persist first. This includes nodes without
-/// a group, which may be failing to delete the data of a former one.
+/// Returns the callback errors of all nodes. Callbacks that are still failing come first. Nodes
+/// without a group are included, because such a node may be failing to delete the data of its
+/// former group.
 pub(super) fn callback_errors(table: &RouteTable) -> Vec<NodeCallbackError> {
     let mut errors = Vec::new();
     for node in table.nodes.values() {

@@ -13,8 +13,8 @@ use crate::base::rng::SeededRng;
 use crate::base::sync::lock;
 use crate::base::{Clock, Config, Result, VirtualClock};
 
-/// The maximum session TTL. Session renewals are the only work between scheduled fire times, so
-/// making them rare speeds up the simulation.
+/// The maximum session TTL, 24 hours. Session renewals are the only work between scheduled fire
+/// times, so making them rare speeds up the simulation.
 const SESSION_TTL_MS: &str = "86400000";
 
 /// An in-memory node with a virtual clock. Time advances only in [`Simulation::next_task`],
@@ -29,14 +29,15 @@ struct SimulatedNode {
     clock: VirtualClock,
     orchestrator: Orchestrator,
     tasks: Arc<Mutex<VecDeque<TaskContext>>>,
-    /// Time at which the next [`Node::step`] is due.
+    /// Time at which the next [`Node::step`] is due. That call runs the node's background work,
+    /// such as session renewals, once per simulated hour.
     next_step_ns: AtomicU64,
 }
 
 impl SimulatedNode {
-    /// Runs one round of the node and its orchestrator. Unless `is_done` is then true, advances
-    /// the clock to the next round, at most to `until_ns`. Returns false once the clock has
-    /// reached `until_ns`.
+    /// Runs one round of the node and its orchestrator. If `is_done` is still false afterwards,
+    /// advances the clock to the time of the next round, but not beyond `until_ns`. Returns false
+    /// once the clock has reached `until_ns`.
     fn run_round(&self, until_ns: u64, is_done: &dyn Fn() -> bool) -> bool {
         let now = self.clock.realtime_ns();
         if now >= self.next_step_ns.load(SeqCst) {

@@ -19,7 +19,8 @@ pub struct NodeStatus {
     /// Feature level of this release. Increases with each release that adds operations or messages.
     pub level: u16,
     /// Minimum feature level required to read the ledger, and the first release with that level.
-    /// Increases when a newer operation is used. Present only on members and durable nodes.
+    /// Increases when an operation from a newer release is used. Present only on members and
+    /// durable nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ledger_level: Option<(u16, &'static str)>,
     /// The node ID.
@@ -28,7 +29,7 @@ pub struct NodeStatus {
     pub engine: &'static str,
     /// `running`, `poisoned`, `closed` or `forked`.
     pub state: &'static str,
-    /// Cause of the poisoning; empty for a node that was not poisoned.
+    /// Why the node is poisoned and rejects all calls; empty if it is not poisoned.
     pub poisoned: String,
     /// Unsafe options in effect, ideally none. A gate's entries are prefixed with its name.
     pub unsafe_options: Vec<String>,
@@ -47,7 +48,7 @@ pub struct NodeStatus {
     /// Number of unreadable log entries skipped since the node was opened. Should be 0.
     pub skipped_entries: u64,
     /// Client ACL mode: `all` if every client has full access, otherwise `by name`. Present only on
-    /// members, which know it without an RPC.
+    /// members, which know the mode without an RPC.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub acl: Option<&'static str>,
     /// Capabilities of the host's lock service, if the node uses one.
@@ -55,13 +56,14 @@ pub struct NodeStatus {
     pub lock_service: Option<LockServiceStatus>,
     /// Clock and machine anomaly counters.
     pub clock: ClockStatus,
-    /// Status of each gate, admitting writes or not, until it is shut down with `Gate::close`.
+    /// Status of each gate, whether open or closed. A gate is listed until the host shuts it down
+    /// with `Gate::close`.
     pub gates: Vec<GateStatus>,
     /// This member's or client's view of the cluster.
     #[cfg(feature = "cluster")]
     pub cluster: Option<super::ClusterStatus>,
-    /// Gossip status, if enabled: directory revision, key IDs, local health, and counts of
-    /// datagrams sent, received and dropped (by reason).
+    /// Gossip status, if enabled: the revision of the peer list, the IDs of the gossip keys, this
+    /// node's own health, and counts of datagrams sent, received and dropped (by reason).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gossip: Option<serde_json::Value>,
 }
@@ -73,7 +75,8 @@ pub(super) fn of(core: &NodeCore) -> NodeStatus {
     let counts = engine.and_then(|engine| engine.local_counts().ok()).unwrap_or_default();
     let gates: Vec<GateStatus> = core.gates.iter().map(|g| g.status()).collect();
     let storage = context.storage();
-    // The other members detect a member's wiped directory, so only a standalone node is at risk.
+    // With `data_dir_create`, a wiped data directory can be mistaken for a new one. In a cluster,
+    // the other members detect the wipe, so only a standalone node is at risk.
     let unmarked = storage.as_ref().is_some_and(|storage| !storage.is_marked)
         && context.config.get("listen").is_ok_and(str::is_empty)
         && context.config.flag("data_dir_create").unwrap_or(true);

@@ -5,8 +5,9 @@
 //! restarted process presents the stored secret to the ledger, and so replaces its predecessor's
 //! session without waiting for it to expire (see `session::takeover`).
 //!
-//! A gate's stored epoch is the highest that it has seen, so that it still rejects older ones after
-//! a restart. The hypervisor changes the *VM generation ID* when it restores or clones the machine.
+//! A gate's stored epoch is the highest epoch that the gate has seen. It lets the gate reject older
+//! epochs even after a restart. The hypervisor changes the *VM generation ID* when it restores or
+//! clones the machine.
 
 use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex};
@@ -40,9 +41,9 @@ impl SessionSecretStore {
             return Err(Error::new(Status::DataCorrupt, message));
         };
         // Only one process at a time can lock the data directory, and this process holds that lock.
-        // So if the previous process used this very directory during this boot, it has exited. If
-        // the stored location differs, the directory may be a copy, and the previous process may
-        // still be running on the original.
+        // So if the previous process used this very directory during this boot, that process has
+        // exited. If the stored location differs, the directory may be a copy, and the previous
+        // process may still be running on the original.
         let predecessor_exited = !self.location.is_empty()
             && self.values.get_meta(LOCATION)?.as_ref() == Some(&self.location)
             && self.values.get_meta(HAS_SHARED_GATE)?.is_none();
@@ -54,8 +55,9 @@ impl SessionSecretStore {
     }
 }
 
-/// Records that this node shares a gate with other processes. They can keep acknowledging writes
-/// after this one has exited, so a takeover must wait for the gate's lease to expire.
+/// Records that this node shares a gate with other processes. Those processes can keep
+/// acknowledging writes after this process has exited, so a takeover must wait for the gate's lease
+/// to expire.
 pub(super) fn record_shared_gate(engine: &Engine) -> Result<()> {
     match engine.state_store().filter(|_| !mutant!("takeover-ignores-shared-gate")) {
         Some(values) => values.put_meta(&[(HAS_SHARED_GATE, &[1])]),
@@ -84,7 +86,8 @@ pub(super) enum TakeOverPolicy {
     Keep,
 }
 
-/// Parses the `take_over` setting, and returns the policy with the secret store if it needs one.
+/// Parses the `take_over` setting, and returns the policy and, unless the policy is `Expire`, the
+/// secret store.
 pub(super) fn take_over_policy(
     config: &Config,
     engine: &Engine,
@@ -117,7 +120,7 @@ impl MachineGenerationStore {
         engine.state_store().map(MachineGenerationStore)
     }
 
-    /// Stores the current generation ID. Returns whether it replaced a different one.
+    /// Stores the current generation ID. Returns whether a different ID was stored before.
     pub(super) fn replace(&self, generation: &[u8]) -> Result<bool> {
         let stored = self.0.get_meta(GENERATION)?;
         if stored.as_deref() != Some(generation) {

@@ -1,5 +1,5 @@
 //! Subsystems, such as orchestrators, that run under one of a node's sessions. The node notifies
-//! them of ledger changes, and closes them before it closes its sessions.
+//! the subsystems of ledger changes, and closes the subsystems before the sessions.
 
 use std::any::Any;
 use std::sync::{Arc, Mutex, Weak};
@@ -14,13 +14,13 @@ use crate::base::{NodeId, Result, SessionId};
 /// [`crate::ledger::Event::Wake`]. Must not block. Returns false to unsubscribe.
 pub(super) type ScheduleChangeListener = Box<dyn Fn(SessionId) -> bool + Send>;
 
-/// A subsystem that runs until it or its node is closed.
+/// A subsystem that runs until the subsystem or its node is closed.
 pub(super) trait NodeSubsystem: Any + Send + Sync {
     /// Closes the subsystem, waiting up to `timeout` for its work to finish.
     fn close(self: Arc<Self>, timeout: Duration) -> Result<()>;
 
-    /// Waits until the subsystem has transferred its responsibilities to other nodes, which it does
-    /// while the node is draining. Returns a message for each one that remains.
+    /// Waits until the subsystem has transferred its responsibilities to other nodes. The transfer
+    /// happens while the node is draining. Returns a message for each responsibility that remains.
     fn drain(&self, _deadline: &Deadline) -> Vec<String> {
         Vec::new()
     }

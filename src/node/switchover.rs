@@ -2,14 +2,14 @@
 //! *candidate* (a node that is waiting in the lease's queue).
 //!
 //! Only the holder of a lease can drain its gate, but the operator may be connected to any node.
-//! The two therefore communicate through the ledger:
+//! The operator and the holder therefore communicate through the ledger:
 //!
 //! 1. The operator stores a command with a deadline. A lease has at most one active command.
-//! 2. The holder accepts the command, which the ledger rejects after the deadline.
+//! 2. The holder accepts the command. After the deadline, the ledger rejects this step.
 //! 3. The holder drains its gate and transfers the lock to the successor (`gate::switchover`).
 //! 4. The holder stores the outcome, which the operator is watching for.
 //!
-//! The command itself never revokes the lease. The holder transfers it only after a complete
+//! The command itself never revokes the lease. The holder transfers the lease only after a complete
 //! drain, so the successor can open its gate without waiting for expiry. If the holder is
 //! unreachable or its drain times out, the lease stays where it is.
 
@@ -33,7 +33,8 @@ use crate::ledger::{
     SwitchoverResult,
 };
 
-/// Maximum number of leases of each kind that are listed, or searched for a gate name.
+/// Maximum number of leases that a listing or a search by gate name reads. The limit applies
+/// separately to gate leases and to the leases of replica groups.
 const LISTED_LEASES_MAX: usize = 1_000;
 /// Maximum interval between polls of a command's state.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -73,9 +74,9 @@ pub struct Switchover {
 }
 
 impl Node {
-    /// Lists the leases used by [`super::Gate::hold`] and by shard group primaries: the first 1,000
-    /// of each kind, sorted by name. Leases with no holder and no candidate are omitted. A client
-    /// sees only the leases that it has permission to read.
+    /// Lists the leases used by [`super::Gate::hold`] and by the primaries of replica groups: the
+    /// first 1,000 of each kind, sorted by name. Leases with no holder and no candidate are
+    /// omitted. A client sees only the leases that it has permission to read.
     ///
     /// # Errors
     /// The common errors; [`Status::Misuse`] on a lock service.
@@ -93,8 +94,8 @@ impl Node {
     /// former holder remains a candidate.
     ///
     /// `timeout` limits the total time that the holder has to accept the command and drain its
-    /// gate. A command that the holder has not started by then is void, even if the holder reads it
-    /// later. If in-flight writes do not finish in time, the holder keeps the lease and resumes
+    /// gate. If the holder has not accepted the command by then, the command expires and is never
+    /// executed. If in-flight writes do not finish in time, the holder keeps the lease and resumes
     /// admitting writes. If the successor withdraws during the drain, the lease goes to the next
     /// candidate, which may be the former holder.
     ///
@@ -104,7 +105,7 @@ impl Node {
     /// - [`Status::InvalidArgument`] if no gate holds such a lease, or `to` is not a candidate.
     /// - [`Status::Unsafe`] if there is no candidate.
     /// - [`Status::Busy`] if another switchover of this lease is in progress.
-    /// - [`Status::Misuse`] for a shard group's lease. Use the `primary` command instead.
+    /// - [`Status::Misuse`] for a replica group's lease. Use `Shards::switchover` instead.
     /// - [`Status::Forbidden`] if a client lacks the `admin` permission.
     ///
     /// After the command has been issued: [`Status::Cancelled`], with the holder's reason, if the

@@ -1,4 +1,5 @@
-//! Incremental updates for local copies of the routing table and its related locks.
+//! Incremental updates for local copies of the routing table and of the locks that the primaries of
+//! replica groups hold.
 
 use crate::base::change_feed::FeedReadyCallback;
 use crate::base::{Error, Result, Status};
@@ -35,8 +36,8 @@ impl LockFeed {
         Ok(LockFeed::new(KeyPattern::Key(nothing), std::sync::Arc::new(|| {})))
     }
 
-    /// Returns the changes since the last call. Returns `None` if some may have been missed, in
-    /// which case the caller must reread the locks.
+    /// Returns the changes since the last call. Returns `None` if some changes may have been
+    /// missed, in which case the caller must reread the locks.
     pub(super) fn take(&mut self, engine: &Engine, now_us: u64) -> Option<Vec<HolderChange>> {
         let watch = match &self.watch {
             Some(watch) => watch,
@@ -128,7 +129,7 @@ pub(super) fn read_table<C: Default>(
     let RouteQueryResult::Rows(mut page) = query_table(ledger, RouteQuery::Changes(since))? else {
         return Err(Error::new(
             Status::Unavailable,
-            "cannot read the routing table: it changes faster than it is read",
+            "cannot read the routing table: it changes faster than this node can read it; retry",
         ));
     };
     std::mem::take(&mut page.rows).into_iter().for_each(|row| put(&mut copy, row));
@@ -136,7 +137,7 @@ pub(super) fn read_table<C: Default>(
 }
 
 /// Reads the reported positions of the groups with these IDs. If that takes several queries, the
-/// result carries the revision of the first.
+/// result carries the table revision of the first query.
 ///
 /// # Errors
 /// Any engine error.

@@ -87,8 +87,8 @@ impl WatchSource<WatchEvent> for engine::KeyWatch {
 /// A lock watch first reports the current state (for a prefix, every held lock), then changes in
 /// per-lock order. A slow reader may miss intermediate states but never the latest: once 1024
 /// events are queued, a lock's newer state replaces its older one. Events come from the local
-/// ledger replica, or on a client from the connected member. Watches neither poll nor write to the
-/// ledger.
+/// ledger replica, or, on a client, from the connected member. Watches neither poll nor write to
+/// the ledger.
 pub struct Watch<E: 'static = WatchEvent> {
     context: Arc<NodeContext>,
     inner: Arc<dyn WatchSource<E>>,
@@ -136,7 +136,8 @@ impl<E: 'static> WatchSubscription<E> {
         context: &Weak<NodeContext>,
         watch: &Weak<dyn WatchSource<E>>,
     ) {
-        // Clear before reading, so that an event that arrives during this batch schedules another.
+        // Clear the flag before reading, so that an event that arrives during this batch schedules
+        // another batch.
         self.queued.store(false, SeqCst);
         let Some(source) = watch.upgrade() else { return };
         // If the listener panics, schedule another batch for the remaining events.
@@ -216,8 +217,8 @@ impl<E: 'static> Watch<E> {
     }
 
     /// Closes the watch. Callers blocked in [`Watch::next`] receive [`Status::Closed`]. After this
-    /// returns, the listener is never called again, and is not running unless it made this call
-    /// itself. Idempotent.
+    /// call returns, the listener is never called again. The call also waits for a running listener
+    /// to finish, except when the listener itself is the caller. Idempotent.
     pub fn close(&self) {
         if self.context.is_forked() {
             return;

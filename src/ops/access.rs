@@ -26,8 +26,9 @@ pub(super) enum Audience {
 /// restricts access; see [`crate::node::Node::restricts_access`].
 ///
 /// HTTP must not bypass the cluster's own access control. Every route therefore requires the bearer
-/// token, unless it is listed here as public, or the listener is on loopback and the cluster is
-/// open to local users anyway.
+/// token, with two exceptions. This function treats some routes as public. And a loopback listener
+/// needs no token if the cluster does not restrict access, because local users could connect to the
+/// cluster directly.
 ///
 /// # Errors
 /// The response to send if access is denied.
@@ -125,7 +126,7 @@ mod tests {
             .map_or_else(|denial| denial.status, |_| 200)
     }
 
-    // F60.
+    // Covers failure F60 in docs/internals/evidence.md: misuse of the HTTP operations endpoint.
     #[test]
     fn loopback_request_with_a_foreign_host_header_is_rejected() {
         let settings = Config::new();

@@ -1,5 +1,5 @@
-//! Alert rules, shared by the status page, `tenure status`, the alert metrics and the
-//! Prometheus rules based on them. `docs/operations/monitoring.md` has a section for each rule.
+//! Alert rules, shared by the status page, `tenure status`, the alert metrics and the Prometheus
+//! rules that use those metrics. `docs/operations/monitoring.md` has a section for each rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,7 +60,7 @@ pub struct Alert {
     /// When the alert was first seen, in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<u64>,
-    /// Suggested command, with all its arguments, or setting change. Empty if there is none.
+    /// The suggested fix: a complete command or a setting change. Empty if there is none.
     pub fix: String,
     /// The affected member or server. Empty if the alert is not about one.
     pub node: String,
@@ -174,12 +174,14 @@ pub fn voter_counts(status: &StatusView) -> VoterCounts {
     }
 }
 
-/// Returns a `tenure` command that connects to the cluster, or nothing for a standalone node.
+/// Returns a `tenure` command that connects to the cluster, or an empty string for a standalone
+/// node.
 fn command(status: &StatusView, arguments: &str) -> String {
     status.command.as_ref().map_or_else(String::new, |tenure| format!("{tenure} {arguments}"))
 }
 
-/// Returns the command that tests a member's disk, or its machine if it has no data directory.
+/// Returns the command that tests a member's machine, including the disk if the member has a data
+/// directory.
 fn doctor(member: &MemberRow) -> String {
     match member.process.data_dir.as_str() {
         "" => "tenure doctor".to_owned(),
@@ -198,7 +200,7 @@ fn no_quorum(status: &StatusView) -> Vec<Finding> {
         return Vec::new();
     }
     let VoterCounts { responding, quorum, total, .. } = voter_counts(status);
-    // Without a leader, a member that responds has an error only while it waits to join.
+    // There is no leader. If a member responds and has an error, it must be waiting to join.
     let mut responded = status.members.iter().filter(|member| member.rtt_us.is_some());
     let waiting = responded.find_map(|member| Some((&member.name, member.error.as_ref()?)));
     let (title, text) = if let Some((name, reason)) = waiting {
@@ -349,7 +351,7 @@ fn writes_rejected(status: &StatusView) -> Vec<Finding> {
 
 fn gate_no_holder(status: &StatusView) -> Vec<Finding> {
     let mut by_lease = BTreeMap::new();
-    // The gates of replica groups are covered by `group_no_primary`.
+    // The gates of replica groups, whose names start with `g/`, are covered by `group_no_primary`.
     for gate in status.gates.iter().filter(|g| g.lease == "free" && !g.name.starts_with("g/")) {
         by_lease.insert(gate.lease_key.as_deref().unwrap_or_default(), gate);
     }
@@ -608,8 +610,9 @@ fn catalog_check_hung(status: &StatusView) -> Vec<Finding> {
     let finding = |member: &MemberRow| {
         let title = format!("A catalog check is hung on {}", escaped(&member.name));
         let text = format!(
-            "The change is rejected in the meantime, and each hung check occupies a thread until \
-             the process exits. Affected objects: {}.",
+            "The host's validation of a schema change has not returned. The change is rejected in \
+             the meantime, and each hung check occupies a thread until the process exits. \
+             Affected objects: {}.",
             list(member.hung_checks.iter().map(String::as_str)),
         );
         let fix = format!("gdb -batch -ex 'thread apply all bt' -p {}", member.process.pid);

@@ -165,7 +165,7 @@ const CASES: &[Case] = &[
     (|s| s.members[0].unsafe_options.push("insecure=true: plain".to_owned()), &["unsafe_option"]),
 ];
 
-/// Checks that a suggested command has no placeholder, and connects if it needs the cluster.
+/// Checks that a suggested command has no placeholder, and has `--connect` if it needs the cluster.
 fn assert_complete(fix: &str) {
     let words: Vec<&str> = fix.split(" 'SHOW").next().unwrap().split(' ').collect();
     let is_placeholder = |word: &&str| word.chars().all(|c| c.is_ascii_uppercase());

@@ -1,4 +1,5 @@
-//! Node drain over HTTP. `POST` starts a drain and waits for it to finish; `DELETE` undoes it.
+//! Node drain over HTTP. `POST` starts a drain and waits for it to finish; `DELETE` undoes the
+//! drain.
 //!
 //! Draining a node drains each of its gates, releases their leases and transfers Raft leadership,
 //! so that the process can be stopped without waiting for a lease to expire.

@@ -74,7 +74,8 @@ pub struct MemberEvent {
 }
 
 impl MemberEvent {
-    /// Formats the event for the status. Prefixes the member's name unless it is the only member.
+    /// Formats the event for the status. Prefixes the member's name if the cluster has several
+    /// members.
     pub(super) fn line(self, is_only_member: bool) -> EventLine {
         let text = match self.member {
             Some(member) if !is_only_member => format!("{member}: {}", self.text),
@@ -84,7 +85,8 @@ impl MemberEvent {
     }
 }
 
-/// Deduplicates member events. They have no sequence number, and every report repeats them.
+/// Deduplicates the events that members report. These events have no sequence number, and each
+/// report from a member repeats its earlier events.
 #[derive(Debug, Default)]
 pub struct SeenEvents {
     /// The latest time of each event, by member and text.
@@ -130,11 +132,12 @@ pub(super) fn member_events<'a>(
     events
 }
 
-/// Returns the level of a failover, and a statement of how much it may have lost.
+/// Returns the severity of a failover, and a statement of how many writes may have been lost. The
+/// severity `busy` marks activity that needs no action.
 fn describe_loss(max_loss_ms: Option<u64>) -> (&'static str, String) {
     match max_loss_ms {
         Some(0) => ("busy", "no acknowledged write was lost".to_owned()),
-        // Not `format_duration`, whose rounding could understate the bound.
+        // Do not use `format_duration` here: its rounding could understate the bound.
         Some(ms) => ("warning", format!("at most {} s of writes were lost", ms as f64 / 1e3)),
         None => ("critical", "an unbounded loss was accepted".to_owned()),
     }

@@ -56,7 +56,8 @@ pub(super) fn name_argument(name: &str) -> String {
     shell_quote(&escaped(name))
 }
 
-/// Quotes a shell argument if needed, so that a name cannot inject into a suggested command.
+/// Quotes a shell argument if needed, so that a name cannot inject shell code into a suggested
+/// command.
 pub(super) fn shell_quote(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/:@,+=".contains(c);
     if !word.is_empty() && word.chars().all(is_plain) {

@@ -1,8 +1,9 @@
 //! Builds the gate list of a status from two sources.
 //!
-//! A process knows whether its own gates are open, but only the members and the responding process
-//! report that. The ledger knows who holds each lease, whatever the holder is, but not whether the
-//! holder has opened its gate. A row says only what one of the two sources supports.
+//! The first source is the processes' own reports, which show whether their gates are open. Only
+//! the members and the process that serves the status request provide such reports. The second
+//! source is the ledger. It records the holder of each lease, even if that holder is a client, but
+//! not whether the holder has opened its gate. Whatever neither source shows is listed as unknown.
 
 use super::alerts::AlertLevel;
 use super::reported::ReportedGate;
@@ -79,8 +80,9 @@ pub(super) fn merge(
 }
 
 fn add_held_lease(gates: &mut Vec<GateRow>, lease: &LedgerLease, holder: &str, has_quorum: bool) {
-    // The names can differ: a session need not be named after its node, and the ledger does not
-    // know the gate's name if a granter issued the lease. Any two of the three identify the gate.
+    // Match the gate to the lease by gate name, node name and epoch. Two matches are enough,
+    // because either name can differ. A session need not be named after its node, and the ledger
+    // does not know the gate's name if a granter issued the lease.
     let is_same = |gate: &GateRow| {
         let matches = [gate.name == lease.gate, gate.node == holder, gate.epoch == lease.epoch];
         gate.lease_key.is_none() && matches.into_iter().filter(|is_equal| *is_equal).count() >= 2

@@ -39,7 +39,8 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Opens a node by calling `open`. If `ops_listen` is set to an address, the operations endpoint is
-/// served there from before `open` is called until the node is closed.
+/// served at that address. The endpoint starts before `open` is called, and stops when the node is
+/// closed.
 ///
 /// If the address is in use, binding is retried in the background, so that a port conflict does not
 /// prevent the database from starting.
@@ -120,7 +121,8 @@ impl OpsListener {
 fn bind(addresses: &[SocketAddr]) -> std::io::Result<TcpListener> {
     let listener = TcpListener::bind(addresses)?;
     listener.set_nonblocking(true)?;
-    // The duplicate gets a descriptor above 2, even if the host has closed its standard streams.
+    // If the host has closed its standard streams, the socket may have descriptor 0, 1 or 2, and
+    // would receive the host's output. A duplicate always gets a descriptor above 2.
     listener.try_clone()
 }
 
@@ -188,7 +190,8 @@ async fn accept(listener: TcpListener, served: &Arc<ServedNode>) {
                 open.retain(|(task, has_request)| {
                     !task.is_finished() && !has_request.load(Relaxed)
                 });
-                // Idle connections must not delay health probes, so the oldest one is evicted.
+                // Idle connections must not delay health probes, so evict the oldest idle
+                // connection when the connection limit is reached.
                 if slots.available_permits() == 0
                     && let Some((idle, _)) = open.pop_front()
                 {
@@ -202,8 +205,8 @@ async fn accept(listener: TcpListener, served: &Arc<ServedNode>) {
                     drop(slot);
                 });
                 open.push_back((task.abort_handle(), has_request));
-                // Let the new task read a request that has already arrived, so that it is not
-                // evicted as idle.
+                // Let the new task read a request that has already arrived, so that its connection
+                // is not evicted as idle.
                 tokio::task::yield_now().await;
             }
             Err(error) => {
@@ -222,7 +225,7 @@ fn move_above_stdio(stream: tokio::net::TcpStream) -> std::io::Result<tokio::net
     tokio::net::TcpStream::from_std(stream.into_std()?.try_clone()?)
 }
 
-/// Serves one request, and sets `has_request` when its head has arrived.
+/// Serves one request, and sets `has_request` when the request line and headers have arrived.
 async fn serve(
     served: Arc<ServedNode>,
     stream: tokio::net::TcpStream,
@@ -244,7 +247,8 @@ async fn serve(
     http.timer(TokioTimer::new()).header_read_timeout(IO_TIMEOUT).max_buf_size(HEAD_MAX);
     http.keep_alive(false).half_close(true);
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
-    // Rebound here so that it is dropped before the connection closes the descriptor.
+    // Move the guard into a later variable, so that the guard is dropped before the connection
+    // closes the descriptor.
     let _fork_guard = fork_guard;
     tokio::select! {
         _ = &mut connection => {}
@@ -256,7 +260,8 @@ async fn respond(served: Arc<ServedNode>, head: Parts) -> Response<String> {
     let response = if head.uri.path().starts_with("/health") && head.method != "POST" {
         served.handle(&head)
     } else {
-        // These routes may block, and health probes must stay responsive in the meantime.
+        // The other routes may block, so they run on a separate thread: health probes must stay
+        // responsive in the meantime.
         let result = tokio::task::spawn_blocking(move || served.handle(&head)).await;
         result.unwrap_or_else(|_| OpsResponse::text(500, "the request handler panicked"))
     };

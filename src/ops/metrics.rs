@@ -23,14 +23,15 @@ use crate::node::{Node, NodeCallbackError, NodeMetrics, RaftMetrics};
 type Series<T> = Vec<(Vec<(&'static str, String)>, T)>;
 
 /// The labels that [`Audience::Public`] may see. They name processes, this process's own gates, or
-/// one of a fixed set of values. Any other label is assumed to reveal the ledger's contents.
+/// one of a fixed set of values. The exception is `subject`, whose value `redact` clears. Any other
+/// label is assumed to reveal the ledger's contents.
 const PUBLIC_LABELS: [&str; 10] =
     ["gate", "id", "member", "name", "node", "peer", "reason", "state", "subject", "version"];
 
 /// Removes the samples that have a private label.
 fn redact<T>(series: &mut Series<T>) {
     series.retain(|(labels, _)| labels.iter().all(|(name, _)| PUBLIC_LABELS.contains(name)));
-    // An alert must still fire, so only the name of its subject is removed.
+    // An alert must still fire, so keep its sample and clear only the `subject` label.
     let labels = series.iter_mut().flat_map(|(labels, _)| labels);
     labels.filter(|(name, _)| *name == "subject").for_each(|(_, value)| value.clear());
     series.dedup_by(|(labels, _), (previous, _)| labels == previous);
@@ -290,7 +291,7 @@ fn add_cluster_metrics(table: &mut MetricTable, status: &ReportedStatus, cluster
     table.gauge(
         "raft_has_leader",
         "1 if this process knows a leader that can reach a quorum.",
-        // A client receives no heartbeats, so only the status query tells it about the leader.
+        // A client receives no heartbeats, so it learns of the leader only from the status query.
         own.map(|_| flag(member.map_or(&cluster.leader, |member| &member.leader).is_some())),
     );
     table.gauge(

@@ -2,8 +2,8 @@
 //!
 //! The files use relative paths, so a host can serve them under any path prefix.
 
-/// The `Content-Security-Policy` to serve the files with. The page may load scripts and styles
-/// from, and connect to, only its own origin.
+/// The `Content-Security-Policy` to serve the files with. It restricts scripts, styles and
+/// connections to the page's own origin.
 pub const CONTENT_SECURITY_POLICY: &str =
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'";
 

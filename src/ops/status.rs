@@ -37,8 +37,8 @@ const LOCKS_MAX: usize = 1_000;
 const WAITERS_SHOWN: usize = 100;
 /// Maximum number of events in a status.
 const EVENTS_SHOWN: usize = 30;
-/// A schedule with more ticks (scheduled times) per day than this is shown as an interval instead
-/// of a list.
+/// A schedule with more ticks (scheduled times) per day than this is shown with its interval
+/// instead of a list of times.
 const TICKS_SHOWN: usize = 48;
 /// A migration is reported as stuck after this long without progress.
 const STALL_THRESHOLD: Duration = Duration::from_secs(60);
@@ -110,7 +110,8 @@ fn build(node: &Node, timeout: Option<Duration>, history: &mut StatusHistory) ->
     let report = node.report();
     let own = ReportedNode::parse(serde_json::to_value(&report).unwrap_or_default());
     let queries_members = timeout.is_some() && own.status.cluster.is_some();
-    // Fails if the node has stopped or this runs in a callback. The status is then local only.
+    // `member_reports` fails if the node has stopped or the caller is inside a callback. The status
+    // then covers only this process.
     let responses = timeout.filter(|_| queries_members).and_then(|t| node.member_reports(t).ok());
     let mut status = from_reports(&own, responses.as_deref(), history);
     status.whole_cluster = timeout.is_some() && (responses.is_some() || !queries_members);
@@ -135,7 +136,7 @@ fn build(node: &Node, timeout: Option<Duration>, history: &mut StatusHistory) ->
     status
 }
 
-/// Returns [`StatusView::command`].
+/// Returns the `tenure` command with its connection options, for [`StatusView::command`].
 fn command(node: &Node, status: &StatusView) -> Option<String> {
     let mut addresses = node.client_addresses().join(",");
     if addresses.is_empty() {

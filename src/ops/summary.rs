@@ -1,5 +1,5 @@
-//! The health summary of a status. It claims that writes are served or rejected only if a gate, a
-//! lease or a group shows it.
+//! The health summary of a status. The summary reports that writes are served or rejected only if
+//! the state of a gate, a lease or a replica group proves it.
 
 use super::alerts::{AlertLevel, voter_counts};
 use super::format::{count, responding_members};

@@ -1,5 +1,7 @@
 //! JSON schema of `GET /status`. Fields may be added but are never removed. Unknown values are null
 //! or omitted.
+//!
+//! The *responding process* is the process that serves the request.
 
 use std::collections::BTreeMap;
 
@@ -28,8 +30,8 @@ pub struct StatusView {
     pub engine: String,
     /// Wall-clock time of the responding process, in Unix milliseconds.
     pub now_ms: u64,
-    /// The oldest release that can read the ledger, and thus the oldest downgrade target. It
-    /// advances when an operation from a newer release is used.
+    /// The oldest release that can read the ledger, and thus the oldest downgrade target. This
+    /// value advances when an operation from a newer release is used.
     pub oldest_release: Option<String>,
     /// Whether all members were queried.
     pub whole_cluster: bool,
@@ -66,8 +68,8 @@ pub struct StatusView {
     /// Up to 200 replica groups, sorted by name; the least healthy ones if there are more. Null if
     /// they cannot be read, for example without a quorum.
     pub groups: Option<Vec<GroupStatus>>,
-    /// The last error of each host callback on each node: up to 200, those that persist first. Null
-    /// if they cannot be read.
+    /// The last error of each host callback on each node: up to 200 errors, starting with the
+    /// callbacks that are still failing. Null if the errors cannot be read.
     pub callback_errors: Option<Vec<NodeCallbackError>>,
     /// Shard placement, or null if no shards are defined.
     pub shards: Option<ShardMap>,
@@ -156,7 +158,8 @@ pub struct MemberRow {
     pub reload_error: Option<String>,
     /// Library version.
     pub version: Option<String>,
-    /// Feature level of that version.
+    /// Feature level of that version: a number that increases with each release that adds
+    /// operations or messages.
     pub level: Option<u16>,
     /// Number of open gates.
     pub gates: usize,
@@ -239,8 +242,9 @@ impl GateRow {
         self.phase == "open"
     }
 
-    /// Returns whether this server is the one to write: it has the gate open or is draining it, or
-    /// its gate is not reported but it holds the lease.
+    /// Returns whether this server is the current writer. That is the case if its gate is open or
+    /// draining. If the gate's state is unknown, the server counts as the writer if it holds the
+    /// lease.
     pub(super) fn is_active(&self) -> bool {
         match self.phase.as_str() {
             "open" | "draining" => true,
@@ -346,7 +350,7 @@ pub struct ShardMap {
     pub groups: Option<Vec<String>>,
     /// Each column's primary, as an index into `members`.
     pub owner: Vec<Option<usize>>,
-    /// All nodes that host each column, as indexes into `members`.
+    /// For each column, the nodes that store its shards, as indexes into `members`.
     pub replicas: Vec<Vec<usize>>,
     /// The highest replication factor of any group.
     pub copies: u32,

@@ -5,12 +5,13 @@
 //! the time at which it began to wait, minus one second per priority level. The lowest rank is
 //! served first.
 //!
-//! The planner queues these starts in rank order instead of proposing them, and retries them when
-//! its cached state shows that the resource is free. There is no retry timer, so blocked starts
-//! cause no ledger traffic.
+//! The *planner* decides which runs to start. It queues blocked starts in rank order instead of
+//! proposing them. It retries a start when its cached copy of the ledger shows that the missing
+//! resource is free. There is no retry timer, so blocked starts cause no ledger traffic.
 //!
-//! Any start that fits may overtake a blocked one. To prevent starvation, a start that has waited
-//! for `STARVATION_MS` reserves its budgets against all starts behind it in the queue.
+//! A start whose resources are all free may overtake a blocked start. To prevent starvation, a
+//! start that has waited for `STARVATION_MS` reserves its budgets against all starts behind it in
+//! the queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -189,9 +190,9 @@ impl ProposalBacklog {
         Some(proposal.assign_to(worker))
     }
 
-    /// Returns the rank of the first starving proposal that needs this budget, whichever resource
-    /// it is blocked on. A proposal that needs several resources thus reserves the free ones until
-    /// all are available.
+    /// Returns the rank of the first starving proposal that needs the budget `name`, even if that
+    /// proposal is blocked on another resource. A starving proposal thus keeps its budgets reserved
+    /// until all its resources are available.
     fn first_starving(
         &self,
         name: &str,
@@ -272,9 +273,10 @@ impl ProposalBacklog {
 }
 
 impl RunProposal {
-    /// Returns whether the proposal is starving and may reserve budgets. The proposal must also be
-    /// able to start eventually: it needs an eligible worker, and its amounts must fit the budget
-    /// limits. Otherwise its reservation would block other runs forever.
+    /// Returns whether the proposal is *starving*: it has waited for `STARVATION_MS`, and may
+    /// reserve budgets. The proposal must also be able to start eventually: it needs an eligible
+    /// worker, and its amounts must fit the budget limits. Otherwise its reservation would block
+    /// other runs forever.
     fn is_starving(&self, capacity: &AvailableCapacity, now_ms: i64) -> bool {
         now_ms.saturating_sub(self.at_ms) >= STARVATION_MS
             && self.definition.budgets.iter().all(|(name, amount)| *amount <= capacity.limit(name))

@@ -2,7 +2,7 @@
 
 use crate::ledger::schedules::{Schedule, Task};
 
-/// Stage of a task within one attempt.
+/// Stage of a task within one attempt of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TaskStage {
     /// The task has not started, or is waiting for a retry.

@@ -9,13 +9,15 @@ use crate::ledger::schedules::{MisfirePolicy, Schedule, SkipReason};
 
 /// Default start deadline under [`MisfirePolicy::Skip`], in ms.
 const SKIP_TOLERANCE_MS: i64 = 60_000;
-/// Counting of missed ticks stops here, so a count of this value is a lower bound.
+/// Maximum number of missed ticks that are counted. If the count reaches this limit, the true
+/// number may be higher.
 const MAX_MISSED_COUNT: u64 = 10_000;
 
 /// The ticks of a target to skip and to start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DueTicks {
-    /// Ticks to skip before starting any: the last tick, the count (a lower bound) and the reason.
+    /// The ticks to skip before any tick starts: (last skipped tick, number of ticks, reason). The
+    /// number is capped at `MAX_MISSED_COUNT`.
     pub skip: Option<(i64, u64, SkipReason)>,
     /// Ticks to start, oldest first. All but the last wait until the target has no active run.
     pub start: Vec<i64>,
@@ -64,7 +66,8 @@ pub fn due_ticks(
     };
     // A clock that ran ahead may have started some ticks early. Those ticks split the overdue ticks
     // into several ranges, and this call handles only the range before `end_ms`. `limit` applies to
-    // all ranges together, so subtract the ticks from `end_ms` on.
+    // all ranges together and the newest ticks count first, so reduce `limit` by the number of due
+    // ticks at or after `end_ms`.
     let later = std::iter::successors(calendar.latest(now_ms), |tick| before(*tick));
     let keep = limit - later.take(limit).take_while(|tick| *tick >= end_ms).count();
     let mut at = Some(last);
@@ -108,7 +111,7 @@ mod tests {
         Schedule { id: "s".to_owned(), every_ms: MIN as u64, misfire, ..Schedule::default() }
     }
 
-    // I-27.
+    // Invariant I-27.
     #[test]
     fn misfire_policies_select_ticks() {
         let now = 100 * MIN + 5;
@@ -151,7 +154,7 @@ mod tests {
         assert_eq!(starts(101 * MIN), [98 * MIN, 99 * MIN, 100 * MIN]);
     }
 
-    // F48.
+    // Failure scenario F48 in docs/internals/evidence.md: many ticks are missed.
     #[test]
     fn missed_tick_count_is_capped() {
         for schedule in [

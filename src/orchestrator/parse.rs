@@ -41,7 +41,7 @@ fn example(word: &str, argument: VariantArgument) -> String {
 }
 
 /// Validates an enum-valued field. Expands a bare variant name to `{"name": {}}` if the variant has
-/// fields, so that they take their defaults.
+/// fields, so that those fields take their defaults.
 fn check_enum_field(
     field: &str,
     variants: &[(&str, VariantArgument)],

@@ -13,7 +13,7 @@ use crate::ledger::schedules::{PlacementPolicy, Schedule, Worker};
 pub struct PlacementRequest<'a> {
     /// The definition against which the ledger checks the worker's eligibility.
     pub schedule: &'a Schedule,
-    /// Node or target name; empty for a singleton.
+    /// Node or target name; empty for a schedule that runs once for the whole cluster.
     pub target: &'a str,
     /// Restricts the run to these nodes; `None` allows all nodes.
     pub allowed_nodes: Option<&'a [String]>,
@@ -34,9 +34,10 @@ impl PlacementRequest<'_> {
 /// of runs, or `None` if the worker is at capacity.
 ///
 /// Uses rendezvous hashing (Thaler and Ravishankar 1998): a worker's score is a hash of schedule,
-/// target and worker name, and the highest score among workers with free capacity wins. Runs
-/// therefore stay on the same worker, and removing a worker moves only its own runs. With
-/// [`PlacementPolicy::LeastLoaded`], the lowest load wins and the score breaks ties.
+/// target and worker name, and the highest score among workers with free capacity wins. A score
+/// does not depend on the other workers, so a schedule's runs stay on the same worker, and removing
+/// a worker moves only that worker's runs. With [`PlacementPolicy::LeastLoaded`], the lowest load
+/// wins and the score breaks ties.
 pub fn place(
     workers: &[Worker],
     request: &PlacementRequest<'_>,

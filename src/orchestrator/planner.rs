@@ -138,7 +138,8 @@ impl Planner {
         self.backlog.counts()
     }
 
-    /// Returns the planning time, in Unix ms: the later of `wall_ms` and the last dispatch time.
+    /// Returns the planning time, in Unix ms: the later of `wall_ms` and the latest wall time at
+    /// which a driver has dispatched work.
     pub fn now_ms(&self, wall_ms: i64) -> i64 {
         wall_ms.max(self.nominal_ms)
     }
@@ -166,8 +167,8 @@ impl Planner {
                 None => (None, BTreeMap::new()),
             };
             cached.waiting_since = waiting_since;
-            // The definition may come from a node with different time zone data and fail to parse
-            // here. Its ticks then wait for a driver that can parse it.
+            // The definition may come from a node with different time zone data, and fail to parse
+            // here. The schedule's ticks then wait for a driver that can parse the definition.
             cached.calendar =
                 calendar.unwrap_or_else(|| Calendar::new(&cached.definition).ok().map(Arc::new));
             self.pending_assignments.retain(|(schedule_id, ..)| *schedule_id != id);
@@ -253,9 +254,10 @@ impl Planner {
                 }
                 all.extend(evaluated.all.into_iter().map(|proposal| (proposal, evaluated.slots)));
             }
-            // Break rank ties by longest wait. Ranks include aging, so no proposal starves. The
-            // sort must be stable: each proposal names the watermark that it expects, which is the
-            // one set by the preceding proposal for the same target.
+            // Sort by rank, then by longest wait. A rank combines priority with waiting time, so a
+            // waiting proposal eventually sorts before every new proposal. The sort must be stable:
+            // each proposal expects the watermark that the preceding proposal for the same target
+            // sets.
             all.sort_by_key(|(proposal, _)| (proposal.rank, proposal.at_ms));
             let mut started: BTreeMap<String, usize> = BTreeMap::new();
             for (proposal, slots) in all {
@@ -264,7 +266,7 @@ impl Planner {
                     continue;
                 }
                 let started = started.entry(proposal.definition.id.clone()).or_default();
-                // At the parallelism limit. The schedule is re-evaluated when a run finishes.
+                // The schedule is at its parallelism limit. It is re-evaluated when a run finishes.
                 if *started >= slots {
                     continue;
                 }
@@ -321,7 +323,8 @@ impl Planner {
         }
     }
 
-    /// Backs off the schedule of a rejected proposal for `backoff_ms` and returns its ID.
+    /// Suspends planning for the schedule of a rejected proposal for `backoff_ms`. Returns the
+    /// schedule's ID.
     fn back_off(&mut self, op: &OrchOp, now_ms: i64, backoff_ms: i64) -> Option<String> {
         let id = self.schedule_id_of(op)?;
         self.backlog.remove(&id);

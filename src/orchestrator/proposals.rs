@@ -1,5 +1,6 @@
-//! Computes the proposals for one schedule from the planner's cache: claims and skips for due
-//! ticks, and assignments for waiting runs.
+//! Computes the proposals for one schedule: claims and skips for due ticks, and assignments for
+//! waiting runs. The input is the cached ledger state of the *planner*, which decides which runs to
+//! start. A *worker* is a node that executes runs.
 //!
 //! A *tick* is a scheduled fire time, and a *proposal* is an operation that the ledger may reject.
 //! A *claim* creates the run for a tick, and an *assignment* gives an existing run to a worker. A
@@ -79,9 +80,9 @@ pub(super) struct CachedSchedule {
     pub calendar: Option<Arc<Calendar>>,
     /// End of the backoff after a rejected proposal, in Unix ms.
     pub backoff_until_ms: i64,
-    /// Oldest tick that has waited since the last start, by target. A tick that supersedes a missed
-    /// tick inherits its waiting time. Otherwise each new tick would reset the waiting time, and a
-    /// frequent schedule would never gain priority by waiting.
+    /// For each target, the time since which it has been waiting to start a run, in Unix ms. If a
+    /// waiting tick is missed, the next tick inherits this time. Otherwise each new tick would
+    /// reset the waiting time, and a frequent schedule would never gain priority by waiting.
     pub waiting_since: BTreeMap<String, i64>,
 }
 
@@ -311,8 +312,8 @@ fn propose_assignments(
     }
 }
 
-/// Proposes claims and skips for a target's due ticks. If a tick needs a worker, returns the target
-/// name and the time since which it has waited.
+/// Proposes claims and skips for a target's due ticks. If a tick needs a worker, returns the
+/// target's name and the time since which the target has waited.
 fn propose_ticks(
     cached: &CachedSchedule,
     calendar: &Calendar,
@@ -348,9 +349,9 @@ fn propose_ticks(
         }
     };
     let mut end_ms = i64::MAX;
-    // Advance the watermark past ticks that were started early, using skips with a count of 0
-    // because nothing was missed. Stop evaluating at the next such tick, so that a skip range never
-    // includes a tick that ran.
+    // Advance the watermark past the ticks that were started early. These skips have a count of 0,
+    // because nothing was missed. Then evaluate only up to the next tick that was started early, so
+    // that a skip range never includes a tick that ran.
     if let Some(early) = cached.early.get(&target.name) {
         while let Some(tick) =
             calendar.next(from).filter(|tick| *tick <= now_ms && early.contains(tick))
@@ -385,7 +386,7 @@ fn propose_ticks(
         return None;
     }
     let tick_ms = due.start.first().copied()?;
-    // Only the latest due tick is subject to the overlap policy. Catch-up ticks wait until the
+    // Only the latest due tick is subject to the overlap policy. Earlier due ticks wait until the
     // target has no active run.
     let active_runs = cached.runs.iter().filter(|r| r.target == target.name).count();
     if due.start.len() > 1 && active_runs > 0 {

@@ -1,5 +1,7 @@
-//! Converts schedules to and from the JSON format of ThemisDB's maintenance orchestrator, using its
-//! field names and validation rules.
+//! Converts schedules to and from the JSON format of ThemisDB's maintenance orchestrator, using
+//! ThemisDB's field names and validation rules. ThemisDB is a separate database project. During
+//! each run, a node holds the schedule's *run lock*, so that no other node starts an overlapping
+//! run.
 //!
 //! Fields with no Tenure equivalent are stored as attributes, so a round trip is lossless.
 
@@ -226,7 +228,7 @@ impl ThemisSchedule {
         }
     }
 
-    /// Converts a schedule and its state. `next_run_ms` is its next tick, in Unix ms.
+    /// Converts a schedule and its state. `next_run_ms` is the schedule's next tick, in Unix ms.
     pub fn export(info: &ScheduleInfo, next_run_ms: Option<i64>) -> ThemisSchedule {
         let last = info.last.as_ref();
         let last_run = last.map(|record| record.run).filter(|run| *run != 0);

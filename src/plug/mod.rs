@@ -34,10 +34,10 @@ pub struct Capabilities {
     pub linearizable_reads: bool,
     /// TTL resolution, at least 1 ms. The library rounds TTLs up to a multiple of it.
     pub ttl_granularity: Duration,
-    /// Minimum TTL. The library raises shorter requests to this value, but the holder still relies
-    /// only on the TTL it requested.
+    /// Minimum TTL. The library raises a shorter TTL to this value, but the holder still relies
+    /// only on the TTL that it requested.
     pub ttl_min: Duration,
-    /// Maximum TTL. Longer requests are rejected.
+    /// Maximum TTL. A request for a longer TTL is rejected.
     pub ttl_max: Duration,
 }
 
@@ -119,10 +119,10 @@ pub struct ReportedHolder {
 /// The library calls it concurrently from its own threads. Acquire, renew and release calls for the
 /// same key never overlap, unless an earlier call was abandoned.
 ///
-/// A call that cannot complete within `timeout` should fail with [`Status::Unavailable`]. If it
-/// blocks for longer, the library *abandons* the call: it stops waiting, leaves the thread blocked,
-/// and returns [`Status::Unavailable`] to the caller. If an abandoned call later acquires a lock,
-/// the library releases it.
+/// A call that cannot complete within `timeout` should fail with [`Status::Unavailable`]. If the
+/// call blocks for longer, the library *abandons* it: the library stops waiting, leaves the thread
+/// blocked, and returns [`Status::Unavailable`] to the caller. If an abandoned call later acquires
+/// a lock, the library releases that lock.
 ///
 /// Panics are caught and reported as [`Status::ServiceFailed`].
 pub trait LockService: Send + Sync + 'static {
@@ -183,8 +183,8 @@ pub trait LockService: Send + Sync + 'static {
     }
 }
 
-/// Handover records and preemption for the locks of a [`LockService`]. The same rules for timeouts
-/// and panics apply.
+/// Handover records and preemption for the locks of a [`LockService`]. *Preemption* stops a holder
+/// from renewing its grant. The rules of `LockService` for timeouts and panics apply here too.
 pub trait HandoverService {
     /// Returns the lock's handover record, which is empty if none was stored. Linearizable.
     ///

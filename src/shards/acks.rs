@@ -17,8 +17,9 @@ pub struct AckRule {
     pub epoch: Token,
     /// The group's mode.
     pub mode: ReplicationMode,
-    /// The *acknowledgement set* in `sync` mode: the other in-sync replicas, and those that are
-    /// being admitted. `None` if too few replicas are in sync to acknowledge any write.
+    /// The *acknowledgement set* in `sync` mode: the other in-sync replicas, and the replicas that
+    /// are being admitted to the in-sync set. `None` if too few replicas are in sync to acknowledge
+    /// any write.
     pub replicas: Option<Vec<SessionId>>,
     /// The group's *floor*, as last seen by this node: no replica behind this position is elected
     /// automatically, so the writes up to it survive a failover.
@@ -30,8 +31,9 @@ pub struct AckRule {
 pub enum WriteKind {
     /// A client's write. In `async` mode it does not wait.
     Client,
-    /// Data copied from another group. The source deletes its copy afterwards, so this write must
-    /// survive a failover even in `async` mode. In that mode, it waits until the floor reaches it.
+    /// Data copied from another group. The source group deletes its copy afterwards, so this write
+    /// must survive a failover even in `async` mode. In that mode, the write waits until the
+    /// group's floor has reached the write's position.
     Import,
 }
 
@@ -112,7 +114,7 @@ impl<W> AckTracker<W> {
         self.take_replicated()
     }
 
-    /// Replaces the rule, and abandons the writes of an earlier epoch and those past their
+    /// Replaces the rule. Abandons every write that belongs to an earlier epoch or has passed its
     /// deadline.
     pub fn update(&mut self, rule: AckRule, now_us: u64) -> Vec<(W, bool)> {
         let is_same_epoch = std::mem::replace(&mut self.rule, rule).epoch == self.rule.epoch;

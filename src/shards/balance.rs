@@ -48,7 +48,8 @@ pub struct BalancePlan {
 #[derive(Clone, Debug, Default)]
 pub struct Balancer {
     options: ShardOptions,
-    /// Nodes without a session, each with the ledger time in ms at which that was first seen.
+    /// Nodes without a session, each with the ledger time in ms at which the node was first seen
+    /// without a session.
     down_since: BTreeMap<String, u64>,
     spreader: LoadSpreader,
 }
@@ -62,7 +63,7 @@ pub(super) struct BalanceRound<'a> {
     /// The nodes. Within a round, a node is identified by its index here.
     pub(super) rows: Vec<&'a NodeRow>,
     nodes: BTreeMap<&'a str, usize>,
-    /// Number of copies from and to each node, in progress or planned.
+    /// Number of migrations that copy data from and to each node, in progress or planned.
     pub(super) copies: MigrationLimiter,
     /// Replica migrations in progress, by group ID.
     pub(super) replica_migrations: BTreeMap<u32, &'a Migration>,
@@ -113,7 +114,7 @@ impl<'a> BalanceRound<'a> {
         self.nodes.get(name).copied()
     }
 
-    /// Returns the index of a group's primary.
+    /// Returns the node index of a group's primary.
     pub(super) fn primary_index(&self, group: &GroupRow) -> Option<usize> {
         self.primaries.get(&group.name).and_then(|primary| self.node_index(&primary.node))
     }
@@ -134,7 +135,8 @@ impl<'a> BalanceRound<'a> {
             && group.previous_members.is_empty()
     }
 
-    /// Plans a replica change, unless the group is busy or the new node is at its copy limit.
+    /// Plans a replica change, unless the group is busy or the new node is at its limit of
+    /// concurrent migrations.
     fn replace(&mut self, change: Replacement) {
         let Some(group) = self.table.group(&change.group) else { return };
         if !self.may_replace(group) {

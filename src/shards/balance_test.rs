@@ -291,7 +291,8 @@ fn planner_is_deterministic_and_does_not_oscillate() {
         assert_eq!(run.returns, 0, "{scenario}: shards returned to a previous owner");
         late += run.late_commands;
     }
-    // Noise occasionally exceeds two standard deviations.
+    // The rebalancer ignores noise up to two standard deviations. Noise occasionally exceeds that
+    // margin, so allow one late command.
     assert!(late <= 1, "{late} commands in the last 20 rounds of 4 runs");
     assert_eq!(steady(5, 1.0, 1), steady(5, 1.0, 1));
 }

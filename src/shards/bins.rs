@@ -116,7 +116,8 @@ impl LoadBins<'_> {
         targets.filter(|index| self.limiter.can_receive(self.bins[*index].node))
     }
 
-    /// Returns whether `load` can move between two bins. Their gap must exceed `min_gap`.
+    /// Returns whether `load` can move between two bins. Their difference in utilization (see
+    /// `gap`) must exceed `min_gap`.
     pub(super) fn can_transfer(&self, from: usize, to: usize, load: f64, min_gap: f64) -> bool {
         load > 0.0
             && self.bins[to].is_target
@@ -145,7 +146,7 @@ impl LoadBins<'_> {
         above(from).min(-above(to))
     }
 
-    /// Adds load to the emptiest bin and returns its index.
+    /// Adds load to the emptiest bin and returns that bin's index.
     pub(super) fn add_to_emptiest(&mut self, load: f64) -> Option<usize> {
         let to = self.targets().next()?;
         self.add_load(to, load, 0.0);
@@ -167,8 +168,8 @@ impl LoadBins<'_> {
 
     /// Moves load out of the fullest bins. `is_active` carries the hysteresis state between rounds.
     /// `choose` receives the bins, the index of a source bin and a minimum gap. It returns a
-    /// transfer to a bin whose utilization is lower than the source's by more than that gap, or
-    /// `None`.
+    /// transfer, or `None` if no transfer is possible. The utilization of the receiving bin must be
+    /// lower than the source's by more than the minimum gap.
     pub(super) fn balance(
         mut self,
         &ShardOptions { balance_start: start, balance_stop: stop, .. }: &ShardOptions,

@@ -1,8 +1,10 @@
 //! Bookkeeping of the driver's calls: deadlines, retries and the errors of host callbacks.
 //!
-//! A *call* is a command whose result the driver expects back. Each call belongs to a *lane* (a
-//! [`CallLane`]), which runs at most one host callback at a time. A callback that hangs therefore
-//! occupies only one thread and blocks only its own lane.
+//! The *driver* is the state machine that runs a node's replica groups and shard migrations. A
+//! command whose result the driver expects back is a *call*. Each call belongs to a *lane* (a
+//! [`CallLane`]), which identifies the part of the driver that issued the call. A lane runs at most
+//! one host callback at a time. A callback that hangs therefore occupies only one thread and blocks
+//! only its own lane.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +15,8 @@ use crate::ledger::routes::{CallbackError, NOTE_MAX, RouteOutcome, RouteRejectio
 
 /// Backoff after a failed call.
 pub(super) const RETRY_US: u64 = 200_000;
-/// Minimum and maximum backoff after a callback returns `Again`. Within these bounds, the backoff
-/// is an eighth of the time waited so far.
+/// Minimum and maximum backoff after a callback returns `Again` (not ready yet). Within these
+/// bounds, the backoff is an eighth of the time waited so far.
 const AGAIN_RETRY_US: (u64, u64) = (500, 50_000);
 
 /// The lane of a call, which identifies the part of the driver that issued it.
@@ -39,7 +41,8 @@ pub(super) enum CallCompletion {
 }
 
 /// Flow control for a state machine: at most one call in flight, and no new call until the local
-/// table reflects the machine's last change. `K` identifies the kind of call.
+/// routing table reflects the last change that the state machine submitted to the ledger. `K`
+/// identifies the kind of call.
 #[derive(Debug)]
 pub(super) struct CallPacer<K> {
     pub(super) call: Option<(CallId, K)>,
@@ -124,8 +127,8 @@ pub(super) struct CallTable {
     busy_lanes: BTreeMap<CallLane, CallId>,
     /// The callback that keeps returning `Again` in a lane, and the time of its first call.
     waiting: BTreeMap<CallLane, (&'static str, u64)>,
-    /// The errors of each callback: one per group in which it is currently failing. If it is
-    /// failing in no group, only its last error is kept.
+    /// The errors of each callback: one per group in which it is currently failing. Once the
+    /// callback no longer fails in any group, only its last error is kept.
     errors: BTreeMap<&'static str, Vec<CallbackError>>,
 }
 
@@ -256,7 +259,7 @@ impl CallTable {
         }
     }
 
-    /// Resolves the errors of callbacks that are no longer needed.
+    /// Marks errors as resolved if their callback is no longer needed.
     pub(super) fn resolve_errors(&mut self, is_obsolete: impl Fn(&CallbackError) -> bool) {
         self.errors.values_mut().for_each(|errors| resolve(errors, &is_obsolete));
     }

@@ -1,7 +1,8 @@
 //! [`ShardCleanup`]: the target's side of shard migrations, and the deletion of leftover shards.
 //!
-//! An *import* is a migration into this group. Aborted imports and deposed primaries leave behind
-//! *leftovers*: data of shards that the group does not own. The primary deletes them.
+//! An *import* is a migration into this group. Its data arrives in *batches*. Aborted imports and
+//! deposed primaries leave behind *leftovers*: data of shards that the group does not own. The
+//! primary deletes them.
 //!
 //! A deletion must not remove data that a later import has written. This module therefore
 //! serializes deletions and imports, so that the host need not version its data:
@@ -40,10 +41,10 @@ pub(super) struct ShardCleanup {
     leftovers: Vec<ShardRange>,
 
     drop_pacer: CallPacer<()>,
-    /// The ranges of the last deletion, until it has succeeded.
+    /// The ranges of the last deletion. Cleared when that deletion succeeds.
     dropping: Vec<ShardRange>,
-    /// Paces the grace periods (waits for the writes in flight). Each call holds the IDs of the
-    /// imports that it covers.
+    /// Paces the calls that wait for the writes in flight to finish (*grace periods*). Each call
+    /// holds the IDs of the imports that become ready when the call succeeds.
     grace_pacer: CallPacer<Vec<u64>>,
     fence_pacer: CallPacer<()>,
 }
@@ -53,8 +54,9 @@ impl ShardCleanup {
         ShardCleanup {
             epoch: group.epoch,
             imports: BTreeMap::new(),
-            // An import under a previous primary may have been aborted. A deletion is not
-            // confirmed by the replicas, so the failover may also have undone one.
+            // An import under a previous primary may have been aborted. Also, a primary does not
+            // wait for the replicas to confirm a deletion, so the failover may have undone a
+            // deletion. Every shard that has ever migrated is therefore a possible leftover.
             leftovers: Vec::from_iter(group.migrated),
             drop_pacer: CallPacer::default(),
             dropping: Vec::new(),
@@ -127,7 +129,7 @@ impl ShardCleanup {
             return;
         }
         // A migration out of this group deletes its own shards, after the replicas have seen the
-        // cutover.
+        // cutover (the transfer of ownership).
         let exports = table.migrations.values().filter(|row| row.group() == group.number);
         let candidates = subtract(&self.leftovers, exports.flat_map(|row| row.ranges()));
         self.dropping = droppable(table, group.number, &candidates);
@@ -141,7 +143,7 @@ impl ShardCleanup {
 
 /// Returns the parts of `ranges` that a group may delete, in ascending order: the shards that
 /// another group owns and that are not being imported. An import replaces the data of its shards
-/// anyway, and if it is aborted, those shards become leftovers again.
+/// anyway, and if the import is aborted, those shards become leftovers again.
 pub(super) fn droppable(table: &RouteTable, group: u32, ranges: &[ShardRange]) -> Vec<ShardRange> {
     // Skip unassigned shards (owner 0): the host may have stored their data before any group was
     // created.

@@ -1,8 +1,8 @@
 //! Commands that the shard driver issues, and their results.
 //!
-//! The *driver* is a state machine without I/O; the node executes its commands. A *group* is a
-//! primary and its replicas. A *migration* copies shards to another group, and its *cutover*
-//! transfers their ownership.
+//! The *driver* is the state machine that runs a node's replica groups and shard migrations. It
+//! does no I/O; the node executes its commands. A *group* is a primary and its replicas. Shards are
+//! copied to another group by a *migration*, whose *cutover* transfers their ownership.
 
 use crate::base::{Error, Token};
 use crate::ledger::routes::{
@@ -41,8 +41,8 @@ pub struct CopyProgress {
     /// Estimated total amount of existing data, in the same unit.
     pub total: u64,
     /// The offset in the source's log up to which the target has confirmed all writes to the
-    /// shards; `None` until it has the existing data. It must also advance over records of other
-    /// shards.
+    /// shards; `None` until the target has the existing data. The offset must also advance past log
+    /// records that belong to other shards.
     pub offset: Option<u64>,
     /// True if the target is reachable.
     pub reachable: bool,
@@ -77,8 +77,9 @@ pub struct Upstream {
     pub node: String,
     /// The primary's address.
     pub address: String,
-    /// Identifies this replica's process. In `sync` mode, the replica sends it to the primary,
-    /// which passes it to `confirmed`. A name would not do, because a clone has the same name.
+    /// Identifies this replica's process. In `sync` mode, the replica sends this ID to the primary,
+    /// which passes the ID to `confirmed`. The node name is not sufficient, because a cloned server
+    /// has the same name.
     pub replica_id: u64,
 }
 
@@ -152,8 +153,8 @@ impl HostCall {
         }
     }
 
-    /// Returns whether the call counts as failed at its deadline. The other calls have nothing to
-    /// fall back on, so a late result is still accepted.
+    /// Returns whether the call counts as failed at its deadline. For the other calls, the driver
+    /// has no alternative to waiting, so it still accepts a late result.
     pub(super) fn fails_at_deadline(&self) -> bool {
         matches!(
             self,
@@ -254,7 +255,7 @@ pub enum DriverCommand {
     /// Submit an operation to the ledger under the node's session.
     Submit(CallId, RouteOp),
     /// Read the reported positions of the groups with these IDs, with linearizable reads. If that
-    /// takes several queries, the result carries the revision of the first.
+    /// takes several queries, the result carries the table revision of the first query.
     ReadProgress(CallId, Vec<u32>),
     /// Notify the host of a migration event, and log it.
     Report(MigrationNotice),

@@ -1,4 +1,9 @@
 //! [`PollContext`]: what the driver's state machines read, and how they issue commands.
+//!
+//! The *driver* is the state machine that runs a node's replica groups and shard migrations. It
+//! consists of smaller state machines, and a *poll* runs each of them once. A *pacer* (`CallPacer`)
+//! limits a state machine to one call in flight. A *lane* (`CallLane`) identifies the issuer of a
+//! call, and runs at most one host callback at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +37,7 @@ pub(super) struct ImportBatch {
     pub(super) ranges: Vec<ShardRange>,
 }
 
-/// The time limits of a graceful close.
+/// The deadlines of a node's graceful shutdown.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CloseDeadlines {
     /// Until this time, primaries try to switch over.
@@ -52,7 +57,8 @@ pub(super) struct PollContext<'a> {
     pub(super) holders: &'a BTreeMap<String, GroupPrimary>,
     /// The holders that have been promoted.
     pub(super) primaries: &'a BTreeMap<String, GroupPrimary>,
-    /// The last progress read of each group, with the table revision at that time.
+    /// The positions that each group's replicas have reported, as last read from the ledger, with
+    /// the table revision of that read.
     pub(super) progress: &'a BTreeMap<u32, (u64, GroupProgress)>,
     pub(super) wanted_progress: &'a mut BTreeSet<u32>,
     pub(super) confirmations: Confirmations<'a>,
@@ -64,7 +70,7 @@ pub(super) struct PollContext<'a> {
     /// Number of switchovers in progress on this node.
     pub(super) switchovers: usize,
     pub(super) commands: Vec<DriverCommand>,
-    /// The state machine that is currently running.
+    /// The lane of the state machine that is currently running.
     pub(super) lane: CallLane,
     pub(super) calls: &'a mut CallTable,
     /// Earliest wake-up time that any state machine has requested.
@@ -85,7 +91,7 @@ impl<'a> PollContext<'a> {
         self.now_us >= at_us
     }
 
-    /// Returns whether a machine may issue a call now.
+    /// Returns whether a state machine may issue a call now.
     pub(super) fn can_call<K>(&mut self, pacer: &CallPacer<K>) -> bool {
         pacer.call.is_none() && self.is_due(pacer.retry_us) && pacer.rev <= self.table.rev
     }
@@ -123,7 +129,8 @@ impl<'a> PollContext<'a> {
         }
     }
 
-    /// Has the host delete shards, unless it is writing copied data to any of them.
+    /// Calls the host to delete shards. Does nothing while the host is writing copied data to any
+    /// of those shards.
     pub(super) fn drop_shards<K>(
         &mut self,
         pacer: &mut CallPacer<K>,

@@ -1,8 +1,11 @@
 //! [`ShardDriver`]: a node's copy of the routing table, and the state machines that act on it.
 //!
 //! The driver does no I/O: it returns commands for the node to execute, and receives their results.
-//! A node has one `ReplicaMachine` per replica, and one `MigrationMachine` per shard migration out
-//! of a group whose primary it is.
+//! A node has one `ReplicaMachine` per replica, and one `MigrationMachine` per shard migration for
+//! which the node is the source group's primary.
+//!
+//! A *report* sends a replica's log position to the ledger. A group's *progress* is the set of
+//! positions that its replicas have reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,11 +51,13 @@ pub struct ShardDriver {
     groups: BTreeMap<String, ReplicaMachine>,
     migrations: BTreeMap<u64, MigrationMachine>,
     calls: CallTable,
-    /// Holds the reports in flight, by group name.
+    /// Limits the node to one batch of position reports in flight. The call holds those reports,
+    /// each with its group name.
     report_pacer: CallPacer<Vec<(String, SentReport)>>,
-    /// The last group that a full report included, so that the next one starts after it.
+    /// The last group in the previous batch of reports. The next batch starts after this group.
     report_cursor: String,
-    /// The last progress read of each group whose primary is this node, with its table revision.
+    /// The progress of each group whose primary is this node, as last read from the ledger, with
+    /// the table revision of that read.
     progress: BTreeMap<u32, (u64, GroupProgress)>,
     wanted_progress: BTreeSet<u32>,
     progress_pacer: CallPacer<()>,
@@ -99,8 +104,8 @@ impl ShardDriver {
         self.registration.spec.is_draining = is_draining;
     }
 
-    /// Declares that the process with this ID has exited, so that this one can replace its
-    /// registration without waiting for its session to end.
+    /// Declares that the process with this ID has exited, so that the current process can replace
+    /// the old registration without waiting for the old session to expire.
     pub fn set_exited(&mut self, process: u64) {
         self.registration.exited = process;
     }
@@ -115,8 +120,9 @@ impl ShardDriver {
         self.registration.rejection
     }
 
-    /// Starts a graceful close that should be complete by `now_us + timeout_us`: the node transfers
-    /// its primary roles, or else protects its last writes, and then leaves.
+    /// Starts a graceful close that should be complete by `now_us + timeout_us`. The node transfers
+    /// its primary roles and then unregisters. If a role cannot be transferred, the node makes sure
+    /// that no replica is elected without its last writes (see the `switchover` module).
     pub fn close(&mut self, now_us: u64, timeout_us: u64) {
         let at = |quarters: u64| now_us.saturating_add(timeout_us / 4 * quarters);
         let limit_us = 1_000 * self.options.switchover_timeout_ms;
@@ -213,7 +219,7 @@ impl ShardDriver {
         }
     }
 
-    /// Returns this node's epoch as a group's primary, once it has opened the gate.
+    /// Returns this node's epoch if the node is the group's primary and has opened the gate.
     pub fn primary_epoch(&self, group: &str) -> Option<Token> {
         self.groups.get(group).and_then(ReplicaMachine::primary_epoch)
     }
@@ -235,7 +241,7 @@ impl ShardDriver {
     }
 
     /// Admits a batch of copied data for migration `id`, of which this node is the target. `epoch`
-    /// is the epoch of the source primary that sent it. Pass the ticket to
+    /// is the epoch of the source primary that sent the batch. Pass the ticket to
     /// [`ShardDriver::end_import`] once the batch has been written.
     ///
     /// # Errors
@@ -318,7 +324,8 @@ impl ShardDriver {
             CallLane::Node if self.report_pacer.awaits(call) => {
                 let completed = self.report_pacer.complete(call, completion, now_us);
                 let recorded = completed.filter(|(_, result)| result.is_success());
-                // A report does not depend on the table, so the next one need not wait for it.
+                // Reports do not depend on the routing table, so the next batch need not wait for
+                // the local table to catch up.
                 self.report_pacer.rev = 0;
                 for (name, sent) in recorded.into_iter().flat_map(|(reports, _)| reports) {
                     if let Some(machine) = self.groups.get_mut(&name) {
@@ -337,7 +344,7 @@ impl ShardDriver {
         }
     }
 
-    /// Creates the state machines that the table calls for, and discards those that are done.
+    /// Creates the state machines that the table requires, and discards those that are done.
     fn update_machines(&mut self) {
         let (table, calls) = (&self.table, &mut self.calls);
         self.groups.retain(|name, machine| {
@@ -447,7 +454,8 @@ impl ShardDriver {
                 context.call_host(&mut self.load_pacer, (), HostCall::Load);
             }
         }
-        // A finished machine is discarded by the next poll, which others may be waiting for.
+        // Poll again at once to discard a finished state machine. Other work, such as unregistering
+        // the node, may be waiting for its removal.
         if self.groups.values().any(|m| m.is_done) || self.migrations.values().any(|m| m.is_done())
         {
             context.wake_at(now_us);
@@ -462,8 +470,8 @@ fn is_promoted(table: &RouteTable, group: &str, holder: &GroupPrimary) -> bool {
     group.is_some_and(|group| group.phase == GroupPhase::Serving && group.epoch == holder.epoch)
 }
 
-/// Submits the pending position reports in one operation. If they do not all fit, `cursor` lets the
-/// groups take turns.
+/// Submits the pending position reports in one operation. If they do not all fit, the next
+/// operation continues after the group `cursor`, so that no group starves.
 fn send_reports(
     groups: &mut BTreeMap<String, ReplicaMachine>,
     (pacer, cursor): (&mut CallPacer<Vec<(String, SentReport)>>, &mut String),

@@ -3,25 +3,30 @@
 //! The ledger chooses the primary; `ledger::routes::election` describes the rules and why they are
 //! safe. This module keeps the host in the role that the group's phase requires:
 //!
-//! - `Serving`: the replica follows the primary. When the lease is free, it opens an election.
+//! - `Serving`: the replica follows the primary. When the lease is free, the replica opens an
+//!   election.
 //! - `Electing`: the replica *detaches* (stops accepting and serving log records), then reads its
 //!   position, then reports it.
 //! - `Elected`: the winner acquires the lease, checks its position, promotes the host, checks that
 //!   the log ends in the new epoch, records the promotion and opens the gate.
 //!
-//! A winner or primary whose host fails *steps down*: it releases the lease and abstains from the
-//! next election for a moment, so that another replica can win.
+//! A winner or primary whose host fails *steps down*: it releases the lease and abstains from
+//! elections for `ABSTAIN_US`, so that another replica can win.
+//!
+//! A group's *round* is the routing table revision at which its current phase started.
 //!
 //! # Why it is safe
-//! - A group's `follow` calls, `promote` calls and the `position` calls whose results are reported
-//!   never overlap, even if one misses its deadline. A report therefore describes a host that has
-//!   finished detaching.
-//! - A process that is not registered detaches. A cloned or replaced process therefore neither
-//!   serves nor confirms records.
+//! - For each group, this module runs the `follow`, `promote` and `position` callbacks one at a
+//!   time, even if a callback misses its deadline. A position that is reported in an election was
+//!   therefore read after the host finished detaching.
+//! - A process that is not registered in the routing table detaches. A cloned or replaced process
+//!   is not registered, so it neither serves nor confirms records.
 //! - The gate opens only once the local routing table includes this node's promotion. The table
-//!   then also includes every replica admission and migration fence of the previous primaries.
+//!   then also includes every change by the previous primaries: the replicas that they admitted to
+//!   the in-sync set, and the write fences that they set for shard migrations.
 //! - The gate closes before the lease expires in the ledger, so a deposed primary cannot
-//!   acknowledge a write. The ledger rejects its proposals, because they carry its old epoch.
+//!   acknowledge a write. The ledger rejects a deposed primary's proposals, because they carry an
+//!   old epoch.
 
 use super::calls::{CallCompletion, CallPacer, RETRY_US};
 use super::command::{CallId, CallResult, DriverCommand, HostCall, Upstream};
@@ -95,7 +100,7 @@ pub(super) struct ReplicaMachine {
     is_campaigning: bool,
     /// The group's last seen round (`GroupRow::round`), and the time at which it was first seen.
     round: (u64, u64),
-    /// The round in which this node was elected, until it has been promoted.
+    /// The round in which this node was elected. Cleared when the round ends.
     won_round: Option<u64>,
     /// The round in which this node last stepped down.
     failed_round: Option<u64>,
@@ -200,8 +205,8 @@ impl ReplicaMachine {
                     && let Some(epoch) = self.lease_epoch()
                     && !mutant!("regressed-primary-keeps-lease")
                 {
-                    // Step down, or this primary would write different records at offsets that its
-                    // replicas already have.
+                    // The log has lost records. Step down, or this primary would write different
+                    // records at offsets that its replicas already have.
                     self.fail(epoch, format!("the log has gone back to \"{position}\""));
                 }
                 if let LeaseRole::Primary(primary) = &mut self.lease {
@@ -287,7 +292,8 @@ impl ReplicaMachine {
         }
         self.round = (group.round, context.now_us);
         if self.won_round.is_some() && group.phase == GroupPhase::Electing {
-            // Without this, a winner that cannot acquire the lease would win every election.
+            // This node won the previous election, but was not promoted. It must abstain, because a
+            // winner that cannot acquire the lease would otherwise win every election.
             self.abstains_until_us = context.now_us + ABSTAIN_US;
         }
         self.won_round = ReplicaMachine::own_election(group, context).map(|_| group.round);
@@ -345,7 +351,7 @@ impl ReplicaMachine {
             Some(position) if position < elect.position && !mutant!("winner-not-verified") => {
                 self.fail(
                     epoch,
-                    format!("the log is at \"{position}\", not at {}", elect.position),
+                    format!("the log is at \"{position}\", expected at least {}", elect.position),
                 );
             }
             None if self.failing_since_us.is_some() => {
@@ -355,15 +361,16 @@ impl ReplicaMachine {
         }
     }
 
-    /// Steps down if the promoted host cannot return its position, or its log does not end in
-    /// `epoch`.
+    /// Steps down if the promoted host cannot return its position, or if the last record of the
+    /// host's log is not in `epoch`.
     fn check_host(&mut self, group: &GroupRow, epoch: Token, context: &mut PollContext<'_>) {
         let tolerance_us = 1_000 * context.options.lease_ttl_ms;
         if self.failing_since_us.is_some_and(|since_us| context.is_due(since_us + tolerance_us)) {
             self.fail(epoch, "the position callback keeps failing".to_owned());
         }
-        // An `async` primary that cannot read its own position would exclude every replica once the
-        // lag limit has elapsed, and none of them could then be elected. Step down before that.
+        // An `async` primary measures lag against its own position. Without that position, every
+        // replica appears to lag, and is excluded from the in-sync set at the lag limit. No replica
+        // could then be elected, so step down after three quarters of the lag limit.
         let limit_us = context.options.lag_us(group.mode) / 4 * 3;
         if group.mode == ReplicationMode::Async
             && group.in_sync() > 1
@@ -448,7 +455,7 @@ impl ReplicaMachine {
         }
     }
 
-    /// Issues the next call in the group's lane (see `CallLane`).
+    /// Issues the group's next call, such as a role change or a position read.
     fn drive_host(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
         let name = self.name.clone();
         let mut needs_sample = false;
@@ -515,8 +522,9 @@ impl ReplicaMachine {
         self.sampler.next_report(group, can_vote, context)
     }
 
-    /// Detaches the host if this process is not registered or its replica has been removed
-    /// (`is_removed`). For a removed replica, also deletes the data if the ledger requires it.
+    /// Detaches the host. Called when this process is not registered, or when its replica has been
+    /// removed (`is_removed`). For a removed replica, also deletes the data if the ledger requires
+    /// it.
     fn retire(&mut self, is_removed: bool, context: &mut PollContext<'_>) {
         self.set_campaign(false, context);
         if context.closing.is_some() || !context.can_call(&self.pacer) {

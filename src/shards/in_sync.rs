@@ -1,6 +1,6 @@
 //! [`InSyncSet`]: how a primary maintains its group's in-sync set and membership.
 //!
-//! The primary *admits* replicas to the set and *excludes* them from it by proposing the change to
+//! The primary *admits* a replica to the set, or *excludes* a replica, by proposing the change to
 //! the ledger. A *learner* is a replica outside the set (not a Raft learner). The primary learns a
 //! replica's position from the host's confirmations in `sync` mode, and from the replica's reports
 //! to the ledger in `async` mode. A replica is *unproven* after a restart, a resynchronization or a
@@ -9,14 +9,16 @@
 //! # Why it is safe
 //! - Writes keep waiting for a lagging replica until the ledger has committed its exclusion.
 //! - In `sync` mode, writes start waiting for a learner before its admission is proposed. The
-//!   proposal is sent only after the learner has also reached a position that covers all earlier
-//!   writes.
-//! - That position is in the current epoch, so a replica that has never connected cannot reach it.
-//! - That position is read after the replica last became unproven, so it covers everything that the
-//!   replica may have lost. The replica's own process must report to the ledger that it has reached
-//!   that position.
-//! - In `async` mode, a replica's lag is measured from the last sample of the primary's position
-//!   that the replica has reached. Missing information can therefore only hasten an exclusion.
+//!   primary then reads its own position, the *required position*, which covers all earlier writes.
+//!   It proposes the admission only after the learner has reached that position.
+//! - The required position is in the current epoch, so a replica that has never connected cannot
+//!   reach it.
+//! - The required position is read after the replica last became unproven, so it covers everything
+//!   that the replica may have lost. The replica's own process must report to the ledger that it
+//!   has reached that position.
+//! - In `async` mode, the primary samples its own position periodically. A replica's lag is the age
+//!   of the newest sample that the replica has reached. A missing sample or report makes the lag
+//!   look larger, so it can only hasten an exclusion.
 
 use std::collections::BTreeMap;
 
@@ -168,8 +170,8 @@ impl InSyncSet {
         }
     }
 
-    /// Returns an in-sync replica that has no session or has exceeded the lag limit, if the set may
-    /// shrink.
+    /// Returns an in-sync replica that has no session or has exceeded the lag limit. Returns `None`
+    /// if the set is already at its minimum size.
     fn laggard(&self, group: &GroupRow, context: &mut PollContext<'_>) -> Option<String> {
         if group.in_sync() <= group.min_in_sync as usize && !mutant!("too-few-in-sync") {
             return None;
@@ -216,7 +218,8 @@ impl InSyncSet {
                 }
                 continue;
             }
-            // In `sync` mode, writes would stall on a replica that is still far behind.
+            // In `sync` mode, writes wait for a replica from the start of its admission, so start
+            // only when the replica has almost caught up.
             let max_lag_us = match group.mode {
                 ReplicationMode::Sync => 2 * options.report_interval_us(group.mode),
                 ReplicationMode::Async => options.lag_us(group.mode) / 2,

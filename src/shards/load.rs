@@ -1,5 +1,5 @@
 //! Node and shard load: the host's measurements, the compact reports that nodes publish, and the
-//! rebalancer's smoothed estimates.
+//! rebalancer's smoothed estimates. A node publishes its report as the metadata of a lock.
 
 use std::collections::BTreeMap;
 
@@ -156,7 +156,7 @@ pub struct LoadWeights {
     pub requests: f32,
     /// Weight of the shard's share of CPU utilization.
     pub cpu: f32,
-    /// Constant weight per shard, so that empty shards are balanced too.
+    /// Weight of a constant load that every shard has, so that empty shards are balanced too.
     pub count: f32,
 }
 

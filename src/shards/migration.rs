@@ -10,31 +10,34 @@
 //!
 //! The current step is stored in the ledger, so a new source primary resumes the migration.
 //! 1. Copy. The host copies the data and then streams new writes, while the source keeps serving.
-//! 2. Fence. Once the lag (the age of the oldest write that the target lacks) is small enough, the
-//!    primary records a write fence in the ledger, and the host holds new writes to the shards for
-//!    a later retry. The primary waits for the writes in flight to finish; this wait is the *grace
-//!    period*. It then reads its log position, and waits for the target to confirm that position.
+//! 2. Fence. The *lag* is the age of the oldest write that the target lacks. Once the lag is small
+//!    enough, the primary records a *write fence* in the ledger, which pauses writes to the shards.
+//!    The host defers new writes to those shards and retries them later. The primary waits for the
+//!    writes in flight to finish; this wait is the *grace period*. It then reads its log position,
+//!    and waits for the target to confirm that position.
 //! 3. Cutover. One ledger operation transfers ownership to the target.
 //! 4. Cleanup. Once its replicas have seen the cutover, the source deletes its copy.
 //!
-//! Each execution of step 2 is one cutover *attempt*, and its *pause budget* is its maximum write
-//! pause. If an attempt exceeds its budget, the primary lifts the fence and returns to step 1. The
-//! budget doubles every `ATTEMPTS_PER_DOUBLING` attempts, up to `pause_max_ms`. After
-//! `MAX_ATTEMPTS` attempts the migration is aborted.
+//! Each execution of step 2 is one cutover *attempt*, and the attempt's *pause budget* is the
+//! longest time for which it may pause writes. If an attempt exceeds its budget, the primary lifts
+//! the fence and returns to step 1. The budget doubles every `ATTEMPTS_PER_DOUBLING` attempts, up
+//! to `pause_max_ms`. After `MAX_ATTEMPTS` attempts the migration is aborted.
 //!
 //! # Why it is safe
 //! - The position is read after the grace period, so it covers every write that the source has
 //!   acknowledged.
-//! - A cutover names its attempt. Lifting the fence increments the attempt number, so a delayed
-//!   cutover cannot apply after writes have resumed.
-//! - A cutover names the epochs of both primaries, and the ledger rejects it if either has changed.
+//! - A cutover carries its attempt number. Lifting the fence increments the attempt number, so a
+//!   delayed cutover cannot apply after writes have resumed.
+//! - A cutover carries the epochs of both primaries. The ledger rejects the cutover if either epoch
+//!   has changed.
 //! - A new source primary sees the fence before it opens its gate. It lifts the fence instead of
 //!   completing its predecessor's attempt.
 //! - The target rejects copied data from a deposed source primary (`ShardDriver::begin_import`).
 //! - A write to all shards of a group, such as `FLUSHALL`, is rejected until the cutover. Both
 //!   primaries wait for a grace period before the copy, so no such write is in flight either.
-//! - The target's primary acknowledges the fence before the cutover, and then holds requests for
-//!   the shards. It therefore never redirects a client to a source that redirects it back.
+//! - The target's primary acknowledges the fence before the cutover, and from then on defers
+//!   requests for the shards instead of redirecting them to the source. A client is therefore never
+//!   redirected back and forth between the two groups.
 
 use super::calls::{CallCompletion, CallPacer};
 use super::cleanup::droppable;
@@ -51,10 +54,10 @@ use crate::ledger::routes::{
     MigrationStep, PositionHistory, PrimaryOp, RouteOutcome, RouteRejection, ShardRange,
 };
 
-/// Interval between polls while the existing data is being copied.
+/// Interval between `copy_poll` callbacks while the existing data is being copied.
 const POLL_INTERVAL_US: u64 = 200_000;
-/// Interval between polls once the existing data has been copied and the lag is within the maximum
-/// pause. This is the resolution of the measured lag.
+/// Interval between `copy_poll` callbacks once the existing data has been copied and the lag is
+/// within the maximum pause. This is the resolution of the measured lag.
 const LAG_POLL_INTERVAL_US: u64 = 20_000;
 /// A lag up to this value always allows a fence, however short the pause budget is.
 const MIN_ALLOWED_LAG_US: u64 = 3 * LAG_POLL_INTERVAL_US;
@@ -74,7 +77,8 @@ const ATTEMPTS_PER_DOUBLING: u32 = 3;
 pub(super) enum MigrationCall {
     /// The grace period before the copy starts.
     InitialGrace,
-    /// Reads the position against which the next poll measures the lag.
+    /// Reads the source's position, against which the next `copy_poll` result is compared to
+    /// measure the lag.
     Sample,
     Begin,
     Poll,
@@ -211,8 +215,8 @@ pub(super) struct MigrationMachine {
     next_poll_us: u64,
     /// Earliest time of the next progress update in the ledger.
     next_progress_us: u64,
-    /// Time since which the copy has been blocked, because the target is unreachable or has no
-    /// primary, or the host rejects the copy.
+    /// Time since which the copy has been blocked. A copy is blocked if the target is unreachable,
+    /// if the target has no primary, or if the host rejects the copy.
     blocked_since_us: Option<u64>,
     /// True if the last failed copy call was a rejection rather than a timeout or an outage.
     is_rejected: bool,
@@ -317,7 +321,8 @@ impl MigrationMachine {
     fn on_failure(&mut self, kind: MigrationCall, error: &Error, now_us: u64) {
         let is_transient = matches!(error.status(), Status::Timeout | Status::Unavailable);
         match kind {
-            // The gate's mode does not track writes in flight, so no cutover could succeed.
+            // The gate is in an unsafe mode that does not track writes in flight. A cutover must
+            // wait for those writes, so no cutover could succeed.
             MigrationCall::InitialGrace if error.status() == Status::Unsafe => {
                 (self.note, self.is_impossible) = (error.message().to_owned(), true);
             }
@@ -456,9 +461,10 @@ impl MigrationMachine {
         }
     }
 
-    /// Returns whether this migration may start copying. Of the earlier migrations that have not
-    /// cut over, fewer than the `copies` option may share its source, and fewer than that may share
-    /// its target. Migrations that no primary can drive are not counted.
+    /// Returns whether this migration may start copying. The `copies` option limits the concurrent
+    /// copies out of the source group, and also those into the target group. Every earlier
+    /// migration that has not cut over counts towards these limits, except one that is inconsistent
+    /// or whose source has no primary.
     fn may_start(&self, to: u32, context: &PollContext<'_>) -> bool {
         let table = context.table;
         let earlier = table.migrations.range(..self.id).map(|(_, row)| row);
@@ -510,7 +516,8 @@ impl MigrationMachine {
             let state =
                 tracker.map_or_else(String::new, |tracker| format!(": {}", tracker.describe()));
             self.note = format!("no progress for {} s{state}", idle_ms / 1_000);
-            // If only new writes remain to be copied, they are outpacing the copy.
+            // A known lag means that the existing data has been copied. The lack of progress then
+            // means that new writes arrive faster than they are copied.
             if tracker.is_some_and(|tracker| tracker.lag_us.is_some()) {
                 AbortReason::PauseExceeded
             } else {
@@ -709,8 +716,8 @@ impl MigrationMachine {
             replica.node == context.name
                 || replica.session.0 == 0
                 || report.is_some_and(|report| report.seen_rev >= row.rev)
-                // A process that has never reported has not caught up since it started, so it
-                // serves no reads.
+                // A process with no reported position has not caught up since it started. It serves
+                // no reads, so it need not see the cutover.
                 || progress.is_some_and(|progress| progress.position(&replica.node).is_none())
         };
         if !group.replicas.iter().all(has_seen) {

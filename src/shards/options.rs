@@ -10,7 +10,8 @@ use super::load::LoadWeights;
 use crate::ledger::routes::ReplicationMode;
 
 /// Options of a node that stores replicas. A host without shards uses only `address`, `labels`,
-/// `lease_ttl_ms`, `lag_ms`, `unreachable_ms`, `replace_after_ms` and the two timeouts.
+/// `lease_ttl_ms`, `lag_ms`, `unreachable_ms`, `replace_after_ms` and the timeouts
+/// `callback_timeout_ms` and `switchover_timeout_ms`.
 #[derive(Clone, Debug, serde::Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ShardOptions {
@@ -23,7 +24,8 @@ pub struct ShardOptions {
     /// Maximum number of groups with a replica on this node; 0 for no limit. The default of 1 suits
     /// a host with a single log.
     pub max_groups: u32,
-    /// Maximum number of shard ranges in a migration from or to this node; 0 for the limit of 64.
+    /// Maximum number of shard ranges in a migration from or to this node; 0 selects the built-in
+    /// limit of 64.
     pub max_ranges: u32,
     /// TTL of a primary's lease, in ms.
     pub lease_ttl_ms: u64,
@@ -38,9 +40,11 @@ pub struct ShardOptions {
     /// A migration is aborted after its target has been unreachable for this long, in ms.
     pub unreachable_ms: u64,
     /// The *lag limit*: how far a replica may lag before it is removed from the in-sync set, in ms.
-    /// 0 selects 1 s for `sync` groups, whose writes wait this long, and 5 s for `async` groups.
+    /// 0 selects 1 s for `sync` groups, in which a lagging replica can block writes for this long,
+    /// and 5 s for `async` groups.
     pub lag_ms: u64,
-    /// Deadline of a host callback, including its repetitions after `Again`, in ms.
+    /// Deadline of a host callback, including the retries after it returns `Again` (not ready yet),
+    /// in ms.
     pub callback_timeout_ms: u64,
     /// A switchover is cancelled if the successor has not caught up within this time, in ms.
     pub switchover_timeout_ms: u64,
@@ -105,14 +109,15 @@ impl ShardOptions {
     }
 
     /// Returns the *reporting interval*, at which a replica reads and reports its position: 250 ms
-    /// by default. In `async` mode, positions reach the primary through the ledger, which adds up
-    /// to three intervals to the lag that it measures.
+    /// by default. In `async` mode, positions reach the primary through the ledger. This detour can
+    /// increase the lag that the primary measures by as much as three intervals.
     pub(super) fn report_interval_us(&self, mode: ReplicationMode) -> u64 {
         let reports_per_lag = if mode == ReplicationMode::Sync { 4 } else { 20 };
         (self.lag_us(mode) / reports_per_lag).max(1_000)
     }
 
-    /// Returns an upper bound on the writes that are lost if this node fails as primary, in ms.
+    /// Returns an upper bound on the time span of the writes that are lost if this node fails as
+    /// primary, in ms.
     pub(super) fn max_loss_ms(&self, mode: ReplicationMode) -> u64 {
         match mode {
             ReplicationMode::Sync => 0,
@@ -120,7 +125,8 @@ impl ShardOptions {
         }
     }
 
-    /// Returns the maximum write pause of any cutover attempt, which is at least that of the first.
+    /// Returns the maximum write pause of any cutover attempt. The result is never below
+    /// `pause_ms`.
     pub(super) fn max_pause_ms(&self) -> u64 {
         self.pause_max_ms.max(self.pause_ms)
     }

@@ -1,4 +1,7 @@
 //! [`PrimaryMachine`]: the duties of a promoted primary, for one epoch.
+//!
+//! Three state machines share these duties: one maintains the in-sync set, one runs switchovers,
+//! and one handles incoming migrations and deletes the data of shards that the group does not own.
 
 use super::acks::AckRule;
 use super::calls::{CallCompletion, CallLane};
@@ -19,7 +22,7 @@ pub(super) struct PrimaryMachine {
     in_sync: InSyncSet,
     pub(super) switchover: SwitchoverMachine,
     pub(super) cleanup: ShardCleanup,
-    /// A position that the other state machines have not seen yet.
+    /// The primary's latest log position, until `step` passes it to `in_sync` and `switchover`.
     pub(super) sample: Option<PositionSample>,
 }
 
@@ -60,8 +63,9 @@ impl PrimaryMachine {
         }
     }
 
-    /// Issues the next calls. The state machines run independently: for example, a drain may be
-    /// waiting for writes that only the exclusion of a replica can complete.
+    /// Issues the next calls. The state machines must not block each other. For example, a
+    /// switchover's drain may wait for writes that are stuck on a lagging replica. Those writes
+    /// complete only after `in_sync` has removed that replica from the in-sync set.
     pub(super) fn step(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
         if let Some(sample) = self.sample.take() {
             self.in_sync.on_sample(group, &sample, context);

@@ -6,7 +6,8 @@
 //! read that requires the writes up to that time.
 //!
 //! Clocks of different machines are never compared. Staleness is not inferred from the age of the
-//! last write, so an idle replica counts as current, and a busy one that lags does not.
+//! last write. A replica of an idle group therefore counts as current although its last write is
+//! old. A lagging replica of a busy group does not, although it has just applied a write.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -14,9 +15,9 @@ use std::time::Duration;
 use crate::base::{Error, Result};
 use crate::ledger::routes::LogPosition;
 
-/// Number of responses retained per group. A replica that always lags slightly has never applied
-/// the position in the latest response. It can still serve a read from an older response that is
-/// recent enough.
+/// Number of responses retained per group. A replica that always lags slightly is always behind the
+/// position in the latest response. It can still serve a read if it has applied the position in an
+/// older response, and that response is recent enough.
 const MAX_RESPONSES: usize = 8;
 /// Maximum staleness bound, in seconds.
 const MAX_STALENESS_S: f64 = 86_400.0;
@@ -84,7 +85,7 @@ struct ReadIndexEntry {
     sent_us: u64,
     position: LogPosition,
     /// Revision of the primary's routing table. The response is usable only once the local table
-    /// has reached it, because a shard may have migrated away.
+    /// has reached this revision, because a shard may have migrated away.
     rev: u64,
 }
 

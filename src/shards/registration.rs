@@ -10,9 +10,10 @@ use crate::ledger::routes::{
 
 /// Interval at which a node without a group checks whether its host has data.
 const PROBE_INTERVAL_US: u64 = 2_000_000;
-/// Minimum interval between updates of the callback errors.
+/// Minimum interval between updates of the host callback errors that the node's row lists.
 const ERRORS_INTERVAL_US: u64 = 1_000_000;
-/// Backoff after the ledger has rejected a registration. A change in `circumstances` ends it early.
+/// Backoff after the ledger has rejected a registration. A change in `circumstances` ends the
+/// backoff early.
 const REJECTED_RETRY_US: u64 = 10_000_000;
 
 #[derive(Debug, Default)]
@@ -29,13 +30,13 @@ pub(super) struct NodeRegistration {
     pub(super) has_left: bool,
     /// Whether the host has data outside any group; `None` until it is known.
     has_data: Option<bool>,
-    /// True if the node belonged to a group at the last step.
+    /// True if the node belonged to a group at the last call of `step`.
     was_member: bool,
     /// What the outcome of a registration depends on: the revision of the node's row, `exited` and
     /// `session`.
     circumstances: (u64, u64, SessionId),
     probe_pacer: CallPacer<()>,
-    /// Paces `Join` and `Leave`. The call kind is true for `Leave`.
+    /// Allows one `Join` or `Leave` operation in flight at a time. The `bool` is true for `Leave`.
     pacer: CallPacer<bool>,
     next_errors_us: u64,
 }

@@ -1,4 +1,7 @@
 //! [`PositionSampler`]: decides when a replica reads its position and what it reports.
+//!
+//! A *read* calls the host's `position` callback. A *report* sends the resulting position to the
+//! ledger.
 
 use super::command::CallId;
 use super::context::PollContext;
@@ -7,10 +10,12 @@ use crate::ledger::routes::{
     ReplicationMode,
 };
 
-/// Interval between reads while writes are paused and waiting for this position.
+/// Interval between reads while a switchover or a migration is waiting for this replica's position,
+/// possibly with writes paused.
 pub(super) const URGENT_INTERVAL_US: u64 = 1_000;
 /// Interval between reads while an `async` group is the target of a shard migration. Each copied
-/// batch waits until the reported positions have raised the group's floor to it.
+/// batch waits until the group's floor reaches the batch's position, and the floor rises only when
+/// the replicas report.
 const IMPORT_INTERVAL_US: u64 = 10_000;
 /// Maximum interval between reads while a replica of the group is catching up.
 const CATCH_UP_INTERVAL_US: u64 = 250_000;
@@ -70,7 +75,8 @@ pub(super) struct PositionSampler {
     /// True if `last` is still valid: since it was read, no read has failed and `invalidate` has
     /// not been called.
     is_current: bool,
-    /// Number of times that the position went backwards or became inexact.
+    /// Number of times that the position went backwards or changed to a value that does not
+    /// identify the end of the log exactly.
     regressions: u64,
     /// The last report that the ledger has recorded.
     recorded: Option<PositionReport>,
@@ -84,7 +90,8 @@ pub(super) struct PositionSampler {
 }
 
 impl PositionSampler {
-    /// Invalidates the last position, because the host's role has changed or it has been elected.
+    /// Invalidates the last position, because the host's role has changed or this replica has been
+    /// elected.
     pub(super) fn invalidate(&mut self) {
         (self.is_current, self.issued_us, self.interval_us) = (false, None, FIRST_INTERVAL_US);
     }
@@ -94,7 +101,7 @@ impl PositionSampler {
         self.last.filter(|_| self.is_current)
     }
 
-    /// Returns whether a read is due. If not, requests a poll at the time when it is.
+    /// Returns whether a read is due. If not, requests a wake-up for the time of the next read.
     pub(super) fn is_due(&mut self, group: &GroupRow, context: &mut PollContext<'_>) -> bool {
         if std::mem::replace(&mut self.group_rev, group.rev) != group.rev {
             self.interval_us = FIRST_INTERVAL_US;
@@ -105,7 +112,8 @@ impl PositionSampler {
             }
         }
         let interval_us = self.interval_us.min(max_interval_us(group, context)).max(1);
-        // Aligning the reads lets one ledger operation carry the reports of many groups.
+        // Align the reads to multiples of the interval. Many groups then read at the same time, and
+        // one ledger operation carries all their reports.
         let next_us = self.issued_us.map_or(0, |at_us| (at_us / interval_us + 1) * interval_us);
         context.is_due(next_us)
     }
@@ -137,8 +145,9 @@ impl PositionSampler {
             detached_in: is_voting.then_some(group.round),
             has_regressed: self.regressions != self.recorded_regressions,
         };
-        // Report after a cutover even if the position is unchanged: the primary deletes migrated
-        // shards only after the replicas have seen the cutover.
+        // Report after a migration's cutover (the transfer of ownership) even if the position is
+        // unchanged: the primary deletes migrated shards only after the replicas have seen the
+        // cutover.
         let has_news = context.table.migrations.values().any(|row| {
             !row.is_abortable() && row.group() == group.number && row.rev > self.recorded_rev
         });

@@ -76,7 +76,8 @@ impl LoadSpreader {
         };
         self.overloaded = loads.iter().filter_map(overload_reason).collect();
         self.update_cooldowns(options, round);
-        // An extra plan between two regular rounds would count the same samples twice.
+        // Skip sampling if this round closely follows the last one. The nodes have probably not
+        // sent new reports, so the same samples would count twice.
         if self.observed_ms.is_some_and(|at_ms| now_ms < at_ms + options.balance_ms / 2) {
             return;
         }
@@ -151,7 +152,8 @@ impl LoadSpreader {
         self.spread_primaries(options, round, &groups);
         let planned_before = round.plan.commands.len();
         self.spread_shards(options, round, &mut groups);
-        // Shard migrations change the group loads, so move replicas only in a round without any.
+        // Shard migrations change the group loads, so move replicas only in a round that plans no
+        // shard migration.
         if round.plan.commands.len() == planned_before && !round.plan.has_repairs {
             self.spread_replicas(options, round, &groups);
         }
@@ -189,7 +191,8 @@ impl LoadSpreader {
         groups
     }
 
-    /// Returns one bin per group. A group's capacity is that of its weakest replica.
+    /// Returns one bin per group. A group's capacity is the lowest weight among the nodes of its
+    /// replicas.
     fn group_bins(&self, round: &BalanceRound<'_>, groups: &[LoadedGroup<'_>]) -> Vec<LoadBin> {
         let bin = |group: &LoadedGroup<'_>| {
             let replicas =

@@ -8,8 +8,8 @@
 //! # Algorithm
 //!
 //! The group's row names the *successor*, the replica that is to become primary. An operator or the
-//! rebalancer sets it. The primary also sets it when its node is being evacuated, is draining or is
-//! closing, or when its replica is being removed.
+//! rebalancer chooses the successor. The primary also chooses a successor when its node is being
+//! evacuated, is draining or is closing, or when its replica is being removed.
 //! 1. Wait until the successor has reached the primary's current position. Writes continue, so a
 //!    stuck successor causes no pause.
 //! 2. Drain the gate (stop admitting writes and wait for those in flight), and then read the final
@@ -20,13 +20,15 @@
 //! On a timeout, the primary cancels the switchover, reopens its gate and keeps the lease. A
 //! primary that is closing cannot keep the lease. Instead, it raises the group's *floor* (the
 //! lowest position at which a replica can be elected) to its final position, so that no replica is
-//! elected without its last writes. It skips this in `sync` mode if another replica is in sync.
+//! elected without its last writes. In `sync` mode, the primary leaves the floor unchanged if
+//! another replica is in sync, because that replica has every acknowledged write.
 //!
 //! # Why it is safe
 //! - The final position is read after the drain, so it covers every acknowledged write.
-//! - A handover carries the revision of the group's row, and is rejected if that has changed. Both
-//!   a restart of the successor and a cancellation change it. The gate reopens only after the table
-//!   shows the cancellation, so a delayed handover cannot apply after writes have resumed.
+//! - A handover carries the revision of the group's row, and is rejected if the revision has
+//!   changed. A restart of the successor changes the revision, and so does a cancellation. The gate
+//!   reopens only after the table shows the cancellation, so a delayed handover cannot apply after
+//!   writes have resumed.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -78,7 +80,8 @@ pub(super) struct SwitchoverMachine {
     pub(super) pacer: CallPacer<SwitchoverCall>,
     attempt: Option<SwitchoverAttempt>,
     pause: Option<WritePause>,
-    /// The time until which each failed successor is skipped.
+    /// For each replica to which a switchover has timed out, the time until which it is not chosen
+    /// as successor.
     skipped_until_us: BTreeMap<String, u64>,
     /// Earliest time of the next read of the successor's position.
     next_read_us: u64,
@@ -248,7 +251,7 @@ impl SwitchoverMachine {
                 );
             }
         }
-        // Neither a confirmation nor a report wakes this node, so poll.
+        // This node is not notified when the successor confirms or reports a new position, so poll.
         if context.is_due(self.next_read_us) {
             self.next_read_us = now_us + URGENT_INTERVAL_US;
             context.wake_at(self.next_read_us);
@@ -258,8 +261,8 @@ impl SwitchoverMachine {
         }
     }
 
-    /// Drains the gate. Once that is complete, returns the start of the write pause and the mark
-    /// for the final position.
+    /// Drains the gate. Once that is complete, returns the start of the write pause and the
+    /// `PositionMark` that will hold the primary's final position.
     fn drain(
         &mut self,
         group: &GroupRow,
@@ -281,16 +284,17 @@ impl SwitchoverMachine {
 
     /// Gives up the primary role without a successor.
     fn close(&mut self, group: &GroupRow, deadline_us: u64, context: &mut PollContext<'_>) {
-        // In `sync` mode the other in-sync replicas have every acknowledged write. Raising the
-        // floor to an unacknowledged write would needlessly prevent their election.
+        // In `sync` mode the other in-sync replicas have every acknowledged write. This primary's
+        // log may end with unacknowledged writes that they lack. Raising the floor to that position
+        // would needlessly prevent their election.
         let is_replicated = group.mode == ReplicationMode::Sync && group.in_sync() > 1;
         if is_replicated || mutant!("close-keeps-floor") {
             self.is_closed = true;
             return;
         }
         let last = match &mut self.pause {
-            // The drain has timed out. Raise the floor anyway, so that one slow write does not
-            // leave all the finished writes unprotected.
+            // The drain has timed out. Raise the floor anyway. Otherwise one slow write would allow
+            // the election of a replica that lacks the finished writes.
             Some(pause) if context.is_due(deadline_us) => {
                 Some(*pause.last.get_or_insert(PositionMark::now(context)))
             }

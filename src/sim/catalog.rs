@@ -3,8 +3,9 @@
 //!
 //! The hosts follow the protocol of `node/catalog`. Their clock rates differ by up to 1%, messages
 //! are delayed, and processes are partitioned, paused and killed. A *family* is a root object with
-//! its children, which share one version. A *batch* is a list of steps that commit together. The
-//! assertions are labelled with the rule that they check:
+//! its children, which share one version. A *batch* is a list of *steps* (create, alter or drop)
+//! that commit together. A transaction holds a *catalog lease* on the family version that it uses.
+//! The assertions are labelled with the rule that they check:
 //!
 //! - K1: all replicas have the same catalog.
 //! - K2: a batch is applied atomically and at most once.
@@ -38,7 +39,8 @@ const SESSION_TTL_US: u64 = 2_000_000;
 const RENEWAL_INTERVAL_US: u64 = 500_000;
 /// Duration of the fault injection phase.
 const FAULT_PHASE_US: u64 = 20_000_000;
-/// The catalog's incarnation ID.
+/// The catalog's incarnation ID, which distinguishes it from other catalogs. The value is
+/// arbitrary.
 const INCARNATION: u128 = 7;
 
 type Action = Box<dyn FnOnce(&mut CatalogSim)>;
@@ -156,8 +158,8 @@ impl CatalogSim {
         self.queue.insert((self.now_us + delay_us, number), Box::new(action));
     }
 
-    /// Schedules an action on a process. It is dropped if the process has exited, and deferred
-    /// while the process is paused.
+    /// Schedules an action on a process. The action is dropped if the process has exited, and
+    /// deferred while the process is paused.
     fn schedule_on(
         &mut self,
         pid: HostPid,

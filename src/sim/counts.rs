@@ -1,5 +1,5 @@
-//! Coverage counters for injected faults and observed results. A simulation run fails if it
-//! exercises too little (I-35).
+//! Coverage counters for injected faults and observed results. A simulation run fails if too few
+//! faults or results occurred, because it would then prove little (I-35).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

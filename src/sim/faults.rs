@@ -104,15 +104,16 @@ impl FaultInjector {
             Err(error) => {
                 world.trace.record(format_args!("{} failed to start: {error}", host.name));
                 world.counts.record("start failed");
-                // A removed member fails with the same errors, so exclude it.
+                // A removed member fails with the same errors as a corrupted one, so skip this
+                // check for the member that is being replaced.
                 if self.replacement.is_none_or(|(replaced_index, _)| replaced_index != i)
                     && matches!(
                         error.status(),
                         Status::DataCorrupt | Status::DataLost | Status::DataForeign
                     )
                 {
-                    // Detected corruption is safe: the member stays down. It must not be reported
-                    // unless corruption was injected.
+                    // Detected corruption is safe: the member stays down. A member may report
+                    // corruption only if the test injected some.
                     assert!(
                         world.counts.fault_count(Fault::StateCorruption)
                             + world.counts.fault_count(Fault::LogCorruption)
@@ -129,7 +130,8 @@ impl FaultInjector {
     fn kill(&mut self, i: usize) -> bool {
         let was_running = self.hosts[i].process.is_some();
         self.world.check_logs();
-        // The machine may have sent other nodes a later wall-clock time since the last check.
+        // Record this machine's wall clock before its process dies. Since the last check, the
+        // process may have sent other nodes a later time than the checker has seen.
         self.world
             .schedule_checker
             .lock()
@@ -224,8 +226,8 @@ impl FaultInjector {
         }
     }
 
-    /// Injects one random fault, or heals the current ones. Returns how long the fault needed to
-    /// run without other faults being injected, which is usually zero.
+    /// Injects one random fault, or heals the current ones. Some faults must run for a while before
+    /// the next fault is injected. Returns the time spent on that, which is usually zero.
     pub async fn inject_random_fault(&mut self) -> Duration {
         let (i, counts, bounded_drift) =
             (self.random_host(), self.world.counts.clone(), self.world.bounded_drift);
@@ -252,8 +254,9 @@ impl FaultInjector {
                 counts.record_fault(Fault::ClockRate);
             }
             10 => {
-                // Usually step by at most 2 s. If one clock jumps an hour ahead, the other machines
-                // have no schedule ticks for that hour.
+                // Usually step by at most 2 s. Large steps are rare, because schedules follow the
+                // latest clock: if one clock jumps an hour ahead, no tick is due on the other
+                // machines for an hour.
                 let max_step_ms = if self.rng.below(4) == 0 { 3_600_000 } else { 2_000 };
                 let clock = &self.hosts[i].clock;
                 let mut checker = self.world.schedule_checker.lock().unwrap();
@@ -420,7 +423,8 @@ impl FaultInjector {
 
     /// Delays the responses to a member's renewals by a large part of the TTL, then blocks them for
     /// longer than the TTL. A holder that measured its lease from the response, and not from the
-    /// request, would keep using an expired lease (F03).
+    /// request, would keep using an expired lease (failure scenario F03 in
+    /// docs/internals/evidence.md).
     async fn delay_then_block_responses(&mut self, i: usize, other: usize) -> Duration {
         let start = Instant::now();
         let is_leader = |index: &usize| {

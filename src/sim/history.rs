@@ -70,8 +70,8 @@ impl HistoryRecord {
         })
     }
 
-    /// Converts the line to a checker operation. Returns `None` for a `held` line, which only
-    /// extends the grant's known lifetime.
+    /// Converts this record to an operation for the linearizability checker. Returns `None` if `op`
+    /// is `held`, because such a record only extends the grant's known lifetime.
     fn to_op(&self, earliest_expiries: &BTreeMap<u64, u64>) -> Result<Option<Op>, String> {
         let token = self.token.ok_or("missing field `token`");
         Ok(Some(match (self.op.as_str(), self.result.as_str()) {

@@ -72,7 +72,8 @@ impl EventSink for DeferredSink {
 
 /// A running node process.
 pub struct NodeProcess {
-    /// `a#3` is the third process on machine `a`. `a.2#1` is the first process on its second disk.
+    /// `a#3` is the third process on machine `a`. `a.2#1` is the first process after that machine
+    /// got its second disk.
     pub name: String,
     pub machine: SimulatedMachine,
     pub node: Node,
@@ -80,8 +81,8 @@ pub struct NodeProcess {
     pub gate: Gate,
     clock: HostClock,
     pub consensus: ConsensusHandle,
-    /// Start time of the last background iteration by the machine's clocks, and the gap before it
-    /// in nanoseconds.
+    /// Start time of the last iteration of the background loop, by the machine's clocks, and the
+    /// time since the previous iteration started, in nanoseconds.
     last_iteration: Mutex<(Moment, u64)>,
     /// The error that stopped the member, if any.
     pub stop_error: Arc<Mutex<Option<Error>>>,
@@ -303,7 +304,7 @@ impl Host {
         net.unregister(&self.address);
         if let Some(process) = self.process.take() {
             process.machine.kill();
-            // Poison the node too, so that dropping it does not block.
+            // Put the node into its failed state too, so that dropping it does not block.
             process.node.poison("killed");
             process.consensus.stop(&Status::Closed.into());
             let _ = process.node.dispatch(usize::MAX);
@@ -334,8 +335,8 @@ async fn open(
     let (stop_error, address) = (deferred_sink.stop_error.clone(), options.address.clone());
     let host_clock = clock.clone();
     let clock: Arc<dyn crate::base::Clock> = Arc::new(clock);
-    // Only a single-member cluster needs clock marks. On other members, writing them would absorb
-    // disk faults meant for the log.
+    // Only a single-member cluster needs the clock mark file. In a larger cluster, writes to that
+    // file would consume the injected disk faults that are meant for the log.
     let marks = if is_single_member { ClockMarkFile::open(&disk) } else { None };
     let engine = RaftEngine::open_simulated(
         options,

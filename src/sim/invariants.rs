@@ -1,7 +1,9 @@
 //! Checks the safety invariants that must hold throughout a simulation run. The checker has a
-//! global view: it sees every machine's state and the true time.
+//! global view: it sees every machine's state and the true time. In this file, a *replica* is a
+//! member's copy of the ledger.
 //!
-//! - Tokens are unique, and exceed every token received before they were requested (I-05).
+//! - Fencing tokens are unique. A grant's token exceeds every token that any holder had received
+//!   when the grant was requested (I-05).
 //! - Each lock respects its mode: one exclusive holder, or a semaphore's limit (I-07).
 //! - The ledger clock is monotonic and never runs faster than the fastest machine clock (I-12).
 //! - Replicas have the same state hash at the same log index (I-13).
@@ -11,7 +13,7 @@
 //!
 //! - The epochs of acknowledged writes never decrease (I-01).
 //! - No write is acknowledged after any replica has granted the lease to a successor (I-02).
-//! - A grant that its holder considers valid has not been removed from any replica (I-03).
+//! - No replica removes a grant while the holder still considers that grant valid (I-03).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -163,8 +165,8 @@ impl InvariantChecker {
         }
     }
 
-    /// I-03: if a holder considers a grant valid, every replica that has issued its token must
-    /// still contain the grant.
+    /// I-03: if a holder considers a grant valid, every replica that has already issued the grant's
+    /// token must still contain the grant.
     fn check_held_grants(&self, world: &World) {
         let held_grants = {
             let mut held_grants = world.held_grants.lock().unwrap();

@@ -9,10 +9,10 @@
 //! "Testing for linearizability", 2017; the Porcupine checker.
 //!
 //! The model includes lease expiry. A lease may expire at any time from
-//! [`Op::Grant::earliest_expiry`] onwards, or never. The search expires it only when an operation
-//! requires that. An acquire with an unknown outcome may have held the lock temporarily. The
-//! checker may therefore use it to explain why another acquire was rejected, but never to justify
-//! two conflicting holders.
+//! [`Op::Grant::earliest_expiry`] onwards, or never. The search expires a lease only when an
+//! operation needs the lease to be gone. An acquire with an unknown outcome may have held the lock
+//! temporarily. The checker may therefore use such an acquire to explain why another acquire was
+//! rejected, but never to justify two conflicting holders.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -93,8 +93,8 @@ pub struct Call {
 pub enum Verdict {
     /// A valid order exists.
     Linearizable,
-    /// No valid order exists. Contains the pending operations at the point where the longest
-    /// partial order got stuck.
+    /// No valid order exists. Contains the pending operations at the point where the longest valid
+    /// sequence of operations could not be extended.
     NotLinearizable(Vec<Call>),
     /// The search exhausted its budget. This proves nothing and must not count as a success.
     Undecided,
@@ -135,7 +135,7 @@ impl Lock {
 }
 
 struct Search {
-    /// Sorted by invocation time.
+    /// The *steps*: the operations that the search must order, sorted by invocation time.
     steps: Vec<Call>,
     step_hashes: Vec<u128>,
     /// Invocation time of the first acquire with an unknown outcome.
@@ -191,8 +191,9 @@ impl Search {
                 earliest_expiries.insert(token, earliest_expiry);
             }
         }
-        // A release with an unknown outcome is equivalent to an earlier possible expiry, so
-        // it needs no step of its own.
+        // After a release with an unknown outcome, the grant may disappear at any time or never,
+        // just like a lease that can expire. Such a release therefore only lowers the grant's
+        // earliest expiry, and needs no step of its own.
         steps.retain(|call| match call.op {
             Op::UnknownRelease { token } => {
                 earliest_expiries.entry(token).and_modify(|until| *until = call.call.min(*until));
@@ -233,8 +234,9 @@ impl Search {
         self.pending_uses.get(&token).copied().unwrap_or(0)
     }
 
-    /// Removes the holders that match `should_expire`. Returns whether that is valid: each may have
-    /// expired by `deadline`, and no remaining step requires it to be held.
+    /// Removes the holders that match `should_expire`. Returns whether the removal is valid: each
+    /// removed grant can expire by `deadline`, and no remaining step requires that grant to be
+    /// held.
     ///
     /// Expiry is lazy: a holder stays until a step needs it gone. This misses no valid order,
     /// because a holder that may expire now may also expire later. Branching on every possible
@@ -331,9 +333,9 @@ impl Search {
     /// Chooses the next step. Returns its index, the resulting state, and whether it is the only
     /// choice that needs exploring.
     ///
-    /// A step that leaves the state unchanged is preferred, and needs no alternatives, because
-    /// taking it immediately rules out no order. Otherwise this returns the first valid step whose
-    /// index is at least `from`.
+    /// Prefers a step that leaves the state unchanged. Taking such a step immediately rules out no
+    /// valid order, so the search need not try alternatives. If there is no such step, returns the
+    /// first valid step whose index is at least `from`.
     fn choose_step(
         &self,
         lock: &Lock,

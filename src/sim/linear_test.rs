@@ -43,7 +43,7 @@ fn exclusive_grants_must_not_overlap() {
         grant(2, 3, 5, EXCLUSIVE, 6, 100),
         release(1, 6, 9, 5, true),
     ]);
-    // A smaller token after a larger one (I-05).
+    // A later grant must have a higher token (I-05).
     assert_not_linearizable(&[
         grant(1, 0, 1, EXCLUSIVE, 5, 100),
         release(1, 2, 3, 5, true),
@@ -110,7 +110,7 @@ fn unknown_outcomes_may_or_may_not_take_effect() {
         call(2, 30, 31, Op::Read { token: Some(9) }),
     ]);
     assert_not_linearizable(&[call(2, 30, 31, Op::Read { token: Some(9) })]);
-    // Nor does it explain a second holder.
+    // An acquire with an unknown outcome does not explain a second holder either.
     assert_not_linearizable(&[
         call(1, 0, u64::MAX, Op::UnknownAcquire),
         grant(1, 0, 1, EXCLUSIVE, 5, 100),

@@ -188,8 +188,8 @@ fn round_trips_of_400_ms_cause_no_election() {
             let [one, other] = [1, 2].map(|step| (leader + step) % MEMBERS);
             cluster.set_round_trip(leader, one, Duration::from_millis(400));
             cluster.set_round_trip(leader, other, Duration::from_millis(400));
-            // In the second run only the leader is distant, so the followers could quickly elect a
-            // new one.
+            // With seed 1, the link between the followers stays fast, so they could quickly elect a
+            // new leader.
             if seed == 0 {
                 cluster.set_round_trip(one, other, Duration::from_millis(400));
             }
@@ -210,7 +210,8 @@ fn follower_partitioned_from_leader_keeps_lease_and_watches() {
 
 #[test]
 fn lease_of_60_s_survives_an_outage_of_32_s() {
-    // Worst case: the outage starts just before the renewal at 20 s.
+    // Worst case: the outage starts just before the first renewal, which is due after a third of
+    // the TTL (20 s).
     Cluster::run(3, 60 * SECOND, async |cluster| {
         cluster.advance(19 * SECOND).await;
         cluster.isolate((cluster.leader() + 1) % MEMBERS);

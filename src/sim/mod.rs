@@ -1,6 +1,7 @@
 //! Deterministic simulator: runs a cluster of full nodes on one thread in virtual time, injects
 //! faults, and checks the invariants in `docs/internals/testing.md`. It is compiled only in test
-//! builds.
+//! builds. IDs such as I-33 refer to those invariants, and G1 to G5 refer to the guarantees in
+//! `docs/guides/orchestrator.md`.
 //!
 //! The nodes run production code for consensus, the log, the state store, the ledger, sessions and
 //! gates. Machines, clocks, disks and the network are simulated. The seed determines everything, so
@@ -10,7 +11,7 @@
 //!
 //! 1. It injects faults under load, and checks the safety invariants every 20 ms.
 //! 2. It heals the faults and checks liveness: the cluster must serve again, every contended lock
-//!    must become free, and the replicas must converge.
+//!    must become free, and the members' ledgers must converge.
 //! 3. It checks the recorded history of lock operations for linearizability.
 //!
 //! Raft election and heartbeat timers use the runtime's virtual time, so clock faults do not affect
@@ -73,11 +74,12 @@ use crate::ledger::schedules::OrchQuery;
 
 /// Earliest wall-clock start time of a run, in Unix milliseconds. Runs start up to two weeks later.
 const EARLIEST_START_MS: i64 = 1_700_000_040_000;
-/// Duration of the fault injection phase. A fault that must run alone extends it by its duration.
+/// Duration of the fault injection phase. Some faults must run for a while before the next fault is
+/// injected, and the phase is extended by that time.
 const FAULT_PHASE: Duration = Duration::from_secs(10);
 /// I-33: time allowed after healing until a session can be opened.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time allowed after healing for every lock to become free and the replicas to converge.
+/// Time allowed after healing for every lock to become free and the members' ledgers to converge.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(12);
 /// Maximum number of linearizability search steps per key.
 const SEARCH_BUDGET: u64 = 3_000_000;
@@ -104,7 +106,8 @@ async fn simulate(seed: u64, members: usize, bounded_drift: bool) -> RunResult {
     let mut rng = SeededRng::new(seed);
     let (counts, trace) = (Counts::default(), Trace::new());
     let net = Net::new(rng.next_u64(), counts.clone(), trace.clone());
-    // Start a few seconds before a full minute, so that a schedule's window closes during the run.
+    // Start 5 to 25 s before a full minute. One schedule's time window closes at that minute, so it
+    // can close during the run.
     let started_ms =
         EARLIEST_START_MS + rng.below(20_000) as i64 * 60_000 + 35_000 + rng.below(20_000) as i64;
     let world = Arc::new(World::new(
@@ -176,7 +179,7 @@ async fn run_phases(world: &Arc<World>, injector: &mut FaultInjector) {
     await_convergence(world, &durable_grants).await;
 }
 
-/// Checks the invariants every 20 ms, and the expensive ones every 100 ms.
+/// Checks the cheap invariants every 20 ms, and the expensive invariants every 100 ms.
 async fn check_continuously(world: Arc<World>) {
     for round in 0u64.. {
         sleep(Duration::from_millis(20)).await;
@@ -278,7 +281,8 @@ async fn assert_all_locks_free(world: &Arc<World>, client: &mut Client) {
     world.counts.record("all locks free");
 }
 
-/// I-13, I-16: all members converge to the same state, and the long-lived grants have survived.
+/// I-13, I-16: all members converge to the same state, and the grants that were acquired before the
+/// faults are still held.
 async fn await_convergence(world: &Arc<World>, durable_grants: &[(&str, u64)]) {
     let start = Instant::now();
     let applied_indexes = || {

@@ -1,8 +1,9 @@
 //! Simulated network between members. Each direction of each link can independently delay, drop,
 //! duplicate and reorder messages, or be cut.
 //!
-//! It carries whole consensus messages. The framing and connection layers have their own simulated
-//! network in [`crate::net`].
+//! The network carries whole consensus messages. Two members have a separate connection for each
+//! *lane* (traffic class). The framing and connection layers have their own simulated network in
+//! [`crate::net`].
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -31,14 +32,15 @@ pub struct LinkConfig {
     pub is_cut: bool,
     /// Minimum and maximum delay in microseconds.
     pub delay: (u64, u64),
-    /// Minimum and maximum extra delay for responses to forwarded requests, in microseconds. Does
-    /// not affect elections.
+    /// Minimum and maximum extra delay, in microseconds, for responses to the client requests that
+    /// a member forwards to the leader. It does not affect Raft elections.
     pub response_delay: (u64, u64),
     /// Messages dropped per thousand.
     pub loss_rate: u64,
     /// Messages duplicated per thousand.
     pub duplicate_rate: u64,
-    /// Messages per thousand that are delayed enough to be overtaken by other connections.
+    /// Messages per thousand that are delayed enough to be overtaken by messages on other
+    /// connections.
     pub reorder_rate: u64,
 }
 
@@ -59,7 +61,7 @@ impl Default for LinkConfig {
 struct Endpoint {
     server: PeerServer,
     machine: SimulatedMachine,
-    /// Set when the member has stopped. It must send nothing afterwards.
+    /// The error that stopped the member, if any. The member must send nothing afterwards.
     stop_error: Arc<Mutex<Option<Error>>>,
 }
 
@@ -80,8 +82,8 @@ type ResponseSender = mpsc::UnboundedSender<Result<Bytes>>;
 struct Connection {
     /// Arrival time of the last message. Later messages cannot arrive earlier.
     last_arrival: Option<Instant>,
-    /// Closed when the receiver starts handling the last message. The next message waits for this,
-    /// which preserves order even between messages with the same arrival time.
+    /// Closed when the receiver starts handling the last message. The next message waits for the
+    /// channel to close, which preserves order even between messages with the same arrival time.
     started_receiver: Option<oneshot::Receiver<()>>,
     is_broken: bool,
     generation: u64,
@@ -133,7 +135,7 @@ impl Net {
         self.state.lock().unwrap().endpoints.insert(name.to_owned(), endpoint);
     }
 
-    /// Unregisters the process at this address. Its pending requests fail.
+    /// Unregisters the process at this address. Pending requests to that process fail.
     pub fn unregister(&self, name: &str) {
         let mut state = self.state.lock().unwrap();
         state.endpoints.remove(name);
@@ -264,7 +266,8 @@ impl Net {
             self.counts.record_fault(Fault::Reorder);
             arrives_at += Duration::from_micros(5_000 + state.rng.below(30_000));
         }
-        // Like a real connection, deliver messages in order and never duplicate client requests.
+        // Like a real connection, deliver messages in order. Client requests are never duplicated,
+        // but other messages may be.
         let is_duplicated = lane != MessageLane::Client
             && link.duplicate_rate > 0
             && state.rng.below(1_000) < link.duplicate_rate;

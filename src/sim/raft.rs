@@ -8,14 +8,14 @@
 //! - Durability: a committed entry is on a quorum's disks and is never truncated. Persisted votes
 //!   and snapshots never regress.
 //!
-//! The checker observes every entry before it is applied. It inspects each member periodically and
-//! just before the member is killed, and reads the member's disk afterwards. Logs are read
-//! incrementally.
+//! The checker observes every entry before the entry is applied. It also inspects each member
+//! periodically, and just before the member is killed. After the kill, it reads the member's disk.
+//! Logs are read incrementally.
 //!
-//! A leader ID is the pair of term and Raft ID, compared in that order. In openraft, a voter may
-//! switch its vote within a term to a candidate with a higher Raft ID (the numeric ID of a member).
-//! One term can therefore have several leaders, and the checker treats the one with the higher Raft
-//! ID as if it had a later term.
+//! A *Raft ID* is the numeric ID of a member. A *leader ID* is the pair of term and Raft ID,
+//! compared in that order. In openraft, a voter may switch its vote within a term to a candidate
+//! with a higher Raft ID. One term can therefore have several leaders, and the checker treats the
+//! leader with the higher Raft ID as if it had a later term.
 //!
 //! A member is identified by its disk: a machine that restarts with an empty disk is a new member.
 //! The voter sets are derived from the membership entries in the log.
@@ -89,7 +89,8 @@ struct Member {
     storage: StorageState,
     /// Raft ID, or 0 before the first start.
     raft_id: u64,
-    /// The last vote known to be durable. It never decreases, nor do `purged` and `snapshot`.
+    /// The last vote known to be durable. This vote and the indexes `purged` and `snapshot` never
+    /// decrease.
     vote: ObservedVote,
     purged: u64,
     snapshot: u64,
@@ -109,8 +110,8 @@ impl Member {
         }
     }
 
-    /// Returns whether the member has persisted an entry, in its log or in a snapshot. A corrupted
-    /// member is assumed to have had it.
+    /// Returns whether the member has persisted an entry, in its log or in a snapshot. A member
+    /// with a corrupted disk is assumed to have persisted every entry.
     fn has_persisted(&self, at: ObservedPosition) -> bool {
         match &self.storage {
             StorageState::Empty => false,
@@ -152,18 +153,20 @@ pub struct RaftChecker {
     counts: Counts,
     members: BTreeMap<String, Member>,
     entries: BTreeMap<ObservedPosition, Entry>,
-    /// Committed entries by index, each with the latest leader that may have committed it.
+    /// Committed entries by index, each with the highest leader ID under which the entry may have
+    /// been committed.
     committed: BTreeMap<u64, (ObservedPosition, LeaderId)>,
     /// The voters of each membership entry, keyed by the entry's index and leader.
     memberships: BTreeMap<(u64, LeaderId), Voters>,
-    /// Voter sets that a leader used for a commit before their membership entry reached any disk,
-    /// with the index of that commit.
+    /// A leader may commit an entry with a new voter set before the membership entry for that set
+    /// reaches any disk. For each such leader, this holds the committed index and the voter set.
     proposed: BTreeMap<LeaderId, (u64, Voters)>,
     leaders: BTreeMap<LeaderId, String>,
     last_seen: BTreeMap<String, LastProcessState>,
 }
 
-/// Maps a process name to its member name: `a#3` to `a`, and `a.2#1` to `a.2`.
+/// Maps a process name to its member name: `a#3` to `a`, and `a.2#1` to `a.2`. The number after `#`
+/// distinguishes the successive processes of one member.
 fn member_of(process: &str) -> &str {
     process.split('#').next().unwrap_or(process)
 }
@@ -196,8 +199,8 @@ impl RaftChecker {
         }
     }
 
-    /// Records that a machine's disk was corrupted. It may have lost any data, and may fail to
-    /// start.
+    /// Records that a machine's disk was corrupted. The member may have lost any of its data, and
+    /// may fail to start.
     pub fn on_corruption(&mut self, name: &str) {
         let raft_id = self.members.get(name).map_or(0, |member| member.raft_id);
         self.members.insert(
@@ -318,7 +321,7 @@ impl RaftChecker {
     }
 
     /// Returns whether a quorum has persisted an entry. The quorum may be from the membership in
-    /// effect at that entry, or from a later one that the leader proposed before the commit.
+    /// effect at that entry, or from a later membership that the leader proposed before the commit.
     fn is_on_quorum(&self, at: ObservedPosition) -> bool {
         let position = (at.index, (at.term, at.leader));
         let is_before = |(index, proposer): &(u64, LeaderId)| match self.committed.get(index) {
@@ -334,13 +337,16 @@ impl RaftChecker {
             .any(|(_, voters)| self.has_quorum(voters, |m| m.has_persisted(at)))
     }
 
-    /// Returns whether the entry is on a quorum of a membership that the leader may have proposed
-    /// but that is not on any disk yet: the new voter set of a committed joint configuration.
-    /// [`RaftChecker::check_log_matching`] checks that the leader's next membership entry contains
-    /// exactly that set.
+    /// Returns whether a quorum of the next voter set has persisted the entry.
+    ///
+    /// After a joint configuration is committed, the leader proposes a membership with only the new
+    /// voter set. The leader may use that set before the proposal reaches any disk.
+    /// [`RaftChecker::check_log_matching`] later checks that the leader's next membership entry
+    /// contains exactly that set.
     fn is_on_proposed_quorum(&mut self, at: ObservedPosition) -> bool {
         let leader = (at.term, at.leader);
-        // An earlier leader may have proposed the joint configuration and failed before leaving it.
+        // An earlier leader may have proposed the joint configuration and failed before it
+        // completed the membership change.
         let is_committed = |(index, proposer): &(u64, LeaderId)| {
             self.committed
                 .get(index)
@@ -359,8 +365,8 @@ impl RaftChecker {
         has_quorum
     }
 
-    /// Returns the voters that elected a leader: those of the last membership entry in its log that
-    /// another leader proposed.
+    /// Returns the voters at the time of a leader's election. They come from the last membership
+    /// entry in the leader's log that an earlier leader proposed.
     fn electorate(&self, leader: LeaderId, log: &Log) -> Option<&Voters> {
         let purged = |index: &u64| {
             self.committed.get(index).map(|(at, _)| *at).filter(|at| at.index < log.first_index())
@@ -373,8 +379,8 @@ impl RaftChecker {
         changes.find(|(at, _)| at.1 != leader && in_log(at)).map(|(_, voters)| voters)
     }
 
-    /// Checks an entry that a process considers committed. No leader after `latest_leader` can have
-    /// committed it.
+    /// Checks an entry that a process considers committed. The entry was committed by
+    /// `latest_leader` or by an earlier leader.
     fn check_commit(&mut self, process: &str, at: ObservedPosition, latest_leader: LeaderId) {
         if let Some((known, _)) = self.committed.get(&at.index) {
             assert_eq!(*known, at, "I-15: {process} committed a conflicting entry");

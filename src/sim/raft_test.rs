@@ -68,8 +68,8 @@ impl InspectedLog for FakeLog {
     }
 }
 
-/// Members `a`, `b` and `c`, each with ten entries, of which six are committed. `b` (node 1) is the
-/// leader of term 1.
+/// Members `a`, `b` and `c`, each with ten entries, of which six are committed. `b` (Raft ID 1) is
+/// the leader of term 1.
 struct RaftFixture {
     raft: RaftChecker,
     logs: [Arc<FakeLog>; 3],
@@ -107,7 +107,7 @@ impl RaftFixture {
         self.raft.on_crash(NAMES[i], self.logs[i].clone(), snapshot);
     }
 
-    /// Makes `c` (node 2) the leader of the next term.
+    /// Makes `c` (Raft ID 2) the leader of the next term.
     fn elect_next_leader(&mut self) {
         for (log, member) in self.logs.iter().zip(&mut self.observed) {
             log.set_vote(2);
@@ -120,7 +120,7 @@ impl RaftFixture {
 #[test]
 fn valid_history_passes() {
     let mut fixture = RaftFixture::new();
-    // Only one member has an entry, and the next leader overwrites it.
+    // Only `b` has entries 10 and 11, and the next leader overwrites those entries.
     fixture.logs[1].put(1, 10..12);
     fixture.observed[1].end = 12;
     fixture.check_all();
@@ -205,7 +205,7 @@ fn detects_leader_missing_committed_entry() {
     let mut fixture = RaftFixture::new();
     fixture.elect_next_leader();
     fixture.logs[2].truncate(5);
-    // Pretend that the member never had the entry.
+    // Make the checker forget that `c` had entry 5. Otherwise it would report a lost entry first.
     for member in fixture.raft.members.values_mut() {
         member.committed_end = 0;
     }
@@ -239,7 +239,7 @@ fn detects_overwritten_committed_entry() {
                 ObservedPosition { term: 1, leader: 1, index: 7 }")]
 fn detects_truncated_committed_entry() {
     let mut fixture = RaftFixture::new();
-    // Commit the entry without inspecting `a`.
+    // Commit entry 7 without letting the checker inspect `a`.
     for i in [1, 2] {
         fixture.observed[i].committed = 8;
         fixture.raft.check_process(&format!("{}#1", NAMES[i]), &fixture.observed[i], true);

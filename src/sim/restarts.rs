@@ -1,8 +1,8 @@
 //! I-38: a dead holder's lock becomes free within its TTL plus the documented delay, regardless of
 //! restarts in the meantime.
 //!
-//! Models a supervised service in a crash loop: it acquires a lock at startup, and is restarted
-//! repeatedly before its predecessor's lease has expired.
+//! The module models a supervised service in a crash loop. The service tries to acquire a lock at
+//! startup. It is restarted repeatedly while a dead instance's lease on that lock is still valid.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,13 +25,14 @@ const SERVICE_TTL: Duration = Duration::from_millis(800);
 const MAX_EXPIRY_DELAY: Duration = Duration::from_millis(50);
 /// Extra delay allowed per restart, for clock rounding.
 const ROUNDING_PER_RESTART: Duration = Duration::from_millis(3);
-/// Extra delay allowed in a healthy multi-voter cluster: the ledger clock's tick interval.
+/// Extra delay allowed in a healthy multi-voter cluster: the interval between the log entries that
+/// advance the ledger clock.
 const TICK_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of times that the lock must be freed after its holder dies.
 const REQUIRED_EXPIRIES: usize = 2;
 
-/// Runs a single-member cluster under the full workload, and kills it more often than leases
-/// expire.
+/// Runs a single-member cluster under the full workload, and kills the member at intervals shorter
+/// than the lease TTL.
 pub fn run(seed: u64) -> RunResult {
     seeding::run_on_seeded_thread(seed, move || {
         let runtime = tokio::runtime::Builder::new_current_thread()

@@ -1,4 +1,6 @@
-//! The simulator's test entry points, with their seeds and minimum coverage.
+//! The simulator's test entry points, with their seeds and minimum coverage. IDs such as I-15 are
+//! defined in `docs/internals/testing.md`, F07 in `docs/internals/evidence.md`, and C2 in
+//! `docs/concepts/guarantees.md`.
 //!
 //! Environment variables:
 //!
@@ -15,7 +17,7 @@ use super::{restarts, run};
 
 /// Minimum number of completed operations per simulation run.
 const MIN_OPERATIONS: u64 = 80;
-/// Minimum number of orchestrator runs started per simulation run.
+/// Minimum number of scheduled job runs that start in each simulation run.
 const MIN_RUNS_STARTED: u64 = 12;
 /// I-37: minimum number of grants whose remaining TTL is checked on receipt.
 const MIN_GRANTS_CHECKED: u64 = 20;
@@ -26,7 +28,7 @@ const MIN_RAFT_CHECKS: [(&str, u64); 4] = [
     ("commit on quorum", 200),
     ("leader checked", 1),
 ];
-/// Results that must occur at least once across all seeds.
+/// Coverage counters that at least one seed must increment.
 const REQUIRED_RESULTS: [&str; 2] = ["crashed disk checked", "snapshot installed"];
 
 /// Returns the seeds from `TENURE_SEEDS`, or `default_seeds` if it is not set.
@@ -42,7 +44,8 @@ pub fn seeds(default_seeds: Range<u64>) -> Range<u64> {
     }
 }
 
-/// Runs each seed and checks its coverage. Some seeds run twice, to check determinism.
+/// Runs a *sweep*: one simulation per seed, each with a check of its coverage. Some seeds run
+/// twice, to check determinism.
 fn sweep(
     default_seeds: Range<u64>,
     members: usize,
@@ -72,8 +75,9 @@ fn sweep(
             runs_started >= MIN_RUNS_STARTED,
             "I-35: only {runs_started} orchestrator runs started"
         );
-        // Each member's entries are compared once when read and once when applied. Losing a member
-        // to corruption reduces the number of comparisons, but not the number of commits.
+        // The checker sees each entry twice per member: in the log, and when the entry is applied.
+        // Every sighting after the first is a comparison, which gives `2 * members - 1` per entry.
+        // A member that is lost to corruption removes two of them, but no commits.
         let was_corrupted = result.counts.fault_count(Fault::StateCorruption)
             + result.counts.fault_count(Fault::LogCorruption)
             > 0;

@@ -1,8 +1,8 @@
 //! Checks the orchestrator's guarantees: I-26, I-27, and G1 to G5 in `docs/guides/orchestrator.md`.
 //!
-//! In this module, a run is an execution of a schedule, and a tick is a time at which a schedule
-//! fires. An attempt is one worker's claim on a run, and a try is one handler call within an
-//! attempt.
+//! In this module, a *run* is an execution of a schedule, and a *tick* is a time at which a
+//! schedule fires. An *attempt* is one assignment of a run to a node, the *worker*. The worker's
+//! *claim* is its lease on that attempt. A *try* is one handler call within an attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use crate::ledger::schedules::{
 };
 use crate::node::orchestrator::TaskContext;
 
-/// Maximum delay from the close of a window until a run claimed in it reaches the ledger.
+/// A run that is claimed during a schedule's time window must reach the ledger within this time
+/// after the window closes.
 const MAX_START_DELAY_MS: i64 = 6_000;
 /// Maximum delay, in the absence of faults, until a tick is started or recorded as skipped.
 const MAX_EVALUATION_DELAY_MS: i64 = 2_500;
@@ -42,7 +43,8 @@ pub struct ScheduleChecker {
     started: BTreeSet<(u64, u32, u32)>,
     /// Tokens by run and attempt.
     tokens: BTreeMap<u64, BTreeMap<u32, u64>>,
-    /// For each run, the highest token that the fenced resource has seen.
+    /// For each run, the highest token that the simulated resource has seen. The resource rejects
+    /// writes with lower tokens.
     fenced_tokens: BTreeMap<u64, u64>,
     running: Vec<RunningTry>,
     /// Orchestrator state version up to which the ledger's schedules have been checked.
@@ -161,8 +163,8 @@ impl ScheduleChecker {
         });
     }
 
-    /// G2, analogous to I-03: if a worker considers its claim valid, every replica that has issued
-    /// the claim's token must still show that claim.
+    /// G2, analogous to I-03: while a worker considers its claim valid, every member's ledger must
+    /// show that claim. A lagging ledger that has not issued the claim's token yet is exempt.
     fn check_claims(&self, world: &World) {
         for running_try in &self.running {
             let (run, token) = (running_try.context.run(), running_try.context.token());
@@ -335,8 +337,9 @@ fn check_window(world: &World, entry: &ScheduleEntry, state: &OrchestratorState)
         .map(|r| (r.id, r.tick_ms, r.started_ms));
     let finished =
         entry.history.iter().filter(|l| l.run != 0).map(|l| (l.run, l.tick_ms, l.started_ms));
-    // Between a claim and its log entry, other nodes may report later times to the ledger. If wall
-    // clocks were stepped, those times are arbitrary, so the start time cannot be checked.
+    // The ledger takes a run's start time from the wall-clock times that nodes report. While a
+    // claim is in flight, other nodes may report later times. If wall clocks were stepped, those
+    // times are arbitrary, so the start time cannot be checked.
     let clocks_are_reliable =
         world.bounded_drift && world.counts.fault_count(Fault::WallClockStep) == 0;
     for (run, tick_ms, started_ms) in active.chain(finished) {

@@ -1,9 +1,10 @@
 //! Makes third-party randomness deterministic: hash map iteration order, and the order in which
 //! tokio wakes tasks.
 //!
-//! Both derive from the standard library's hash map keys, which it fetches once per thread through
-//! the overridable `getrandom` symbol. Each simulation run therefore gets its own thread, on which
-//! `getrandom` returns bytes derived from the run's seed. Other threads get system randomness.
+//! Both orders derive from the random seeds of the standard library's hasher. The standard library
+//! fetches those seeds once per thread through the `getrandom` symbol, which a program can
+//! override. Each simulation run therefore gets its own thread, on which `getrandom` returns bytes
+//! derived from the run's seed. Other threads get system randomness.
 #![allow(unsafe_code)]
 
 use std::cell::Cell;

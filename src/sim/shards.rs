@@ -1,11 +1,16 @@
 //! Deterministic simulation of replica groups and shards: the real ledger, shard drivers and
 //! acknowledgement trackers, with modelled hosts, clients and faults.
 //!
-//! A single [`Ledger`](crate::ledger::Ledger) applies all proposals in order. Each node has a
-//! lagging copy of the routing table, and its leases expire locally before they do in the ledger.
-//! Its *shard driver* is the set of state machines that act on that table. A model of the host
-//! replicates one log per *group*: a set of servers that store the same shards. Requests and
-//! responses can be delayed or reordered, and a response can be lost after its request was applied.
+//! A single [`Ledger`](crate::ledger::Ledger) applies all proposals in order. A node's leases
+//! expire locally before they expire in the ledger. The *shard driver* is a node's copy of the
+//! routing table, and the state machines that act on that copy. The copy lags behind the ledger. A
+//! model of the host replicates one log per *group*: a set of servers that store the same shards.
+//! Requests and responses can be delayed or reordered, and a response can be lost after its request
+//! was applied.
+//!
+//! In these modules, to *fence* a shard is to pause writes to it before a cutover. The *source* and
+//! the *target* are the groups that a migration moves shards from and to. A *crash point* is a
+//! process kill during one step of a migration.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -51,7 +56,7 @@ use crate::shards::{MigrationEvent, ShardOptions};
 /// Minimum number of crash points that the seeds of `make sim` must cover in total.
 const MIN_CRASH_POINTS: u64 = 10_000;
 
-/// The kinds of promotion that a sweep must cover.
+/// The kinds of promotion that the default seeds must cover together.
 const PROMOTIONS: [&str; 4] =
     ["switchover", "lossless failover", "bounded failover", "unbounded failover"];
 
@@ -102,9 +107,11 @@ fn aborted(reason: AbortReason) -> MigrationOutcome {
     MigrationOutcome::Aborted(reason)
 }
 
-/// Creates three groups of random sizes and modes on five machines. A sixth has data of its own.
+/// Creates three groups of random sizes and modes on five machines. A sixth machine has data that
+/// belongs to no group.
 fn random_groups(seed: u64) -> Cluster {
-    // A short lag limit lets more faults exceed it.
+    // Odd seeds use a lag limit of 1.5 s, which more faults exceed than the `async` default of 5 s.
+    // 0 selects the default.
     let lag_ms = if seed.is_multiple_of(2) { 0 } else { 1_500 };
     let mut c = Cluster::new(seed, 6, ShardOptions { lag_ms, ..short_timeouts() });
     c.load_data(5, OWN_DATA, 1);
@@ -229,7 +236,8 @@ fn cutover_and_unfence_are_mutually_exclusive() {
         c.start_writers(10_000);
         let id = c.execute(migrate("g2", 0, 0)).unwrap();
         c.run_until("the fence", 5_000_000, |c| step_of(c, id) == Some(MigrationStep::Fence));
-        // Race with the primary's own proposal, which is in flight.
+        // Submit an `Unfence` after a varying delay, so that it races with the primary's proposal
+        // of the cutover.
         c.run_for(seed * 2_000);
         let (primary, key) = (c.primary_of("g1").unwrap(), group_lock_key("g1").unwrap());
         let session = c.machines[primary].process.as_ref().unwrap().session;
@@ -244,7 +252,8 @@ fn cutover_and_unfence_are_mutually_exclusive() {
         let is_cut_over = c.table.owner(0) != Some(1);
         assert_ne!(unfenced, is_cut_over, "seed {seed}: {outcome:?}");
         if unfenced {
-            // A cutover for the first attempt, or for the target's former primary, has no effect.
+            // A cutover has no effect if it names the first attempt, or an earlier epoch of the
+            // target.
             c.run_until("the fence", 5_000_000, |c| step_of(c, id) == Some(MigrationStep::Fence));
             let current_epoch = c.primaries["g2"].epoch;
             c.run_until("its acknowledgement", 1_000_000, |c| {
@@ -365,7 +374,7 @@ fn unreachable_target_aborts_in_30_s() {
 
 #[test]
 fn hot_shard_aborts_with_pause_exceeded() {
-    // Writes that take longer than any allowed write pause.
+    // Case 1: writes take longer than any allowed write pause.
     let mut c = three_groups(1, ShardOptions::default(), Sync);
     c.start_writers(50_000);
     c.host_params.write_us = 10_000_000;
@@ -379,20 +388,20 @@ fn hot_shard_aborts_with_pause_exceeded() {
         "{}",
         finished.row.note
     );
-    // A target that never confirms the final writes.
+    // Case 2: the target never confirms the final writes.
     let mut c = two_groups(ShardOptions::default());
     c.machines[0].callback_faults.insert("copy_finish", CallbackFault::Again);
     let id = c.execute(migrate("g2", 0, 0)).unwrap();
     c.run_until("migrations finished", 60_000_000, |c| c.table.migrations.is_empty());
     let finished = finished_migration(&c, id);
     assert_eq!((finished.end, finished.row.attempt), (aborted(AbortReason::PauseExceeded), 12));
-    // Writes that outpace the copy. A write pause is attempted only if it could be long enough, and
-    // only after the lag has stopped improving for 3 s.
+    // Case 3: writes outpace the copy. The source first waits until the lag has not improved for 3
+    // s. It then pauses writes only if the longest allowed pause could cover the lag.
     for (copy_lag_us, attempts, wait_us) in [(1_000_000, 1, 3_000_000), (5_000_000, 0, 50_000_000)]
     {
         let mut c = two_groups(ShardOptions { abort_after_ms: 50_000, ..ShardOptions::default() });
         (c.host_params.batch_us, c.host_params.copy_lag_us) = (200_000, copy_lag_us);
-        // Frequent enough that the source's log is never idle for as long as the lag.
+        // Write often, so that the target cannot catch up during a gap between writes.
         c.start_writers(25_000);
         let id = c.execute(migrate("g2", 0, 0)).unwrap();
         let elapsed_us = c.run_until("an attempt or the abort", 900_000_000, |c| {

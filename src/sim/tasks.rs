@@ -1,4 +1,6 @@
 //! The orchestrator workload: schedules, task handlers and manual triggers.
+//!
+//! A *claim* is a node's lease on a run. A *try* is one call of the task handler under that claim.
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -32,8 +34,8 @@ fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
-/// Returns the schedules. The window of `windowed` closes at the next full minute after
-/// `wall_ms`.
+/// Returns the schedules. The time window of the `windowed` schedule closes at the next full minute
+/// after `wall_ms`.
 pub fn schedules(wall_ms: i64) -> Vec<Schedule> {
     let schedule = |id: &str, every_ms: u64, lease_ms: u32| Schedule {
         id: id.to_owned(),

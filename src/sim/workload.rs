@@ -22,9 +22,10 @@ pub const CONTENDED_KEYS: [&str; 5] = ["a", "b", "shared", "semaphore", "reentra
 /// Locks that are held for the whole run, to check durability.
 pub const DURABLE_KEYS: [&str; 3] = ["kept-0", "kept-1", "kept-2"];
 const TTL: Duration = Duration::from_millis(2_000);
-/// The TTL that a third of the acquisitions use instead of `TTL`. It is shorter than the renewal
-/// interval of a session without locks, so such a grant survives only if the session renews sooner.
-/// It is also shorter than most wait timeouts, so a request can wait for longer than its TTL.
+/// The TTL that a third of the acquisitions use instead of `TTL`. This TTL is shorter than the
+/// renewal interval of a session without locks. Such a grant therefore survives only if the session
+/// starts to renew more often. The TTL is also shorter than most wait timeouts, so a request can
+/// wait for longer than its TTL.
 const SHORT_TTL: Duration = Duration::from_millis(600);
 
 fn ms(count: u64) -> Duration {
@@ -62,7 +63,7 @@ fn random_acquire(
         ),
         units: is_semaphore.then_some(units),
         limit: is_semaphore.then_some(3),
-        // With unbounded clock error, the lease may expire at any time.
+        // With unbounded clock error, the lease may expire at any time, which a TTL of 0 expresses.
         ttl: if world.bounded_drift { ttl.as_nanos() as u64 } else { 0 },
         ..HistoryRecord::default()
     };
@@ -191,9 +192,9 @@ async fn hold(
             return world.discard_call(history_index);
         }
         match response.await {
-            // Successful releases are recorded with an unknown outcome. A release may be
-            // acknowledged before it is durable and resent if it is lost, so it may take effect
-            // after its response.
+            // Leave the outcome in the history as unknown, even though the release succeeded. The
+            // node may acknowledge a release before it is durable, and resends it if it is lost.
+            // The release may therefore take effect after its response.
             Ok(Ok(())) => return world.counts.record("released"),
             Ok(Err(error)) if error.status() == Status::NotHolder => {
                 return world
@@ -343,8 +344,8 @@ impl Client {
         }
     }
 
-    /// Polls for up to `wait` to acquire and release a lock. Returns whether it succeeded. Used
-    /// after the workload has stopped.
+    /// Tries to acquire a lock for up to `wait`, and then releases it. Returns whether the lock was
+    /// acquired. Used after the workload has stopped.
     pub async fn await_free(&mut self, name: &str, wait: Duration) -> bool {
         let deadline = self.world.trace.now() + wait.as_nanos() as u64;
         let key = Key::new(name.as_bytes()).unwrap();

@@ -1,5 +1,5 @@
-//! State shared by all parts of a simulation run: the processes, the operation history and the
-//! checkers.
+//! State shared by all parts of a simulation run: the processes, the checkers, and the *history*,
+//! which is the log of operations that is checked for linearizability.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -45,8 +45,9 @@ pub struct World {
     /// mutual exclusion, and the lease invariants are checked too.
     pub bounded_drift: bool,
     /// Whether to snapshot often and retain little of the log, so that lagging members must install
-    /// a snapshot. Each entry then also expires at most one item, so that any state missing from a
-    /// snapshot makes the replicas diverge visibly.
+    /// a snapshot. Each log entry then also processes at most one expiry, so that expiries can be
+    /// pending when a snapshot is taken. If the snapshot omits that state, the members' ledgers
+    /// diverge visibly.
     pub short_logs: bool,
     /// Set to stop the workload.
     pub stopped: Mutex<bool>,
@@ -69,6 +70,7 @@ impl World {
             running: Mutex::new(vec![None; members]),
             history: Mutex::default(),
             held_grants: Mutex::default(),
+            // The argument is the maximum clock rate, in millionths of real time.
             invariants: Mutex::new(InvariantChecker::new(if bounded_drift {
                 1_005_000
             } else {
@@ -182,7 +184,8 @@ impl World {
         }
     }
 
-    /// Removes an operation from the history. Use only if it is known to have had no effect.
+    /// Removes an operation from the history. Use it only if the operation is known to have had no
+    /// effect.
     pub fn discard_call(&self, index: usize) {
         self.history.lock().unwrap()[index] = None;
     }

@@ -1,12 +1,13 @@
-//! Clock marks: readings that a process saves for its successor on the same machine. The successor
-//! uses them to advance the ledger clock by the downtime between the two processes.
+//! Clock marks: clock readings that a process saves for its successor, the next process to open the
+//! data directory on the same machine. The successor uses the marks to advance the ledger clock by
+//! the downtime between the two processes.
 //!
 //! The file is never synced, so a write is only a memory copy. Syncing is unnecessary because the
 //! readings are valid only until the next reboot, and until then the page cache holds them.
 //!
-//! A mark is ignored if it is torn, older than the log, or from before a reboot. The downtime then
-//! counts as zero. That is safe, because it only delays lease expiry. A missing or unwritable file
-//! has the same effect, and so is not an error.
+//! A mark is ignored if it is torn, older than the log's last timestamp, or from before a reboot.
+//! The downtime then counts as zero. That is safe, because it only delays lease expiry. A missing
+//! or unwritable file has the same effect, and so is not an error.
 
 use std::sync::Arc;
 
@@ -15,8 +16,9 @@ use super::disk::{Disk, DiskFile};
 pub(super) const FILE: &str = "clock";
 /// Encoded size of a mark: six `u64` fields and a CRC32C.
 const SIZE: usize = 6 * 8 + 4;
-/// The file has two slots, so that a process does not overwrite its predecessor's mark. That mark
-/// is needed until the log contains a timestamp from the new process.
+/// The file has two slots, so that a process does not overwrite its predecessor's mark. If the new
+/// process exits before any of its timestamps reaches the log, the next process needs the
+/// predecessor's mark again.
 const SLOTS: u64 = 2;
 
 /// A reading of the system clocks, paired with the elapsed time that the process had counted.
@@ -29,8 +31,7 @@ pub struct ClockMark {
     /// Elapsed time counted since the process started, in nanoseconds. Its log timestamps carry the
     /// same total in milliseconds.
     pub sum_ns: u64,
-    /// Time from before the process started that its log timestamps did not yet include, in
-    /// nanoseconds.
+    /// Downtime before this process started that no log timestamp includes yet, in nanoseconds.
     pub uncounted_ns: u64,
     /// `CLOCK_MONOTONIC`, in nanoseconds.
     pub monotonic_ns: u64,
@@ -82,7 +83,8 @@ pub struct ClockMarkFile {
 }
 
 impl ClockMarkFile {
-    /// Opens or creates the file and reads its marks. Returns `None` if both fail.
+    /// Opens or creates the file and reads its marks. Returns `None` if the file can be neither
+    /// opened nor created.
     pub fn open(disk: &dyn Disk) -> Option<ClockMarkFile> {
         let file = disk.open(FILE).or_else(|_| disk.create(FILE)).ok()?;
         let read = |slot: u64| {

@@ -76,8 +76,8 @@ fn apply_directory_change(names: &mut BTreeMap<String, usize>, change: &Director
 /// A fault to inject into one operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskFault {
-    /// Power fails during the operation, which may or may not take effect. All later operations
-    /// fail.
+    /// Power fails during the operation. The operation may or may not take effect. All later
+    /// operations fail.
     PowerCut,
     /// The operation fails with this errno. A failed sync also discards the data that it should
     /// have persisted.
@@ -96,7 +96,7 @@ struct CrashDiskState {
     powered_off: bool,
     faults_fired: u64,
     capacity: u64,
-    /// `None` unless the disk is stalled.
+    /// Number of syncs blocked by the current stall, or `None` if the disk is not stalled.
     stalled_syncs: Option<u64>,
 }
 

@@ -1,17 +1,17 @@
 //! Data directory identity, locking and loss detection.
 //!
 //! The *identity file* holds the cluster name, the node ID, a random *disk ID* that identifies this
-//! directory, and the *open count*, which is the number of times it was opened. Creation writes it
-//! first, then creates the other files, and finally sets its `complete` flag. An incomplete
-//! identity therefore means that creation was interrupted and can safely restart. Data files
-//! without an identity mean data loss. The log and the state store also record the disk ID, so
-//! files from another directory are detected. An exclusive file lock on the directory prevents
-//! concurrent use.
+//! directory, and the *open count*, which is the number of times the directory was opened. A new
+//! directory is created in three steps: write the identity file, create the other files, and set
+//! the identity's `complete` flag. An incomplete identity therefore means that creation was
+//! interrupted and can safely restart. Data files without an identity mean data loss. The log and
+//! the state store (the database for snapshots and metadata) also record the disk ID, so files from
+//! another directory are detected. An exclusive file lock on the directory prevents concurrent use.
 //!
 //! A node that restarts with a wiped, rolled-back or replaced directory has lost state that it
-//! already acknowledged, which nothing inside the directory can reveal. For a cluster member, the
-//! other members detect this by the disk ID and the open count. A standalone node relies on a
-//! marker file; see [`super::marker`].
+//! already acknowledged. Nothing inside the directory can reveal that loss. For a cluster member,
+//! the other members detect the loss by the disk ID and the open count. A standalone node relies on
+//! a *marker file*, a copy of the identity file in the parent directory; see [`super::marker`].
 
 use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
@@ -121,8 +121,8 @@ pub struct DirectoryOwner<'a> {
     pub node_id: Option<&'a NodeId>,
     /// Whether to initialize the directory if it is missing or empty.
     pub create: bool,
-    /// Whether to keep a marker file in the parent directory, if that is writable, to detect a wiped
-    /// directory. Only a standalone node needs one.
+    /// Whether to keep a marker file in the parent directory, to detect a wiped data directory. The
+    /// marker is skipped if the parent is not writable. Only a standalone node needs a marker.
     pub use_marker: bool,
 }
 
@@ -169,9 +169,9 @@ impl DataDir {
         Ok(DataDir { _lock: Some(lock), ..opened })
     }
 
-    /// Opens the data directory at `path` for inspection, regardless of its owner. Locks it and
-    /// validates its identity like [`DataDir::open`], but never writes to disk: all changes stay in
-    /// memory.
+    /// Opens the data directory at `path` for inspection, regardless of its owner. Locks the
+    /// directory and validates its identity like [`DataDir::open`], but never writes to disk: all
+    /// changes stay in memory.
     ///
     /// # Errors
     /// Same as [`DataDir::open`].
@@ -355,7 +355,7 @@ fn locate(path: &Path) -> Result<(PathBuf, String)> {
     Ok((parent.to_owned(), name.to_owned()))
 }
 
-/// Rejects a directory whose content another user can modify, or may have created.
+/// Rejects a directory if another user can modify its content, or may have created that content.
 fn check_permissions(disk: &OsDisk) -> Result<()> {
     let failed = |path: &Path, e: std::io::Error| {
         Error::io(format_args!("cannot read the permissions of {}", path.display()), &e)

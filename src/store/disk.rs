@@ -144,8 +144,8 @@ pub fn read_all(disk: &dyn Disk, name: &str, cap: u64) -> io::Result<Vec<u8>> {
 }
 
 /// A [`Disk`] backed by a real directory. Files are opened relative to the directory descriptor,
-/// with mode 0600 and close-on-exec, and without following symbolic links. They never use
-/// descriptors 0 to 2, which belong to the host.
+/// with mode 0600 and close-on-exec, and without following symbolic links. The files never use
+/// descriptors 0 to 2 (standard input, output and error), which belong to the host.
 #[derive(Debug)]
 pub struct OsDisk {
     dir: Descriptor,

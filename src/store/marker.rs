@@ -1,14 +1,18 @@
 //! Detects that a standalone node's data directory was wiped, replaced or rolled back.
 //!
-//! Such a node would issue its fencing tokens again. A cluster member needs no marker, because the
-//! other members record its disk ID and its progress, and reject it. A standalone node has no such
-//! witness, so it keeps a *marker*: a copy of its identity file in the parent directory
-//! (`.NAME.tenure`), where it survives a wipe or restore of the directory itself.
+//! A node with such a directory would reissue fencing tokens that it has already issued. A cluster
+//! member needs no marker, because the other members record its progress and its *disk ID*, a
+//! random ID of its data directory. They reject a member whose directory does not match. A
+//! standalone node has no such witness, so it keeps a *marker*: a copy of its identity file (see
+//! `dir`), stored as `.NAME.tenure` in the parent directory. There the marker survives a wipe or
+//! restore of the data directory.
 //!
-//! Each open increments the open count and atomically replaces the identity file, then the marker.
-//! After a crash the marker's count can be lower than the identity file's but never higher, so a
-//! crash is never mistaken for a rollback. The count cannot detect a restored copy that was taken
-//! after the most recent open.
+//! Both files hold an *open count*, the number of times the directory was opened. Each open
+//! increments the count, atomically replaces the identity file, and then replaces the marker. A
+//! marker with a higher count than the identity file indicates a rollback. After a crash the
+//! marker's count can be lower than the identity file's but never higher, so a crash is never
+//! mistaken for a rollback. The count cannot detect the restore of a backup that was taken after
+//! the most recent open.
 //!
 //! The marker is optional. If the parent directory is not writable, as is usual for a volume in a
 //! container, the node runs without these checks.
@@ -53,7 +57,7 @@ impl<'a> Marker<'a> {
     }
 
     /// Rejects the initialization of a directory that was initialized before. `condition` describes
-    /// the directory's current state.
+    /// the directory's current state, such as "is empty".
     pub(super) fn check_unused(&self, directory: &Path, condition: &str) -> Result<()> {
         if self.stored.is_none() || mutant!("create-on-open") {
             return Ok(());
@@ -69,7 +73,8 @@ impl<'a> Marker<'a> {
         ))
     }
 
-    /// Rejects an identity that belongs to another directory, or to an older copy of this one.
+    /// Rejects an identity that belongs to another directory, or to an older copy of this
+    /// directory.
     pub(super) fn check(&self, identity: &DirectoryIdentity) -> Result<()> {
         let Some(stored) = &self.stored else { return Ok(()) };
         let path = self.path();
@@ -90,8 +95,8 @@ impl<'a> Marker<'a> {
         Ok(())
     }
 
-    /// Replaces the marker, and returns whether the directory now has one. Call it only after
-    /// `identity` is durable in the directory: a newer marker would look like a rollback.
+    /// Replaces the marker, and returns whether the directory now has a marker. Call this only
+    /// after `identity` is durable in the directory: a newer marker would look like a rollback.
     pub(super) fn write(&self, identity: &DirectoryIdentity) -> Result<bool> {
         match write_identity(self.parent_dir, &self.file_name, identity) {
             Ok(()) => Ok(true),

@@ -1,14 +1,14 @@
-//! A node's durable storage: the data directory, the write-ahead log (WAL), and a database for
-//! snapshots and metadata.
+//! A node's durable storage: the data directory, the write-ahead log (WAL), and the *state store*,
+//! a database for snapshots and metadata.
 //!
 //! Every module here follows three rules:
 //! - Never recreate data that should exist. A missing, empty, foreign, stale or corrupt file is
 //!   rejected with an error that names the file.
 //! - Every stored value carries this library's own checksum, regardless of what the underlying
 //!   layer guarantees.
-//! - The first failed write or sync poisons a store permanently. In-progress writes may or may not
-//!   be durable, and only reopening the store reveals which. As an exception, a write that is
-//!   rejected for lack of space does not poison the store.
+//! - The first failed write or sync *poisons* the log or the state store: every later write fails.
+//!   In-progress writes may or may not be durable, and only reopening the store reveals which. As
+//!   an exception, a write that is rejected for lack of space does not poison the store.
 
 mod clock_mark;
 #[cfg(any(test, tenure_fuzz))]
@@ -51,7 +51,8 @@ pub trait LogStore: Send {
     ///   [`crate::base::Status::Poisoned`].
     fn append(&mut self, first_index: u64, records: &[&[u8]]) -> Result<()>;
 
-    /// Makes all appended records durable with one `fdatasync`, or none if nothing is unsynced.
+    /// Makes all appended records durable with one `fdatasync`. Does not call `fdatasync` if all
+    /// records are already synced.
     ///
     /// # Errors
     /// [`crate::base::Status::Io`]. Every later call then fails with
@@ -59,10 +60,10 @@ pub trait LogStore: Send {
     /// may not be present when the log is reopened.
     fn sync(&mut self) -> Result<()>;
 
-    /// Like [`LogStore::sync`], but does not write the *sync marker*, the note in the log that
-    /// tells recovery that the preceding records were synced. The records are durable on return and
-    /// may be acknowledged. The caller should then call `sync`, which writes the marker. Until
-    /// then, recovery cannot distinguish corruption in these records from a torn write.
+    /// Like [`LogStore::sync`], but does not write the *sync marker*. That marker tells recovery
+    /// that the preceding records were synced. The records are durable on return and may be
+    /// acknowledged. The caller should then call `sync`, which writes the marker. Until then,
+    /// recovery cannot distinguish corruption in these records from a torn write.
     ///
     /// # Errors
     /// Same as [`LogStore::sync`].
@@ -70,8 +71,8 @@ pub trait LogStore: Send {
         self.sync()
     }
 
-    /// Removes all records up to and including `index`. Durable on return. Segments that hold only
-    /// purged records are recycled.
+    /// Removes all records up to and including `index`. Durable on return. Segments (log files)
+    /// that hold only purged records are recycled.
     ///
     /// # Errors
     /// Same as [`LogStore::append`].

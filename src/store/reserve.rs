@@ -1,8 +1,9 @@
 //! Disk space reserve, and admission control that rejects new sessions and locks when space is low.
 //!
-//! The reserve is the *ballast file*, a placeholder that only occupies space. It is deleted when
-//! the log needs the space. Existing sessions and locks keep working while space is low: renewals
-//! and releases need little space, and the log recycles its segments after each snapshot.
+//! The reserve is the *ballast file*, a placeholder that only occupies space. The file is deleted
+//! when the write-ahead log needs the space. Existing sessions and locks keep working while space
+//! is low: renewals and releases need little space, and the log recycles its segments after each
+//! snapshot.
 
 use std::sync::Arc;
 
@@ -13,7 +14,8 @@ use crate::base::{Error, Result, Status};
 pub(super) const BALLAST: &str = "ballast";
 /// Minimum interval between free space checks.
 const CHECK_INTERVAL_NS: u64 = 500_000_000;
-/// Space that the state store needs for a snapshot beyond the snapshot's own size, in bytes.
+/// Space that the state store (the snapshot database) needs for a snapshot beyond the snapshot's
+/// own size, in bytes.
 const STATE_STORE_OVERHEAD: u64 = 1 << 20;
 
 /// Returns whether `errno` indicates exhausted disk space, file descriptors or memory. The failed

@@ -1,8 +1,10 @@
-//! Snapshot and metadata storage in a redb database.
+//! The *state store*: snapshot and metadata storage in a redb database.
 //!
-//! redb does not verify its checksums on read, so each value carries its own. The checksum also
-//! covers the table name and the key, so a value under the wrong key is detected as corruption. The
-//! whole file is verified when it is opened.
+//! An I/O error *poisons* the store, which makes every later call fail.
+//!
+//! redb does not verify its checksums on read, so each value carries a checksum that this module
+//! computes. That checksum also covers the table name and the key, so a value under the wrong key
+//! is detected as corruption. The whole file is verified when it is opened.
 
 use crate::base::mutant::mutant;
 use std::io;
@@ -68,7 +70,8 @@ pub struct RedbState {
     path: String,
     file: Arc<dyn DiskFile>,
     inner: Mutex<DatabaseState>,
-    /// Kept outside `inner`, which is locked during commits, so that reading it never blocks.
+    /// The I/O error that poisoned the store. `inner` is locked during commits, so the error is
+    /// also kept here, where reading it never blocks.
     failure: OnceLock<Error>,
 }
 
@@ -104,7 +107,8 @@ impl RedbState {
     /// Opens the state store of the data directory with the ID `disk_id`.
     ///
     /// If `rewrite` is set, the whole file is rewritten first. This is necessary if an earlier sync
-    /// may have failed, because the kernel then marks pages clean that never reached the disk.
+    /// may have failed, because after a failed sync the kernel marks the pages as clean although
+    /// they never reached the disk. Only writing them again makes the next sync persist them.
     ///
     /// # Errors
     /// [`Status::DataLost`], [`Status::DataCorrupt`] or [`Status::DataForeign`], each naming the
@@ -218,8 +222,9 @@ impl RedbState {
     fn write(&self, body: impl FnOnce(&redb::WriteTransaction) -> Result<()>) -> Result<()> {
         self.with_database(|db| {
             let mut transaction = db.begin_write().map_err(error)?;
-            // Quick repair enables two-phase commit, so that two crashes cannot lose a commit. It
-            // also persists the allocator state, which makes crash recovery fast.
+            // redb's quick repair option enables its two-phase commit, without which two crashes in
+            // a row could lose a commit. The option also persists the allocator state, which makes
+            // crash recovery fast.
             transaction.set_quick_repair(true);
             body(&transaction)?;
             transaction.commit().map_err(error)
@@ -422,8 +427,9 @@ impl StateStore for RedbState {
         let closed = DatabaseState::Poisoned(Error::new(Status::Closed, "already closed"));
         let before = std::mem::replace(&mut *lock(&self.inner), closed);
         if let DatabaseState::Open(db) = before {
-            // Dropping the database writes to the file, which needs a large stack. If no thread can
-            // be spawned, the destructor runs on the current thread.
+            // Dropping the database writes to the file, which needs a large stack.
+            // `with_enough_stack` may spawn a thread for that. If spawning fails, the destructor
+            // runs on the current thread.
             let _ = process::with_enough_stack(move || drop(db));
         }
     }

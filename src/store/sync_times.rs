@@ -7,8 +7,8 @@ use crate::base::sync::lock;
 use crate::base::{Clock, SystemClock};
 
 const MINUTE_NS: u64 = 60_000_000_000;
-/// Number of slowest syncs that are always discarded as outliers. Even a healthy disk has a few,
-/// especially at node startup.
+/// Number of slowest syncs that are always discarded as outliers. Even a healthy disk has a few
+/// slow syncs, especially at node startup.
 const MIN_OUTLIERS: u64 = 4;
 
 /// Sync latency histogram for one log, since it was opened.
@@ -18,7 +18,8 @@ pub struct SyncTimes {
     recent: Mutex<RecentSyncs>,
 }
 
-/// Snapshots of the histogram at the start of the current and the previous one-minute window.
+/// Two snapshots of the histogram: from the start of the current one-minute window, and from the
+/// start of the previous window.
 #[derive(Debug, Default)]
 struct RecentSyncs {
     window_start_ns: u64,
@@ -62,7 +63,7 @@ impl SyncTimes {
 
     /// Returns the p99 sync latency over the last one to two minutes, in microseconds, rounded up
     /// to a histogram bucket. The 4 slowest syncs are always excluded. Returns `None` if there were
-    /// no others.
+    /// at most 4 syncs.
     pub fn recent_p99_us(&self) -> Option<u64> {
         let recent = self.recent(SystemClock.monotonic_ns());
         let all = recent.count();

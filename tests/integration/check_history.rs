@@ -8,7 +8,7 @@ pub mod linear;
 
 use std::process::ExitCode;
 
-/// Maximum number of search steps per key. Exhausting the budget counts as a failure.
+/// Maximum number of search steps per key. Reaching this limit counts as a failure.
 const SEARCH_BUDGET: u64 = 5_000_000;
 
 fn main() -> ExitCode {

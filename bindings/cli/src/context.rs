@@ -15,8 +15,8 @@ use crate::settings::{Settings, Sources};
 /// How long a client waits for the cluster to close its session. After that, the session expires.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The environment of one command. Settings are read on demand, so that an invalid one does not
-/// break the commands that need none.
+/// The environment of one command. Settings are read on demand, so that an invalid setting does not
+/// break the commands that need no settings.
 pub struct Context {
     /// Standard output and standard error.
     pub out: Output,
@@ -28,7 +28,7 @@ impl Context {
         Context { out, sources }
     }
 
-    /// Returns the settings for a member, or for a command that works on its data directory.
+    /// Returns the settings for a member, or for a command that works on a member's data directory.
     ///
     /// # Errors
     /// A usage error that names the source of an invalid setting.

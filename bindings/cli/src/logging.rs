@@ -1,8 +1,8 @@
 //! The log: one line per record on standard error, with a timestamp and a level.
 //!
 //! The Raft and renewal threads log too, and must not stall if nobody reads standard error. Records
-//! therefore go through a bounded queue to a writer thread. If the queue is full, they are dropped
-//! and counted.
+//! therefore go through a bounded queue to a writer thread. If the queue is full, new records are
+//! dropped and counted.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -29,7 +29,8 @@ const QUEUE_MAX: usize = 4096;
 /// How long an exiting process waits for the remaining records to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Created by the first record, so that a command can fork before any thread exists.
+/// The queue and its writer thread are created for the first record, so that a command can fork
+/// before any thread exists.
 static QUEUE: OnceLock<SyncSender<Entry>> = OnceLock::new();
 static DROPPED: AtomicU64 = AtomicU64::new(0);
 
@@ -118,8 +119,9 @@ fn flag_or_variable<T: ValueEnum>(flag: Option<T>, name: &str) -> Result<Option<
 }
 
 fn is_enabled(record: &Metadata<'_>, threshold: LevelFilter) -> bool {
-    // A line shows the record's original level. Records that the library demotes, such as
-    // openraft's errors about ordinary elections, would be alarming outside a debug log.
+    // The library lowers the level of some records, such as openraft's errors about ordinary
+    // elections. A log line still shows the original level, which would be alarming, so these
+    // records appear only in a debug log.
     let level = record_level(record);
     let is_demoted = level != *record.level();
     record.is_event() && level <= threshold && (!is_demoted || threshold >= LevelFilter::DEBUG)
@@ -149,7 +151,7 @@ impl Write for QueueWriter {
 fn start_writer() -> SyncSender<Entry> {
     let (queue, entries) = mpsc::sync_channel(QUEUE_MAX);
     // The writer has its own descriptor, so that it does not block while holding std's lock on
-    // standard error. If it cannot start, the queue is closed and all records are dropped.
+    // standard error. If the writer cannot start, the queue is closed and all records are dropped.
     let _ = io::stderr().as_fd().try_clone_to_owned().and_then(|stderr| {
         let thread = thread::Builder::new().name("tenure-log".to_owned());
         thread.spawn(move || write_entries(&entries, stderr.into()))

@@ -20,7 +20,8 @@ const NAME_FIELDS: &[&str] = &[
     "replaces", "replica", "schedule", "successor", "target", "to",
 ];
 
-/// The fields that hold maps with keys of the user's choice, which may coincide with the above.
+/// The fields that hold maps with user-defined keys. Such a key may equal an entry of
+/// `NAME_FIELDS`, so these maps are not escaped.
 const FREE_FORM_FIELDS: &[&str] = &["attributes", "labels", "requires"];
 
 /// The name of a lock, job, schedule or other object.

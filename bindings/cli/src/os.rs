@@ -23,14 +23,15 @@ pub fn die_by(signal: i32) -> ! {
     unsafe {
         libc::signal(signal, libc::SIG_DFL);
         libc::raise(signal);
-        // Signals have no default action in PID 1.
+        // PID 1 survives `raise`, because the kernel applies no default signal action to it.
         libc::_exit(Exit::killed_by(signal).0.into())
     }
 }
 
 /// Forks this process, which must have no other threads. Returns the child's ID in the parent.
 pub fn fork() -> io::Result<Option<Pid>> {
-    // SAFETY: with a single thread, no lock is held by a thread that the child lacks.
+    // SAFETY: the process has a single thread, so the child cannot inherit a lock that another
+    // thread holds.
     match unsafe { libc::fork() } {
         -1 => Err(io::Error::last_os_error()),
         pid => Ok(Pid::from_raw(pid)),

@@ -97,7 +97,7 @@ impl Output {
         self.last_progress.set(Some(Instant::now()));
     }
 
-    /// Erases the progress line. Other output does so implicitly.
+    /// Erases the progress line. The methods that print results and errors call this first.
     pub fn progress_done(&self) {
         if self.last_progress.take().is_some() && io::stderr().is_terminal() {
             write_stderr(ERASE_LINE);

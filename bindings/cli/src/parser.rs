@@ -70,8 +70,8 @@ pub fn definition() -> clap::Command {
     with_set_option(CommandLine::command())
 }
 
-/// Adds `--set` at every level. As a global option, its values after a subcommand would replace
-/// those before it.
+/// Adds `--set` to the command and to every subcommand. If `--set` were a global clap option, the
+/// values after a subcommand would replace the values before that subcommand.
 fn with_set_option(command: clap::Command) -> clap::Command {
     let set = Arg::new("set")
         .long("set")

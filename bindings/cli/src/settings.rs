@@ -1,8 +1,9 @@
 //! The library's settings, from a file, from `TENURE_*` variables and from flags, in increasing
 //! order of precedence.
 //!
-//! Only variables that are named after a setting are read. Others with the same prefix are common:
-//! `tenure lock` sets some, and Kubernetes sets several for a service named `tenure`.
+//! Only variables that are named after a setting are read. Other `TENURE_*` variables are ignored,
+//! because they are common: `tenure lock` sets some, and Kubernetes sets several for a service
+//! named `tenure`.
 
 use std::collections::BTreeMap;
 use std::env::{self, VarError};
@@ -208,7 +209,8 @@ mod tests {
         let others = "CONFIG LOG_LEVEL LOG_FORMAT LOCK_KEY LOCK_TOKEN JOB TICK TOKEN";
         let mut names: BTreeSet<_> = others.split(' ').map(variable_name).collect();
         for name in SETTINGS.iter().map(|setting| variable_name(setting.name)) {
-            // Kubernetes derives these from the name of every service in the namespace.
+            // Kubernetes derives variables with these suffixes from the name of every service in
+            // the namespace.
             assert!(!name.ends_with("_PORT") && !name.ends_with("_SERVICE_HOST"), "{name}");
             assert!(names.insert(name.clone()), "{name}");
         }

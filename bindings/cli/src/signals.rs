@@ -15,7 +15,8 @@ use tenure::base::interrupt::{self, InterruptPoll};
 use crate::error::{Error, Result};
 use crate::os;
 
-/// How long an interrupted command may take to unwind. It may be blocked in a read or a write.
+/// How long an interrupted command may take to unwind before the process terminates anyway. The
+/// limit is needed because the command may be blocked in a read or a write.
 const UNWIND_TIMEOUT: Duration = Duration::from_secs(2);
 
 static RECEIVED: OnceLock<i32> = OnceLock::new();

@@ -5,7 +5,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 use jiff::tz::{Offset, TimeZone};
 
-/// Units of a duration, in seconds. `ms` precedes `s`, which is its suffix.
+/// Units of a duration, in seconds. `ms` must be tried before `s`, because `250ms` also ends in
+/// `s`.
 const UNITS: [(&str, f64); 6] =
     [("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0), ("d", 86_400.0), ("w", 604_800.0)];
 
@@ -15,7 +16,7 @@ const DURATION_MAX: Duration = Duration::from_secs(36_500 * 86_400);
 /// Parses a duration such as `1.5`, `250ms` or `2h`. The default unit is the second.
 ///
 /// # Errors
-/// The expected format.
+/// A description of the expected format, if `text` is not a valid duration.
 pub fn duration(text: &str) -> Result<Duration, &'static str> {
     let with_unit = |(unit, seconds): &(&str, f64)| Some((text.strip_suffix(unit)?, *seconds));
     let (number, unit) = UNITS.iter().find_map(with_unit).unwrap_or((text, 1.0));

@@ -50,8 +50,8 @@ pub fn with_progress(
     }
 }
 
-/// Polls until `blockers` has returned nothing for `settle`. Fails if it returns anything after the
-/// deadline.
+/// Polls `blockers`, which returns the reasons to keep waiting, until its result has been empty for
+/// the duration `settle`. Fails if `blockers` returns a reason after the deadline.
 pub fn until_clear(
     out: &Output,
     subject: impl Display,

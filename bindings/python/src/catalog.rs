@@ -2,8 +2,10 @@
 //!
 //! A *schema host* is the application's object that stores the catalog's definitions. A *change* is
 //! a list of *steps*, such as create or drop, that commit atomically. The host receives committed
-//! changes in *batches*, and its *position* records how far it has applied them. `host_calls`
-//! describes how calls reach Python.
+//! changes in *batches*, and its *position* records how far it has applied them. A *catalog lease*
+//! records the object versions that one transaction reads.
+//!
+//! The *core* is the Rust crate `tenure`. `host_calls` describes how its calls reach Python.
 
 use std::sync::{Arc, Mutex};
 
@@ -26,8 +28,8 @@ use crate::host_calls::HostCalls;
 type BatchCalls = HostCalls<CatalogBatch, Result<()>>;
 type CheckCalls = HostCalls<Vec<CatalogStep>, Result<()>>;
 
-/// Forwards the core's schema host callbacks to Python. The core drops it once the catalog is
-/// closed and no callback is in progress.
+/// Forwards the core's schema host callbacks to Python. The core drops this object once the catalog
+/// is closed and no callback is in progress.
 struct PythonSchemaHost {
     batches: Arc<BatchCalls>,
     /// `None` if the host does not validate changes.
@@ -102,7 +104,8 @@ impl CatalogPlug {
     fn take<'py>(&self, py: Python<'py>, idle: f64) -> PyResult<Option<BatchFields<'py>>> {
         node::set_in_callback(false);
         let Some((number, batch, needs_worker)) = self.0.take(py, idle)? else { return Ok(None) };
-        // A core thread is blocked on this worker, so the restrictions on callbacks apply here.
+        // A core thread is blocked on this worker, so the worker is subject to the same
+        // restrictions as a callback on a core thread.
         node::set_in_callback(true);
         let position = PyBytes::new(py, &batch.position.to_bytes());
         let effects = batch.effects.into_iter().map(|effect| effect_fields(py, effect)).collect();
@@ -338,7 +341,7 @@ impl CatalogChange {
     }
 
     /// Commits the steps and returns the fields of `CommittedChange`. `checked` means that the
-    /// local host has already validated them.
+    /// local host has already validated the steps.
     fn commit<'py>(
         &self,
         py: Python<'py>,
@@ -410,7 +413,8 @@ impl CatalogLease {
         self.read(py, |lease| Ok(lease.is_replaced()))
     }
 
-    /// Releases the lease. Call it after the transaction takes effect and before acknowledging it.
+    /// Releases the lease. Call it after the transaction takes effect and before acknowledging the
+    /// transaction.
     fn finish(&self, py: Python<'_>) -> PyResult<()> {
         let already_finished =
             || Err(Error::new(Status::Misuse, "the catalog lease is already finished"));

@@ -1,4 +1,4 @@
-//! Transfers ownership of locks between the core and Python objects.
+//! Transfers ownership of locks between the *core* (the Rust crate `tenure`) and Python objects.
 //!
 //! A signal handler can raise an exception between any two Python bytecodes, but not inside a
 //! native call. Each transfer to or from a `Grant` is therefore a single native call, so that an
@@ -88,8 +88,8 @@ pub fn releasing<'py>(method: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>>
 }
 
 /// Builds the `__exit__` method of a reusable lock. `pop(self)` removes and returns the grant of
-/// the innermost `with` block, and must have no effect if it raises. The grant is released even if
-/// a signal handler interrupts `pop`.
+/// the innermost `with` block. If `pop` raises, it must have had no effect. The grant is released
+/// even if a signal handler interrupts `pop`.
 #[pyfunction]
 pub fn exit_method<'py>(pop: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
     ReleasingMethod { method: pop.clone().unbind(), pops: true }.into_bound_py_any(pop.py())
@@ -131,7 +131,7 @@ impl ReleasingMethod {
             // An error without a traceback means that the method never started because its
             // arguments were invalid. The locks are then kept.
             if error.traceback(py).is_some() && !is_tenure_error(py, error) {
-                // There is no way to report a second error.
+                // Only the method's own error can be raised, so an error from `release` is ignored.
                 drop(release(&holder));
             }
         })

@@ -1,4 +1,5 @@
-//! Converts errors and panics of the core to the exceptions in `tenure.errors`.
+//! Converts errors and panics of the *core* (the Rust crate `tenure`) to the exceptions in
+//! `tenure.errors`.
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -49,8 +50,8 @@ thread_local! {
     static SIGNAL_ERROR: RefCell<Option<PyErr>> = const { RefCell::new(None) };
 }
 
-/// Runs pending signal handlers, and aborts the current call if one raises (as on Ctrl-C). Python
-/// runs signal handlers only on the main thread.
+/// Runs pending signal handlers, and aborts the current call if a handler raises (as on Ctrl-C).
+/// Python runs signal handlers only on the main thread.
 fn run_signal_handlers() -> InterruptPoll {
     Python::try_attach(|py| match py.check_signals().and_then(|()| gets_signals(py)) {
         Ok(true) => InterruptPoll::Continue,
@@ -64,13 +65,13 @@ fn run_signal_handlers() -> InterruptPoll {
 }
 
 /// Returns whether Python runs signal handlers on this thread. This executes Python code, so an
-/// error may be a handler's exception.
+/// error may be an exception that a signal handler raised.
 pub fn gets_signals(py: Python<'_>) -> PyResult<bool> {
     py.import("tenure._threads")?.call_method0("gets_signals")?.extract()
 }
 
-/// Runs a call into the core, which Ctrl-C can interrupt. On a panic, calls `poison` and raises
-/// `PanicError`.
+/// Runs a call into the core, which Ctrl-C can interrupt. On a panic, raises `PanicError` and calls
+/// `poison`, which should mark the affected node as failed.
 pub fn guard<T>(
     py: Python<'_>,
     poison: impl FnOnce(&str),

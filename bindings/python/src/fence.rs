@@ -1,4 +1,5 @@
-//! Epoch fences: a resource rejects writes whose epoch is below the highest it has admitted.
+//! Epoch fences: a resource rejects writes whose epoch is below the highest epoch that the resource
+//! has admitted.
 
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
@@ -83,7 +84,7 @@ impl EpochFence {
         Ok(EpochPass { epoch, inner: Mutex::new(Some(pass)) })
     }
 
-    /// Closes the fence. The file stays locked until the last pass is released.
+    /// Closes the fence. The file stays locked until the last `EpochPass` is released.
     fn close(&self, py: Python<'_>) {
         let fence = self.inner.lock().unwrap_or_else(PoisonError::into_inner).take();
         py.detach(|| drop(fence));

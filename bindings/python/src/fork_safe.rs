@@ -1,4 +1,5 @@
-//! Wrappers that restrict the use and destruction of core objects to the creating process.
+//! Wrappers that restrict the use and destruction of objects of the *core* (the Rust crate
+//! `tenure`) to the process that created them.
 
 use std::ops::Deref;
 
@@ -8,8 +9,8 @@ use tenure::node::Node;
 
 use crate::errors::{guard, raise};
 
-/// A core object that fails on use in a forked child, and is leaked there instead of dropped. Its
-/// threads do not exist in the child, and its mutexes may be permanently locked.
+/// A core object that fails on use in a forked child, and is leaked there instead of dropped. The
+/// object's threads do not exist in the child, and its mutexes may be permanently locked.
 pub struct ForkSafe<T> {
     inner: Option<T>,
     generation: u64,
@@ -46,7 +47,8 @@ impl<T> Drop for ForkSafe<T> {
     }
 }
 
-/// A core object paired with its node, so that a panic in the object poisons the node.
+/// A core object paired with its node, so that a panic in the object *poisons* the node, that is,
+/// marks it as failed.
 pub struct NodeBound<T> {
     pub object: ForkSafe<T>,
     node: ForkSafe<Node>,

@@ -44,7 +44,7 @@ pub fn already_finished(py: Python<'_>) -> PyErr {
 /// The fields of `HeartbeatReply`, in declaration order.
 type ReplyFields = (bool, u64, f64, u64, Option<&'static str>, Option<&'static str>);
 
-/// Parses the name of a write class.
+/// Parses the name of a *write class*, which tells the gate what kind of write it is admitting.
 pub fn write_class(py: Python<'_>, name: &str) -> PyResult<WriteClass> {
     match name {
         "client" => Ok(WriteClass::Client),
@@ -129,7 +129,8 @@ impl Gate {
         self.0.call(py, node::Gate::next_nonce)
     }
 
-    /// Records an epoch and its holder that the host learned of from another source.
+    /// Reports that another node, `holder`, owns `epoch`. An epoch higher than any seen so far
+    /// closes the gate.
     fn observe(&self, py: Python<'_>, epoch: u64, holder: &str) -> PyResult<()> {
         self.0.call(py, |g| g.observe(epoch, holder))
     }
@@ -198,7 +199,7 @@ impl Gate {
         self.0.call(py, |g| g.set_record(epoch, record))
     }
 
-    /// Deposes the lease's holder.
+    /// Deposes the lease's holder. Does nothing if the handover record no longer equals `record`.
     fn preempt(&self, py: Python<'_>, record: &Bound<'_, PyAny>) -> PyResult<()> {
         let record = args::bytes("record", record)?;
         self.0.call(py, |g| g.preempt(record))
@@ -260,7 +261,7 @@ impl Gate {
         to_json(py, &gate.status())
     }
 
-    /// Closes the gate permanently.
+    /// Shuts the gate down permanently.
     fn close(&self, py: Python<'_>) -> PyResult<()> {
         self.0.call(py, node::Gate::close)
     }
@@ -277,7 +278,8 @@ impl SharedGate {
     }
 }
 
-/// Like [`denied`], but a closed gate is not permanent, because another owner can take over.
+/// Like [`denied`], for a shared gate. The status is always `Denied`: even if the gate's owner has
+/// shut down, another owner can take over.
 #[cold]
 fn denied_by_owner(py: Python<'_>, reason: DenialReason) -> PyErr {
     let error = Error::new(Status::Denied, format!("the shared gate is closed: {reason}"));
@@ -350,7 +352,8 @@ impl From<gate::Verdict> for Verdict {
 #[pyclass(frozen, module = "tenure")]
 pub struct Permit {
     epoch: u64,
-    /// The fork generation of the process that took the permit.
+    /// The fork generation of the process that took the permit. A forked child has a different
+    /// generation.
     generation: u64,
     inner: Mutex<Option<gate::Permit>>,
 }
@@ -367,7 +370,8 @@ impl Permit {
         Permit { epoch, generation, inner: Mutex::new(Some(permit)) }
     }
 
-    /// Locks the permit. In a forked child it is uncertain, and its release has no effect.
+    /// Locks the permit's mutex. In a forked child, the permit's verdict is `Uncertain`, and
+    /// releasing the permit has no effect.
     fn lock(&self) -> MutexGuard<'_, Option<gate::Permit>> {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(permit) = inner.as_mut().filter(|_| !process::is_generation(self.generation)) {

@@ -1,7 +1,8 @@
 //! The bridge to replica hosts and shard hosts implemented in Python.
 //!
-//! A *host* is the application's object that stores and replicates data. A *group* is a primary
-//! and its replicas. `host_calls` describes how calls reach Python.
+//! A *host* is the application's object that stores and replicates data. A *group* is a primary and
+//! its replicas. `host_calls` describes how calls from the *core* (the Rust crate `tenure`) reach
+//! Python.
 
 use std::sync::Arc;
 
@@ -170,7 +171,8 @@ impl ShardPlug {
         self.0.respond(number, HostReply::Position(ReplicaPosition::At(position)));
     }
 
-    /// Completes a `position` call with a value of `NoPosition`.
+    /// Completes a `position` call with the reason why the replica has no position. `reason` is a
+    /// value of the Python enum `NoPosition`.
     fn no_position(&self, py: Python<'_>, number: u64, reason: &str) -> PyResult<()> {
         let position = match reason {
             "empty" => ReplicaPosition::Empty,

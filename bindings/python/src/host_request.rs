@@ -15,8 +15,8 @@ pub enum HostResponse {
     Targets(std::result::Result<TargetList, String>),
 }
 
-/// A request to a host callback. A core thread blocks until the request is completed or dropped.
-/// Only the first response is used.
+/// A request to a host callback. A thread of the orchestrator blocks until the request is completed
+/// or dropped. Only the first response is used.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct HostRequest {
     #[pyo3(get)]

@@ -1,4 +1,4 @@
-//! Forwards the core's log records to `logging.getLogger("tenure")`.
+//! Forwards the log records of the Rust crate `tenure` to `logging.getLogger("tenure")`.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
@@ -7,13 +7,14 @@ use tracing::{Event, Level, Metadata, Subscriber, span};
 
 use crate::inbox::{self, LogRecord};
 
-/// The minimum `logging` level of forwarded records.
+/// The minimum `logging` level of forwarded records. 30 is `logging.WARNING`.
 static LEVEL: AtomicU32 = AtomicU32::new(30);
 
 /// Forwards the records of `level` and above to Python.
 ///
-/// The subscriber is not installed on import, because the `tenure` command installs its own. No
-/// other code uses the copy of `tracing` in this extension.
+/// The subscriber is not installed on import, because the `tenure` command installs its own
+/// subscriber. A global subscriber cannot affect other extensions, because this extension has a
+/// private copy of `tracing`.
 pub fn set_level(level: u32) {
     LEVEL.store(level, Relaxed);
     // Fails only when the subscriber is installed already.

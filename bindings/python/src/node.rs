@@ -1,4 +1,6 @@
 //! Nodes, and the fields of their listings and events.
+//!
+//! The *inbox* is the process-wide queue that delivers results and events to Python.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
@@ -281,8 +283,8 @@ impl Node {
             .collect())
     }
 
-    /// Claims one *tick* (scheduled time) of a job. Returns the fencing token, or 0 if the tick was
-    /// already claimed.
+    /// Claims one *tick* (scheduled time) of a job, so that no other node runs that tick. Returns
+    /// the fencing token, or 0 if the tick was already claimed.
     fn once(&self, py: Python<'_>, job: &Bound<'_, PyAny>, tick_ms: i64) -> PyResult<u64> {
         let job = args::bytes("job", job)?;
         self.call(py, |n| match n.once(job, tick_ms) {
@@ -420,8 +422,8 @@ impl Node {
         self.call(py, |n| n.close(timeout))
     }
 
-    /// Closes a garbage-collected node. A local node is closed on the calling thread. A node that
-    /// may have to wait for another process is closed on a worker thread.
+    /// Closes a garbage-collected node. An in-memory or durable node is closed on the calling
+    /// thread. A node that may have to wait for another process is closed on a worker thread.
     fn close_dropped(&self, py: Python<'_>) {
         let Ok(node) = self.inner.get(py) else { return };
         let close = |node: &node::Node| {

@@ -2,6 +2,10 @@
 //!
 //! A *tick* is a scheduled time, and a *run* executes a schedule's tasks for one tick. An *attempt*
 //! is one node's execution of a run, and a *try* is one call of a task's handler within an attempt.
+//!
+//! The *inbox* is the process-wide queue that delivers results and events to Python. A
+//! *precondition* callback decides whether a run may start on this node. A *topology* callback
+//! lists the targets of a schedule.
 
 use std::sync::Arc;
 
@@ -94,7 +98,8 @@ impl Orchestrator {
         self.call(py, |o| o.put_json(text, expected))
     }
 
-    /// Creates or replaces a schedule from ThemisDB's JSON format.
+    /// Creates or replaces a schedule from the JSON format of ThemisDB, a database whose
+    /// maintenance scheduler Tenure can replace.
     fn put_themis(&self, py: Python<'_>, text: &str, expected: Option<u64>) -> PyResult<u64> {
         self.call(py, |o| o.put_themis(text, expected))
     }
@@ -202,7 +207,7 @@ impl Orchestrator {
         self.call(py, |o| o.unpause(schedule))
     }
 
-    /// Restarts schedules after a clock that was ahead has been corrected.
+    /// Reschedules the future ticks that were started or skipped while a clock ran ahead.
     fn reset(&self, py: Python<'_>, schedule: Option<&str>) -> PyResult<()> {
         self.call(py, |o| o.reset(schedule))
     }
@@ -223,7 +228,7 @@ impl Orchestrator {
         self.call(py, |o| o.next_fires(schedule, after_ms, count))
     }
 
-    /// Returns the journal's digest.
+    /// Returns a hash of all run starts and outcomes so far, in hexadecimal.
     fn journal(&self, py: Python<'_>) -> PyResult<String> {
         self.call(py, Core::journal).map(|digest| format!("{digest:016x}"))
     }
@@ -337,7 +342,8 @@ impl Task {
         self.call(py, |t| Ok(t.wait_stop(timeout)))
     }
 
-    /// Sleeps as the throttle requires. Returns false if the handler must stop.
+    /// Sleeps as required by the schedule's duty cycle and byte rate. Returns false if the handler
+    /// must stop.
     fn pace(&self, py: Python<'_>, byte_count: u64) -> PyResult<bool> {
         self.call(py, |t| Ok(t.pace(byte_count)))
     }
@@ -382,7 +388,7 @@ impl Simulation {
         })
     }
 
-    /// Registers a kind of task. `next_task` returns its tasks.
+    /// Registers a kind of task. `next_task` returns the tasks of that kind.
     fn handle(&self, py: Python<'_>, kind: &str) -> PyResult<()> {
         let sim = self.inner.get(py)?;
         guard(py, |_| (), || sim.handle(kind))

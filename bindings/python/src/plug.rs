@@ -1,6 +1,7 @@
-//! The bridge from the core to lock services implemented in Python. A *lock service* is an external
-//! system that stores the locks in place of the ledger. `host_calls` describes how calls reach
-//! Python. In the methods that complete a call, `number` is the call ID that `take` returned.
+//! The bridge from the *core* (the Rust crate `tenure`) to lock services implemented in Python. A
+//! *lock service* is an external system that stores the locks in place of the ledger. `host_calls`
+//! describes how calls reach Python. In the methods that complete a call, `number` is the call ID
+//! that `take` returned.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,8 +78,8 @@ fn done(response: ServiceResponse) -> Result<bool> {
     }
 }
 
-/// Forwards the core's lock service calls to Python. The core drops it once the node is closed and
-/// no call is in progress.
+/// Forwards the core's lock service calls to Python. The core drops this object once the node is
+/// closed and no call is in progress.
 pub struct PythonLockService(Arc<ServiceBridge>);
 
 impl Drop for PythonLockService {

@@ -18,8 +18,8 @@ pub fn inspect_member(py: Python<'_>, data_dir: PathBuf) -> PyResult<String> {
 }
 
 /// Recovers from permanent quorum loss by making a stopped member the sole member of its cluster.
-/// Returns the member's new state as JSON. The call first sleeps until any lock that the lost
-/// members may have granted has expired.
+/// Returns the member's new state as JSON. The lost members may have granted locks, so the call
+/// first sleeps until those locks have expired.
 ///
 /// `tokens_above` is the highest fencing token known to have been granted, or 0 to rely on the data
 /// directory alone.

@@ -1,4 +1,7 @@
 //! Sessions, on which `tenure.Node` and `tenure.Session` are built.
+//!
+//! The *core* is the Rust crate `tenure`. The *inbox* is the process-wide queue that delivers
+//! results and events to Python.
 
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -43,8 +46,8 @@ impl Session {
         Ok(self.inner.get(py)?.lock_service())
     }
 
-    /// Runs a call into the core, and releases the GIL if the call may block. In-memory calls are
-    /// too short for other threads to benefit.
+    /// Runs a call into the core, and releases the GIL if the call may block. Calls on an in-memory
+    /// node keep the GIL, because they are too short for other threads to benefit from its release.
     fn call<T: Send>(
         &self,
         py: Python<'_>,
@@ -71,7 +74,8 @@ impl Session {
         self.call(py, |s| s.submit_acquire_all(&names, options, timeout, done))
     }
 
-    /// Waits up to the request timeout for the session to open. The next call reports any error.
+    /// Waits up to the request timeout for the session to open. Errors are ignored here, because
+    /// the next call on the session reports them.
     fn wait_until_open(&self, py: Python<'_>) -> PyResult<()> {
         if !self.may_block || self.inner.get(py)?.id().0 != 0 {
             return Ok(());
@@ -136,8 +140,9 @@ impl Session {
                 return result.map_err(|e| self.not_acquired(py, &keys, e));
             }
             // The ledger also enforces the timeout, by its own clock. This local check covers an
-            // unreachable ledger. A zero timeout is exempt: such a request is never queued, but
-            // needs time to commit, and the request timeout bounds it.
+            // unreachable ledger. The check skips a zero timeout. Such a request never waits in the
+            // lock's queue, but it needs time to commit, and the node's request timeout limits that
+            // time.
             if timeout.is_some_and(|t| !t.is_zero() && started.elapsed() >= t) && session.cancel(op)
             {
                 slot.abandon();
@@ -427,7 +432,7 @@ impl Session {
         self.call(py, |s| s.annotate(name, Token(token), metadata))
     }
 
-    /// Returns a grant's remaining TTL in seconds. Fails if it is below `minimum`.
+    /// Returns a grant's remaining TTL in seconds. Fails if that TTL is below `minimum`.
     fn require_ttl(
         &self,
         py: Python<'_>,

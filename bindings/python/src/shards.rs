@@ -1,4 +1,5 @@
-//! Bindings of the shard service. A *group* is a primary and its replicas.
+//! Bindings of the shard service. A *group* is a primary and its replicas. The *inbox* is the
+//! process-wide queue that delivers results and events to Python.
 
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -62,7 +63,7 @@ impl CopyPermit {
     }
 }
 
-/// A write that is about to wait for replicas.
+/// The permit of a write that has completed locally and is about to wait for replicas.
 enum EndedWrite {
     Gate(tenure::gate::Permit),
     Copy(shards::CopyPermit),
@@ -106,7 +107,7 @@ fn require_held(verdict: Verdict, epoch: u64) -> Result<()> {
 #[pyclass(frozen, module = "tenure._core")]
 pub struct Shards {
     inner: NodeBound<Core>,
-    /// The lock-free routing table, or `None` without a host.
+    /// The lock-free routing table, or `None` if the service was opened without a host.
     routes: Option<RouteRef>,
 }
 
@@ -200,7 +201,8 @@ impl Shards {
         self.wait_for(py, timeout, |s, timeout| s.switchover(group, to.as_deref(), timeout))
     }
 
-    /// Like `switchover`, on the group's primary.
+    /// Like `switchover`, but must be called on the group's primary, and needs no `admin`
+    /// permission.
     fn resign(
         &self,
         py: Python<'_>,
@@ -216,7 +218,8 @@ impl Shards {
         self.inner.call(py, |s| s.locate(shard)).map(location_fields)
     }
 
-    /// Returns where to send a rejected request, or `None` to hold it.
+    /// Returns where to send a rejected request, or `None` if the host should keep the request and
+    /// retry it after the routing changes.
     fn redirect(&self, py: Python<'_>, shard: u32) -> PyResult<Option<LocationFields>> {
         Ok(match self.inner.call(py, |s| s.redirect(shard))? {
             Redirect::Wait => None,
@@ -275,7 +278,8 @@ impl Shards {
     ) -> PyResult<()> {
         let (timeout, write) = (args::duration("timeout", timeout)?, EndedWrite::take(permit)?);
         self.inner.call(permit.py(), |s| {
-            // The core's blocking form cannot be interrupted.
+            // The blocking `finish_at` of the `tenure` crate cannot be interrupted, so call the
+            // asynchronous form and wait for its verdict here.
             let ((sender, receiver), epoch) = (sync_channel(1), write.epoch());
             write.finish_at(s, offset, timeout, Box::new(move |verdict| _ = sender.send(verdict)));
             let verdict = interrupt::receive_within(&receiver, timeout);
@@ -320,7 +324,8 @@ impl Shards {
         Ok(Permit::new(permit.into_gate_permit()))
     }
 
-    /// Returns whether `permit` also covers `shards`, because they belong to its group.
+    /// Returns whether `permit` also covers `shards`, which is the case if they belong to the
+    /// permit's group.
     fn extend(&self, py: Python<'_>, permit: &Permit, shards: Vec<u32>) -> PyResult<bool> {
         let routes = self.routes(py)?;
         for shard in shards {
@@ -340,7 +345,8 @@ impl Shards {
         permit.map(Permit::new).map_err(|reason| route_denied(py, &subject(), reason))
     }
 
-    /// Admits a batch of the migration `number`, which the source has sent in `epoch`.
+    /// Admits a batch of copied data for the migration with ID `number`. `epoch` is the epoch of
+    /// the source primary that sent the batch.
     fn enter_copy(
         &self,
         py: Python<'_>,
@@ -413,7 +419,8 @@ impl Shards {
         self.inner.call(py, |s| s.read_index_receive(response))
     }
 
-    /// Returns the time, in UTC ms, up to which a group has no write in flight.
+    /// Returns a group's closed timestamp in UTC ms: all writes that started before that time have
+    /// finished.
     fn closed_ms(&self, py: Python<'_>, group: &str) -> PyResult<u64> {
         self.inner.call(py, |s| s.closed_time(group))
     }

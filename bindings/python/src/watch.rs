@@ -1,4 +1,6 @@
 //! Lock watches and peer watches.
+//!
+//! The *inbox* is the process-wide queue that delivers results and events to Python.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +19,7 @@ struct BaseWatch<E: 'static>(NodeBound<node::Watch<E>>);
 
 impl<E: Send + 'static> BaseWatch<E> {
     /// Waits for the next event, checking periodically for signals. Returns `None` on a timeout. A
-    /// timeout of `None` means no limit, and 0 polls.
+    /// timeout of `None` means no limit, and a timeout of 0 returns without waiting.
     fn next(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<Option<E>> {
         let timeout = crate::args::timeout(timeout)?;
         let started = Instant::now();

@@ -15,7 +15,8 @@ use tenure::node::Node;
 use crate::engine::{CancelToken, Context, Interrupt, syntax, types};
 use crate::wire::statement::Statement;
 
-/// Statements are only parsed, so the node need not stay open.
+/// The fuzz target uses this only to parse Tenure's own statements and never executes them, so the
+/// node need not stay open.
 static STATEMENTS: LazyLock<Statements> =
     LazyLock::new(|| Statements::new(&Node::open(&Config::new()).unwrap()));
 
@@ -27,7 +28,8 @@ pub fn run(data: &[u8]) {
     thread.spawn(move || execute(&text)).unwrap().join().unwrap();
 }
 
-/// Returns the queries of the comparison with PostgreSQL, and some other statements.
+/// Returns the seed inputs: the queries whose results the tests compare with PostgreSQL's, and some
+/// other statements.
 pub fn seeds() -> Vec<Vec<u8>> {
     let others = [
         "SHOW LOCKS LIKE 'orders/%' LIMIT 10; SHOW ROUTING 17; SHOW SCHEMA VERSION",

@@ -33,8 +33,8 @@ namespace tenure {
 class EpochGuard {
  public:
   /// Key of the epoch record. WARNING: deleting this key removes the fence and admits stale epochs
-  /// again. Nothing else may write to it, and its column family must not have a compaction filter
-  /// that drops unknown keys.
+  /// again. Only the guard may write to this key, and its column family must not have a compaction
+  /// filter that drops unknown keys.
   static constexpr std::string_view kKey = "!tenure/epoch";
   /// Stamp prefix. It is followed by the record from tenure_epoch_admit(), or by nothing for a
   /// write without a lease. A server that parses its own LogData must skip these stamps.
@@ -87,16 +87,16 @@ class EpochGuard {
     if (rocksdb::Status found = read(db_, family_, &stored); !found.ok()) return found;
     const auto admission = admit_epoch(stored, epoch);
     if (!admission) return rejected(admission.error());
-    /// The primary's first batch of an epoch contains the record. Without the record, the fence
-    /// would be gone after a restart.
+    // The primary's first batch of an epoch contains the record. Without the record, the fence
+    // would be gone after a restart.
     if (admission->raised && !info.touched)
       return rocksdb::Status::Corruption("the first batch of an epoch has no epoch record");
     return write_exclusive(options, batch, epoch, *admission);
   }
 
   /// Checks whether a full sync may replace this replica's database with one at `epoch`, which the
-  /// sender obtains from highest(). Returns Aborted if that epoch is stale. Call it both before and
-  /// after the transfer.
+  /// sender obtains from highest(). Returns Aborted if that epoch is stale. Call this function both
+  /// before and after the transfer.
   rocksdb::Status admits(uint64_t epoch) const {
     uint64_t local = 0;
     if (rocksdb::Status known = highest(db_, family_, &local); !known.ok()) return known;
@@ -146,8 +146,8 @@ class EpochGuard {
       return touch(family, key, read ? *read : 0);
     }
 #if ROCKSDB_MAJOR > 7 || (ROCKSDB_MAJOR == 7 && ROCKSDB_MINOR >= 8)
-    // Wide columns. Without this function, Iterate() would fail on them, and a replica would reject
-    // the batch.
+    // Handles wide-column writes. Without this function, Iterate() would fail on them, and a
+    // replica would reject the batch.
     rocksdb::Status PutEntityCF(uint32_t family, const rocksdb::Slice& key,
                                 const rocksdb::Slice&) override {
       return touch(family, key, 0);
@@ -201,7 +201,7 @@ class EpochGuard {
   }
 
   // `override_record` is set if the batch itself modifies the epoch record. The correct record is
-  // then appended, so that it wins.
+  // then appended, and wins because it is the last write to that key.
   rocksdb::Status write_as(const rocksdb::WriteOptions& options, rocksdb::WriteBatch* batch,
                            uint64_t epoch, bool override_record) {
     if (override_record && epoch == 0)
@@ -227,8 +227,8 @@ class EpochGuard {
     if (admission->raised || override_record) status = batch->Put(family_, key(), record);
     if (status.ok()) status = stamp(batch, admission->bytes());
     if (status.ok()) status = write_exclusive(options, batch, epoch, *admission);
-    // The caller may retry the batch in a later epoch, and then it must not contain the record of
-    // this one.
+    // The caller may retry the batch in a later epoch, so after a failure remove this epoch's
+    // record and stamp from the batch.
     const rocksdb::Status end = status.ok() ? batch->PopSavePoint() : batch->RollbackToSavePoint();
     return status.ok() ? end : status;
   }

@@ -84,7 +84,7 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
         tick = run_time
         if isinstance(job.trigger, IntervalTrigger):
             # Without a start_date, intervals start at a different time in each process. Round to a
-            # multiple of the interval since the Unix epoch, so that all claim the same time.
+            # multiple of the interval since the Unix epoch, so all processes claim the same time.
             tick = tenure.due(job.trigger.interval, now=run_time)
         try:
             return self._node.once(f"apscheduler/{job.id}", tick) is not None

@@ -64,5 +64,6 @@ def _tick(entry: ScheduleEntry) -> datetime:
         return tenure.due(schedule.run_every, now=due)
     now = schedule.maybe_make_aware(schedule.now()).astimezone(timezone.utc)
     due = now + schedule.remaining_estimate(last)
-    # Round away the time that elapsed between the two clock reads.
+    # `remaining_estimate` reads the clock again, slightly later than `now`. Round to whole seconds
+    # to remove that difference.
     return datetime.fromtimestamp(round(due.timestamp()), timezone.utc)

@@ -50,7 +50,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.error(f"--only matches none of {', '.join(map(str, checks(adapter)))}")
     failed = 0
     for check in selected:
-        # Kept after a failure, for its logs and data.
+        # The directory is kept after a failure, because it contains the logs and data.
         directory = tempfile.mkdtemp(prefix=f"tenure-{check}-")
         try:
             run(adapter, check, directory, timeout=options.timeout)

@@ -21,7 +21,7 @@ class Server:
     cluster: str
     """Address of the Tenure cluster, for the setting ``connect``."""
     group: str
-    """Name of its replica group. A shard host does not need it."""
+    """Name of the server's replica group. A shard host does not need this name."""
     mode: str
     """The group's mode: ``sync`` or ``async``."""
     host: str
@@ -31,7 +31,8 @@ class Server:
     advertised: str
     """``HOST:PORT`` to register as the option ``address``.
 
-    It is a proxy for the server's port, through which the kit delays replication and copies.
+    A proxy at this address forwards to the server's port. The kit uses the proxy to delay
+    replication and shard copies.
     """
     directory: Path
     """Existing directory for all persistent state. The kit may roll it back between starts."""
@@ -70,7 +71,7 @@ class Adapter(abc.ABC):
     def start(self, server: Server) -> subprocess.Popen[bytes]:
         """Starts a server in the foreground, usually with :meth:`Server.spawn`.
 
-        Do not wait for it to become ready: the Tenure cluster may be unreachable.
+        Do not wait for the server to become ready: the Tenure cluster may be unreachable.
         """
 
     def stop(self, process: subprocess.Popen[bytes]) -> None:

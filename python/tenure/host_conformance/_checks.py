@@ -1,7 +1,11 @@
 """The conformance checks.
 
-A check accuses the host only of something that it has observed and that no timing can excuse, such
-as a lost write. Its fixed delays only give a faulty host the time to misbehave.
+A check fails only on an observed violation that slowness cannot explain, such as a lost write. The
+fixed delays in the checks only give a faulty host the time to misbehave.
+
+Each check receives a ``Testbed``, which controls the servers, their network and their disks, and a
+``History``, which records the acknowledged writes and verifies that they still exist. A write is
+*protected* once it has survived a switchover; even an ``async`` group must not lose it afterwards.
 """
 
 from __future__ import annotations
@@ -48,7 +52,7 @@ _SCENARIOS: dict[str, tuple[_Scenario, _Groups]] = {}
 
 
 def _scenario(**groups: str) -> Callable[[_Scenario], _Scenario]:
-    """Registers a scenario with its groups, in which each letter names a server."""
+    """Registers a scenario with its groups: ``g1="abc"`` is a group of the servers a, b and c."""
 
     def add(scenario: _Scenario) -> _Scenario:
         _SCENARIOS[scenario.__name__] = scenario, {g: list(names) for g, names in groups.items()}
@@ -58,7 +62,7 @@ def _scenario(**groups: str) -> Callable[[_Scenario], _Scenario]:
 
 
 def checks(adapter: Adapter) -> list[Check]:
-    """Returns the checks that apply to a host. Only a shard host gets those with migrations."""
+    """Returns the checks that apply to a host. Migration checks apply only to a shard host."""
     if not adapter.modes or not set(adapter.modes) <= set(_MODES):
         raise InvalidArgumentError(f"modes: expected some of {_MODES}, not {adapter.modes!r}")
     if adapter.shards and adapter.shards < _MIN_SHARDS:
@@ -80,7 +84,7 @@ def run(
 ) -> None:
     """Runs a check on new servers and a new Tenure cluster, and stops them afterwards.
 
-    ``directory`` must be empty, and receives their logs and data. ``timeout`` limits each step,
+    ``directory`` must be empty, and receives the logs and data. ``timeout`` limits each step,
     such as an election. Raises :class:`HostFailure` if the host breaks a guarantee, and
     :class:`Inconclusive` if a step times out or a server exits.
     """
@@ -106,7 +110,8 @@ def failover(bed: Testbed, history: History) -> None:
     old = history.protect("g1", Mistake.WRONG_POSITION)
     bed.network.hold()
     bed.note("held back all replication traffic")
-    # Each attempt runs to its end, because a host may also acknowledge after its own timeout.
+    # Wait for the result of each write: a faulty host may time out waiting for its replicas, and
+    # then acknowledge the write anyway.
     tail: list[str] = []
     deadline, acknowledged = now() + _GRACE_S, 0
     while acknowledged < 5 and (not tail or now() < deadline):
@@ -123,13 +128,14 @@ def failover(bed: Testbed, history: History) -> None:
         return bed.status("g1")["primary"] not in (None, old)
 
     def needs_old_primary() -> bool:
-        # In `async` mode, it may have become the only in-sync replica.
+        # In `async` mode, the old primary may have become the only in-sync replica.
         replicas = bed.status("g1")["replicas"]
         return not any(replica["in_sync"] and replica["node"] != old for replica in replicas)
 
     bed.wait(lambda: has_successor() or needs_old_primary(), "a failover")
     if has_successor():
-        # The new log grows longer than the old one, so that offsets alone cannot tell them apart.
+        # Make the new primary's log longer than the old primary's. A host that compares only
+        # offsets then cannot detect that the old primary's log has diverged.
         history.write(len(tail) + 5)
     bed.start(old)
     bed.wait_healthy("g1")
@@ -198,7 +204,10 @@ def _lose_disk(bed: Testbed, history: History, name: str, backup: Path | None) -
 
 @_scenario(g1="abc")
 def old_disk(bed: Testbed, history: History) -> None:
-    """The primary returns with an old disk; in ``sync`` mode, first after all servers crashed."""
+    """The primary crashes and restarts with an old disk.
+
+    In ``sync`` mode, the other servers crash too, and restart only after the former primary.
+    """
     history.write()
     name = bed.other_than(bed.wait_primary("g1"))
     backup = bed.back_up(name)
@@ -247,10 +256,13 @@ def detached_start(bed: Testbed, history: History) -> None:
 
 
 def _prepare_migration(bed: Testbed, history: History) -> tuple[range, Blame]:
-    """Writes keys in and around some shards of ``g1``. Returns those, and how to explain a loss."""
+    """Chooses shards of ``g1`` to migrate, and writes keys inside and outside those shards.
+
+    Returns the shards, and a function that infers the likely cause of a loss.
+    """
     total = bed.adapter.shards
     moved = range(total // 8, 3 * total // 8)
-    # An error in a bound affects only the shards next to it.
+    # An off-by-one error in a range affects only the shards at its bounds. Write to each.
     for bound in (0, moved.start, moved.stop, total // 2):
         history.write(1, [bound])
         history.write(1, [(bound - 1) % total])
@@ -289,7 +301,8 @@ def lagging_cutover(bed: Testbed, history: History) -> None:
 
     def is_fenced() -> bool:
         # Traffic is delivered only once a later write has been acknowledged. The copy therefore
-        # makes progress, but is incomplete whenever the fence takes effect.
+        # makes progress, but is still incomplete when the migration pauses writes for the cutover
+        # (the step `fence`).
         received = network.chunks
         if history.try_write("a", history.new_key(moved)):
             network.hold(after=received)

@@ -1,12 +1,15 @@
 """The writes of a conformance check, and their validation.
 
-Every key is written once, so validation only has to read the acknowledged keys back. It depends on
-no timing, which keeps a slow machine from making a correct host look wrong:
+Every key is written once, so validation only has to read the acknowledged keys back. Validation
+does not depend on timing, so a slow machine cannot make a correct host fail. The rules are:
 
 - In ``sync`` mode, every acknowledged write must exist.
-- In ``async`` mode, a write may be missing only if the ledger has recorded a failover since the
-  write was last validated, and the write is not *protected*. A promotion raises the group's floor
-  to the new primary's position, so a write that has survived one is protected from then on.
+- In ``async`` mode, a *protected* write must exist. Any other write may be missing if the ledger
+  has recorded a failover since the last validation.
+
+A write is protected once it has survived a promotion. The promotion raises the group's floor to the
+new primary's position, and no replica behind the floor is elected. Every later primary therefore
+has the write.
 """
 
 from __future__ import annotations
@@ -129,7 +132,8 @@ class History:
 
         def attempt() -> bool:
             nonlocal before
-            # A deposed primary may be resynchronizing, so only the reads of one epoch are valid.
+            # A deposed primary may be resynchronizing, and its results are then unreliable. Start
+            # over if any group's primary or epoch has changed.
             if (current := self._primaries()) != before:
                 before = current
                 results.clear()
@@ -148,7 +152,7 @@ class History:
         return results
 
     def verify(self, blame: Blame) -> None:
-        """Raises ``HostFailure`` if a write is lost that must not be. No load may be running."""
+        """Raises ``HostFailure`` on a forbidden loss. Do not call it inside :meth:`load`."""
         bed = self._bed
         earlier, self._failovers = self._failovers, bed.failovers()
         results = self.read(list(self.writes))
@@ -174,7 +178,8 @@ class History:
     def protect(self, group: str, blame: Blame) -> str:
         """Protects a group's writes with a switchover. Returns the new primary."""
         bed = self._bed
-        # Any promotion after this point covers all writes so far.
+        # Find the current primary, so that the switchover below causes a new promotion. That
+        # promotion covers all writes so far.
         bed.refresh()
         bed.switch_over(bed.other_than(bed.wait_healthy(group)["primary"]))
         self.verify(blame)

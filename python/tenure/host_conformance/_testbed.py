@@ -23,14 +23,17 @@ T = TypeVar("T")
 
 _POLL_INTERVAL_S = 0.05
 _PAUSE_BUDGET_S = 60.0
-"""Lets a migration attempt its cutover although the copy lags, or the machine is slow."""
+"""How long a migration's cutover may pause writes.
+
+The limit is high, so that the cutover is attempted even if the copy lags or the machine is slow.
+"""
 _MIGRATION = "migration {id}: step {step}, {attempt} failed cutover attempts, note {note!r}"
 
 
 class ServerNetwork(Network):
     """The proxies at the servers' advertised addresses.
 
-    The kit's own requests bypass them, so they carry only replication and copy traffic.
+    The kit's own requests bypass the proxies, which carry only replication and copy traffic.
     """
 
     def __init__(self, names: Sequence[str]) -> None:
@@ -41,7 +44,7 @@ class ServerNetwork(Network):
         self._listeners = frozenset(self._sockets)
 
     def hold(self, after: int | None = None) -> None:
-        """Holds back all traffic except for the first ``after`` chunks; by default, from now on."""
+        """Holds back all chunks after the first ``after``. By default, holds back new chunks."""
         with self._changed:
             self._limit = self.chunks if after is None else after
             self._changed.notify_all()
@@ -53,7 +56,7 @@ class ServerNetwork(Network):
             self._changed.notify_all()
 
     def discard(self) -> None:
-        """Closes all connections, which loses the traffic that was held back, and releases."""
+        """Drops the held-back traffic by closing all connections. Later traffic is delivered."""
         for connection in self._sockets.copy() - self._listeners:
             with contextlib.suppress(OSError):
                 connection.shutdown(socket.SHUT_RDWR)
@@ -75,7 +78,7 @@ class ServerNetwork(Network):
 
 
 class Testbed:
-    """A Tenure cluster and the servers of some groups. ``stack`` stops them."""
+    """A Tenure cluster and the servers of some groups. Closing ``stack`` stops them all."""
 
     def __init__(
         self,
@@ -247,7 +250,7 @@ class Testbed:
 
     def refresh(self) -> None:
         """Brings the local copy of the routing table up to date."""
-        # A command returns only once the local copy has the revision at which it was applied.
+        # Any command will do: it returns only once the local copy includes the command's revision.
         self.execute(balance="off")
 
     def status(self, group: str) -> Mapping[str, Any]:
@@ -320,7 +323,7 @@ class Testbed:
         return names[(names.index(name) + 1) % len(names)]
 
     def request_switchover(self, name: str) -> bool:
-        """Asks for a switchover to a server, if necessary. Returns whether it is the primary."""
+        """Requests a switchover to ``name`` if needed. Returns whether ``name`` is the primary."""
         status = self.status(self.servers[name].group)
         if status["primary"] and name not in (status["primary"], status["successor"]):
             self.shards.execute(primary=name, group=status["name"])
@@ -337,7 +340,7 @@ class Testbed:
         return next((row["step"] for row in rows if row["id"] == migration), None)
 
     def start_migration(self, shards: range, group: str) -> int:
-        """Starts a migration, or finds it in progress. Returns its ID, or 0 if it is complete."""
+        """Starts a migration unless it is running. Returns its ID, or 0 if it has completed."""
         text = f"{shards[0]}-{shards[-1]}"
         if migration := self.execute(migrate=text, to=group, pause=_PAUSE_BUDGET_S):
             self.note(f"migrating shards {text} to {group}")

@@ -1,8 +1,8 @@
 """Exposes the tables of ``docs/reference/statements.md`` inside a PostgreSQL server.
 
 ``python -m tenure.sql --print`` prints the output of :func:`script`, which creates the schema
-``tenure`` with one view per table and a function that executes statements. They call this module
-through PL/Python. See ``docs/guides/sql.md`` for a guide.
+``tenure`` with one view per table and a function that executes statements. The views and the
+function call this module through PL/Python. See ``docs/guides/sql.md`` for a guide.
 """
 
 from __future__ import annotations
@@ -66,8 +66,8 @@ $tenure$;
 """
 
 # Creates a view and a function for one table. The function returns the view's row type instead of
-# listing the columns. An upgrade may add columns, which PostgreSQL allows when it replaces a view,
-# but not when it replaces a function that lists them.
+# listing the columns. An upgrade may add columns. PostgreSQL allows new columns when a view is
+# replaced, but not when a function that lists its columns is replaced.
 _TABLE = """
 CREATE OR REPLACE VIEW tenure.{name} AS
   SELECT * FROM tenure_private.rows('{name}') AS ({columns});

@@ -35,8 +35,8 @@ read -r end
 """
 """Shell script that starts the server and prints its temporary directory.
 
-It stops the server and removes the directory when its standard input closes, which happens when
-psql exits or is killed.
+The script stops the server and removes the directory when its standard input closes. psql inherits
+the other end of that pipe, so the input closes when psql exits or is killed.
 """
 
 
@@ -90,7 +90,7 @@ def _settings(args: argparse.Namespace) -> dict[str, str]:
         settings["connect"] = args.connect
     if "connect" not in settings:
         raise ValueError("no cluster address; pass --connect HOST:PORT,... or set TENURE_CONNECT")
-    # The server has another working directory.
+    # Make the paths absolute, because the PostgreSQL server has a different working directory.
     paths = {name: os.path.realpath(settings[name]) for name in _FILE_SETTINGS if name in settings}
     return settings | paths
 
@@ -133,7 +133,7 @@ def _exec_psql(settings: dict[str, str], queries: list[str]) -> NoReturn:
 
 
 def _copy(path: str, copy: Path) -> str:
-    """Copies a file so that only the server's user, who may differ from ours, can read it."""
+    """Creates a copy that only the server's system user can read. That user may not be ours."""
     content = Path(path).read_bytes()
     with open(os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         os.fchown(file.fileno(), copy.parent.stat().st_uid, -1)

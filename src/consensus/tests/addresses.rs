@@ -1,4 +1,5 @@
-//! Members that restart at new addresses, and copies that try to take a member's place.
+//! Members that restart at new addresses, and other nodes that use a member's name or a copy of its
+//! data directory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,8 +22,8 @@ async fn relocate(rig: &mut ClusterRig, i: usize) {
     }
 }
 
-/// Waits until the membership on each of the first three members has their current addresses, and
-/// asserts that each of them serves writes.
+/// Waits until each of the first three members has recorded the current addresses of all three.
+/// Then asserts that each member serves writes.
 async fn assert_adopted(rig: &ClusterRig) {
     let is_recorded = |at: usize| {
         let recorded = rig.core(at).recorded_members();
@@ -54,7 +55,8 @@ async fn rolling_restart_changes_every_address() {
         let token = rig.acquire(0, session, "k").await.unwrap();
         for i in [0, 1, 2, 0, 1, 2] {
             relocate(&mut rig, i).await;
-            // The seeds lead nowhere, so only the recorded addresses are available.
+            // The seed's DNS name does not resolve, so the member must use the addresses in its
+            // stored membership.
             rig.boot_with_seeds(i, vec![SERVICE.into()]).await.unwrap();
             renew_after_restart(&rig, i, session).await;
             assert_adopted(&rig).await;

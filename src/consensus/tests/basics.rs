@@ -1,4 +1,9 @@
 //! Operations, elections, failures and membership changes in one- and three-member clusters.
+//!
+//! The *roster* is the replicated record of nodes and their data directories.
+//!
+//! An ID such as I-18 names an invariant in `docs/internals/testing.md`. C22 is a guarantee in
+//! `docs/concepts/guarantees.md`. F21 is a failure scenario in `docs/internals/evidence.md`.
 
 use std::time::Duration;
 
@@ -381,7 +386,8 @@ async fn restored_cloned_or_wiped_disk_is_rejected() {
         })
     })
     .await;
-    // A cloned disk: same open count, different instance ID.
+    // A cloned disk: the disk reports the same number of opens as before, but the process has a
+    // different instance ID.
     rig.kill(victim).await;
     rig.machines[victim].open_count -= 1;
     rig.boot(victim).await.unwrap();
@@ -469,7 +475,8 @@ async fn restarted_member_does_not_vote_twice_in_a_term() {
         let ballot = StoredVote { term: TERM, node: candidate, elected: false };
         let ahead = RaftPosition { term: TERM, leader: candidate, index: 1 << 40 };
         let mut request = VoteRequest::new(Vote::from(ballot), Some(RaftEntryId::from(ahead)));
-        // Bypass the voter's leader lease.
+        // Otherwise the voter would reject the request, because it has recently received a message
+        // from the leader.
         request.leadership_transfer = true;
         rig.core(voter).raft().unwrap().vote(request).await.unwrap().vote_granted
     };

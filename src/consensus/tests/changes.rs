@@ -1,4 +1,6 @@
 //! Elections and membership changes, including leader failures partway through.
+//!
+//! An ID such as I-20 names an invariant in `docs/internals/testing.md`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Commit updates are deferred for idle followers, and immediate for all others.
+//! The leader delays sending a new commit index to an idle follower, and sends it immediately to
+//! all other followers. A follower is *idle* if no caller on it is waiting for a commit.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! Bootstrap from one DNS name with `bootstrap_expect`.
+//!
+//! A cluster *incarnation* is a random ID that distinguishes clusters with the same name.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +14,7 @@ use crate::waiting::wait_until_virtual;
 
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
-/// Returns stopped nodes that expect three members and require join tokens.
+/// Returns `count` stopped nodes that have `bootstrap_expect = 3` and require join tokens.
 fn nodes(count: usize, seed: u64) -> ClusterRig {
     let mut rig = ClusterRig::new(count, seed);
     (rig.bootstrap_expect, rig.tokens_required) = (3, true);
@@ -89,7 +91,8 @@ async fn random_dns_answers_and_start_times_never_form_two_clusters() {
                 let records: Vec<_> = NAMES.into_iter().filter(|_| rig.rng.below(3) == 0).collect();
                 rig.net.set_records(&[resolver], &records);
             }
-            // The node that sorts first starts last, so that it competes with an earlier one.
+            // Start the nodes in reverse order of name. The node whose name sorts first then
+            // competes with a node that may already be bootstrapping.
             boot(&mut rig, 4_usize.checked_sub(step)).await;
             sleep(Duration::from_millis(rig.rng.below(300))).await;
         }

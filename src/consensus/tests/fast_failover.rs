@@ -50,7 +50,8 @@ async fn leader_that_crashes_with_a_follower_is_replaced_immediately() {
         let start = Instant::now();
         rig.kill(leader).await;
         rig.leader().await;
-        // Up to two other voters take their turns before the eventual winner.
+        // Followers start their elections in turn, to avoid a split vote. Up to two voters may have
+        // their turn before the winner.
         assert!(start.elapsed() < Duration::from_millis(200), "{seed}: {:?}", start.elapsed());
     }
 }
@@ -61,7 +62,7 @@ async fn stopped_member_abandons_failover() {
     let leader = rig.leader().await;
     let follower = (leader + 1) % 3;
     rig.net.refuse_connections(&rig.machines[follower].name, &rig.machines[leader].name);
-    // By then the failover backoff has grown to seconds.
+    // After 6 s, the delay between the follower's failover attempts has grown to seconds.
     sleep(Duration::from_secs(6)).await;
     let core = Arc::downgrade(rig.core(follower));
     rig.kill(follower).await;
@@ -91,8 +92,8 @@ async fn missed_elections_do_not_increase_the_backoff() {
     let name = |i: usize| rig.machines[i].name.as_str();
     rig.net.partition(&[name(behind)], &[name(leader), name(offline)]);
     rig.acquire(leader, session, "k").await.unwrap();
-    // Only the member that was offline has a log that can win. Simulate a power loss on the leader,
-    // which closes no connections.
+    // Only the member that was offline has a log that can win. Simulate a power loss on the leader
+    // with a partition, because a power loss closes no connections.
     rig.net.heal();
     rig.net.partition(&[name(leader)], &[name(behind), name(offline)]);
     let start = Instant::now();

@@ -5,7 +5,8 @@ use super::rig::{ClusterRig, acquire};
 use crate::ledger::Outcome;
 use crate::waiting::{VIRTUAL_LIMIT, wait_until_virtual};
 
-// Otherwise every leader change would double the number of pending operations.
+// The follower resends its operations to the new leader. If the former leader also forwarded its
+// copies, every leader change would double the number of pending operations.
 #[tokio::test(start_paused = true)]
 async fn former_leader_drops_forwarded_operations() {
     let mut rig = ClusterRig::new(5, 81);
@@ -30,7 +31,8 @@ async fn former_leader_drops_forwarded_operations() {
     let new = rig.leader_among(&others).await;
     assert!(matches!(rx.await, Ok(Ok(Outcome::Granted { .. }))));
 
-    // Block the lane, so that a duplicate forwarded by the former leader would stay in flight.
+    // Block forwarded operations to the new leader. If the former leader forwarded its copy, the
+    // copy would then stay in its queue, and the last wait would fail.
     rig.net.heal();
     rig.net.block_lane(&rig.machines[new].name, MessageLane::Client);
     wait_until_virtual("the former leader follows", || !rig.is_leader(old)).await;

@@ -1,5 +1,8 @@
 //! Injects a power loss at every disk operation while a member installs or builds a snapshot and
 //! purges its log.
+//!
+//! An ID such as I-13 names an invariant in `docs/internals/testing.md`. F25 is a failure scenario
+//! in `docs/internals/evidence.md`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +22,7 @@ use crate::net::AdminCommand;
 use crate::store::crash_disk::{CrashDisk, DiskFault};
 use crate::waiting::VIRTUAL_LIMIT;
 
-/// Index of the member whose disk loses power.
+/// Index of the *victim*, the member whose disk loses power.
 const VICTIM: usize = 1;
 /// Long enough for all writes under test to complete.
 const WRITE_TIME: Duration = Duration::from_millis(700);
@@ -100,7 +103,7 @@ async fn transfer_leadership(rig: &ClusterRig, to: usize) {
 }
 
 /// Creates a cluster with some entries. With `behind`, the victim lacks the later entries, and the
-/// other members have purged them.
+/// other members have purged those entries from their logs.
 async fn cluster(behind: bool) -> StoppedCluster {
     let mut rig = ClusterRig::new(3, 51);
     rig.retained_entries = 8;
@@ -168,7 +171,7 @@ async fn inject_power_loss(
     let hit = disk.faults_fired() > 0;
     assert!(hit || booted.is_ok(), "{what}: {booted:?}");
     rig.kill(VICTIM).await;
-    // The disk has already lost power, before the member was killed.
+    // Use the disk as it was at the power loss, which happened before the member was killed.
     let survivor = match outcome {
         PowerLossOutcome::Everything => disk.kill_process(),
         PowerLossOutcome::Synced => disk.power_cycle_synced_only(),

@@ -1,5 +1,8 @@
 //! Timing guarantees of leases and grants under leader changes, pauses and slow disks. The bounds
 //! are those of `docs/concepts/guarantees.md`.
+//!
+//! An ID such as I-04 names an invariant in `docs/internals/testing.md`. C6 is a guarantee in
+//! `docs/concepts/guarantees.md`. F05 is a failure scenario in `docs/internals/evidence.md`.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -76,8 +79,8 @@ async fn granted(rig: &ClusterRig, waiter: SessionId) -> Token {
 // C6.
 #[tokio::test(start_paused = true)]
 async fn paused_leader_expires_no_lease_after_resuming() {
-    // Shorter than the ledger clock's maximum step of 2 s, so the lease has expired by the resumed
-    // leader's clock.
+    // One log entry advances the ledger clock by at most 2 s. The TTL is shorter, so a single entry
+    // from the resumed leader could expire the lease.
     const TTL: Duration = Duration::from_millis(1_500);
     for (seed, resumes_isolated) in [(60, false), (61, true)] {
         let (rig, machines) = start(seed).await;
@@ -94,7 +97,8 @@ async fn paused_leader_expires_no_lease_after_resuming() {
         };
 
         machines[old].pause();
-        // The rig serves a request in the task of its sender, which is not paused.
+        // A paused member would still respond, because the test network handles each request in the
+        // sender's task. So also partition the paused leader.
         isolate(&rig, old);
         keep_renewing(2 * TTL).await;
         assert!(rig.is_leader(old), "a paused leader cannot notice its successor");
@@ -155,7 +159,8 @@ async fn leader_changes_neither_extend_dead_leases_nor_expire_live_ones() {
     let (rig, _machines) = start(63).await;
     let mut live = Vec::new();
     for member in 0..3 {
-        // With so little slack, a leader change that shortened a lease would expire it.
+        // The TTL exceeds the renewal period by only 100 ms, so the session would expire if a
+        // leader change shortened its lease.
         let session = rig.open_session(member, millis(PERIOD) + 100).await;
         let name = format!("live-{member}");
         live.push((session, rig.acquire(member, session, &name).await.unwrap(), name));
@@ -200,8 +205,8 @@ async fn leader_changes_neither_extend_dead_leases_nor_expire_live_ones() {
 #[tokio::test(start_paused = true)]
 async fn lock_is_regranted_within_bound_after_holder_and_leader_crash() {
     const TTL: Duration = Duration::from_secs(2);
-    // Followers notice the closed port of a crashed process at once, but a crashed machine only
-    // through the election timeout.
+    // Followers detect a crashed process at once, because its port is closed. They detect a crashed
+    // machine only through the election timeout.
     let crashes = [(0, false), (0, true), (1_900, false), (1_900, true)];
     for (seed, (after_ms, machine_crashes)) in (64..).zip(crashes) {
         let (mut rig, _machines) = start(seed).await;

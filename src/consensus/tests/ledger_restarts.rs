@@ -1,7 +1,7 @@
-//! Lease expiry while the process that stamps the log restarts repeatedly.
+//! Lease expiry while a sole voter, whose timestamps drive the ledger clock, restarts repeatedly.
 //!
 //! I-38: no session or grant outlives its TTL, counted from its last renewal, by more than the
-//! documented delay. I-12: none expires before its TTL has elapsed.
+//! documented delay. I-12: no session or grant expires before its TTL has elapsed.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::collections::BTreeMap;
@@ -21,7 +21,8 @@ use crate::store::disk::OsDisk;
 const RESOLUTION_MS: u64 = 2;
 const RESTART_ROUNDING_MS: u64 = 3;
 
-/// Real time and TTL of the last renewal, in ms.
+/// Send time and TTL of a lease's last renewal, in ms. The send time is by the machine's clock, not
+/// the ledger clock.
 #[derive(Clone, Copy, Debug)]
 struct TestLease {
     sent_ms: u64,
@@ -142,7 +143,8 @@ impl RestartRun {
         }
     }
 
-    /// Advances the clock, applying periodic ticks as an engine would.
+    /// Advances the machine's clock. Applies an `Op::Tick` at least once per second, so that the
+    /// ledger clock follows and leases expire.
     fn advance(&mut self, mut ms: u64) {
         while ms > 0 {
             let step = ms.min(1_000);

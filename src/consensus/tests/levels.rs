@@ -1,4 +1,7 @@
 //! Mixed-version clusters: an older member never receives an operation that it cannot decode.
+//!
+//! A *feature level* is a number that identifies the set of operations that a release can decode.
+//! The ledger's level is the highest level of any operation that it has applied.
 
 use std::time::Duration;
 
@@ -70,7 +73,8 @@ async fn new_operation_requires_all_members_to_be_upgraded() {
     rig.converge().await;
     assert_eq!(ledger_level(&rig, 2), FeatureLevel::CURRENT);
 
-    // Once the level is in use, an offline member no longer blocks the operation under any leader.
+    // The ledger now has the new level, so an offline member no longer blocks the operation, even
+    // after a leader change.
     let leader = rig.leader().await;
     rig.kill(leader).await;
     let survivor = (leader + 1) % 3;

@@ -1,4 +1,6 @@
 //! Entries that no member can decode.
+//!
+//! An ID such as I-13 names an invariant in `docs/internals/testing.md`.
 
 use super::super::roster::RosterChange;
 use super::super::types::RaftCommand;
@@ -38,8 +40,8 @@ async fn all_members_skip_an_undecodable_entry() {
             .collect::<Vec<_>>()
     };
     assert_eq!(skipped(&rig), [2, 2, 2]);
-    // After a restart the entries are still in the log. In the second round a snapshot covers
-    // them.
+    // Each restart replays the undecodable entries from the log. After the second restart, the
+    // members also build snapshots that cover those entries.
     for snapshot_threshold_bytes in [u64::MAX, 512] {
         for i in 0..3 {
             rig.kill(i).await;

@@ -1,4 +1,6 @@
 //! Lease expiry on a sole member that restarts repeatedly.
+//!
+//! An ID such as I-12 names an invariant in `docs/internals/testing.md`.
 
 use std::time::Duration;
 
@@ -9,7 +11,8 @@ use crate::base::{Rng, SeededRng, Status};
 use crate::store::crash_disk::CrashDisk;
 
 const TTL_MS: u32 = 5_000;
-/// Tolerated expiry delay per restart, in ms, because stamps are rounded to whole milliseconds.
+/// Tolerated expiry delay per restart, in ms, because the timestamps of log entries are rounded to
+/// whole milliseconds.
 const RESTART_ROUNDING_MS: u64 = 3;
 
 // I-12, I-38.

@@ -1,5 +1,8 @@
 //! [`ClusterRig`]: several members in one runtime, with virtual time and fault injection for the
 //! network and disks.
+//!
+//! Tests refer to a member by its index in `machines`. A *lane* is a traffic class with its own
+//! connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -33,7 +36,7 @@ use crate::waiting::wait_until_virtual;
 /// Log segment size on a [`CrashDisk`], in bytes.
 const SEGMENT: u64 = 32 << 10;
 
-/// The only DNS name; see [`TestNetwork::set_records`].
+/// The only DNS name in the simulated network; see [`TestNetwork::set_records`].
 pub(crate) const SERVICE: &str = "service";
 
 /// A machine's clocks. The wall clock jumps forward or back by an hour every second.
@@ -114,7 +117,7 @@ struct TestNetworkState {
     servers: BTreeMap<String, PeerServer>,
     /// Name of the node that last started at each address.
     names: BTreeMap<String, String>,
-    /// Records of [`SERVICE`], by the address of the node that resolves it.
+    /// DNS records of [`SERVICE`], keyed by the address of the node that resolves the name.
     records: BTreeMap<String, Vec<String>>,
     /// (sender, receiver) pairs whose messages are dropped.
     partitioned: BTreeSet<(String, String)>,
@@ -362,7 +365,7 @@ pub(crate) struct ClusterRig {
     pub retained_entries: u64,
     pub timeout: Duration,
     pub timing: ElectionTiming,
-    /// Setting for the nodes that start with seeds.
+    /// Applies only to the nodes that start with seeds.
     pub bootstrap_expect: usize,
     pub tokens_required: bool,
     initial_members: Vec<String>,
@@ -542,8 +545,8 @@ impl ClusterRig {
     /// Transfers leadership to another member, and waits for a leader.
     pub async fn change_leader(&self) {
         let before = self.leader().await;
-        // The command is rejected until a quorum has confirmed the leader. If none does, another
-        // leader is elected anyway.
+        // The command is rejected until a quorum has confirmed the leader. If no quorum confirms
+        // the leader, the members elect another leader anyway.
         let transfer = AdminCommand::TransferLeader(None);
         if members::admin(self.core(before).clone(), transfer).await.is_ok() {
             let has_changed = || (0..self.machines.len()).any(|i| i != before && self.is_leader(i));

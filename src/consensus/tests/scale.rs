@@ -1,4 +1,7 @@
 //! Many sessions and many leader changes: a session that keeps renewing loses no lock.
+//!
+//! An ID such as C9 names a guarantee in `docs/concepts/guarantees.md`. F19 is a failure scenario
+//! in `docs/internals/evidence.md`.
 
 use std::time::Duration;
 
@@ -25,7 +28,8 @@ async fn renewing_sessions_survive_repeated_leader_changes() {
     /// Interval between leader changes.
     const CHANGE_INTERVAL: Duration = Duration::from_millis(500);
     let (count, changes) = scale();
-    // Sessions renew on every leader change, or on every tenth if there are many.
+    // Sessions renew on every leader change, or on every tenth change if there are more than 1,000
+    // sessions.
     let every = if count > 1_000 { 10 } else { 1 };
     let ttl_ms = 3 * every as u32 * CHANGE_INTERVAL.as_millis() as u32;
     let seed = 41;
@@ -55,8 +59,8 @@ async fn renewing_sessions_survive_repeated_leader_changes() {
         }
     }
     for change in 0..changes {
-        // Each session renews three times per TTL, through rotating members and concurrently with
-        // a leader change.
+        // Each session renews three times per TTL, each time through a different member, while the
+        // leader is changing.
         let due: &[SessionId] = if change % every == 0 { &sessions } else { &[] };
         let renewals: Vec<_> = due
             .iter()
@@ -86,8 +90,8 @@ async fn renewing_sessions_survive_repeated_leader_changes() {
 #[tokio::test(start_paused = true)]
 async fn operation_sent_to_a_partitioned_leader_is_resent_to_its_successor() {
     let mut rig = ClusterRig::new(3, 44);
-    // Longer than any election. Unless it is resent to the new leader, the operation takes this
-    // long.
+    // The timeout is longer than any election. If the operation were not resent to the new leader,
+    // it would wait for the whole timeout.
     rig.timeout = Duration::from_secs(15);
     for i in 0..3 {
         rig.boot(i).await.unwrap();

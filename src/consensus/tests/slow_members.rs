@@ -14,8 +14,8 @@ use crate::ledger::{Op, Outcome, Request};
 use crate::net::AdminCommand;
 use crate::waiting::wait_until_virtual;
 
-/// Acquires locks periodically after `slow_down`. Asserts that every acquisition succeeds and that
-/// the leader does not change.
+/// Calls `slow_down`, and then acquires a lock every second. Asserts that every acquisition
+/// succeeds and that the leader does not change.
 async fn assert_stable_leader(rig: &ClusterRig, slow_down: impl FnOnce()) {
     let leader = rig.leader().await;
     let session = rig.open_session(leader, 3_600_000).await;

@@ -1,4 +1,6 @@
 //! Snapshots that overlap, supersede or predate a member's log.
+//!
+//! An ID such as I-15 names an invariant in `docs/internals/testing.md`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,7 +56,8 @@ async fn snapshot_does_not_replace_a_longer_log() {
     }
     let ballot = StoredVote::from(&raft.server_metrics().borrow_watched().vote);
     let route = (leader, behind);
-    // The member has all entries before it learns that they are committed.
+    // Send the lagging member all entries, but with the old commit index. Then send it a snapshot
+    // that covers only some of those entries.
     let records = rig.core(leader).shared.log.read_blocking(known.index + 1, u64::MAX).unwrap();
     let (prev, commit) = (Some(known), Some(known));
     send(&rig, route, PeerRequest::Append { ballot, prev, commit }, &records).await;
@@ -98,7 +101,8 @@ pub(super) async fn purge_more(rig: &ClusterRig, i: usize, session: SessionId) {
     let end = status(rig.core(i)).purged_end;
     while status(rig.core(i)).purged_end == end {
         rig.acquire(i, session, &format!("k{}", status(rig.core(i)).log_end)).await.unwrap();
-        // The leader cannot purge entries in flight to a follower until that request fails.
+        // The leader cannot purge entries while it is sending them to a follower. Give a request to
+        // an unreachable follower time to fail.
         sleep(Duration::from_millis(50)).await;
     }
 }

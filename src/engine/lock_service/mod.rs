@@ -1,4 +1,5 @@
-//! Adapter that implements the engine on an external lock service provided by the host.
+//! Adapter for an external lock service that the host provides. The adapter is an *engine*: it
+//! executes a node's session and lock operations.
 //!
 //! The service alone decides who holds a lock. Sessions, wait queues and deadlines are local to
 //! this process. Calls to the service may be slow, hang or panic, and a holder must still stop
@@ -11,11 +12,12 @@
 //!   deadline passes first.
 //! - Automatic renewal starts after a third of the TTL. If no renewal succeeds before the local
 //!   deadline, the grant is reported as lost.
-//! - A grant that arrives with less than half of its TTL left is renewed before it is reported, if
-//!   the service supports renewal. A grant that has already expired is never reported.
-//! - A grant whose requester has cancelled or timed out is released. The exception is a service
-//!   without fencing tokens when this process has acquired the key again: the release could then
-//!   free the newer grant.
+//! - If a grant arrives with less than half of its TTL left and the service supports renewal, the
+//!   adapter renews the grant before returning it to the requester. The adapter never returns a
+//!   grant that has already expired.
+//! - A grant whose requester has cancelled or timed out is released. There is one exception. If the
+//!   service has no fencing tokens and this process has acquired the key again, the adapter skips
+//!   the release, which could free the newer grant.
 
 mod service_locks;
 mod state_machine;
@@ -101,7 +103,8 @@ impl LockServiceEngineCore {
         })
     }
 
-    /// Applies `change` under the state lock, then executes its effects outside the lock.
+    /// Applies `change` while holding the mutex of `self.locks`. Then releases the mutex, and
+    /// executes the calls and callbacks that `change` requested.
     fn step<R>(
         self: &Arc<LockServiceEngineCore>,
         change: impl FnOnce(&mut ServiceLocks, Moment, &mut DeferredEffects) -> R,
@@ -109,7 +112,7 @@ impl LockServiceEngineCore {
         let mut effects = DeferredEffects::default();
         let mut locks = self.locks()?;
         let result = change(&mut locks, self.now(), &mut effects);
-        // Queue events and results under the lock, to preserve the order of the changes.
+        // Queue events and results under the mutex, to preserve the order of the changes.
         self.delivery.post(effects.events);
         for (done, outcome) in effects.results {
             self.delivery.post_result(done, outcome);
@@ -163,7 +166,8 @@ impl LockServiceEngineCore {
             return;
         }
         let (service, key) = (&self.service, call.key.as_bytes());
-        // Read before the call, so that the local TTL starts no later than the service's.
+        // Read the clock before the call, so that the local TTL starts no later than the service's
+        // TTL.
         let sent_at = self.now();
         let response = match call.operation {
             ServiceOperation::TryAcquire { ttl } => LockServiceResult::Attempt(catch_panic(|| {
@@ -397,7 +401,8 @@ impl Drop for LockServiceEngine {
         if process::check_generation(self.core.generation).is_ok() {
             self.core.pools.stop();
         } else {
-            // In a forked child. The service and the threads belong to the parent, so leak them.
+            // This process is a forked child. The service and the threads belong to the parent, so
+            // leak them.
             std::mem::forget(self.core.clone());
         }
     }

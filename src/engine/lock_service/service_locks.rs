@@ -1,10 +1,13 @@
 //! State of the locks that this process holds or has requested from the host's lock service. This
 //! module uses no I/O, threads or clocks.
 //!
-//! Each key has at most one mutating call in flight, not counting *abandoned* calls, which the
-//! engine no longer waits for because they timed out or their request was withdrawn. Operations,
-//! responses and timers record their effects in a [`DeferredEffects`], which the engine executes
-//! after releasing the state lock.
+//! A *call* is a request to the lock service. A call is *abandoned* if it timed out or its request
+//! was withdrawn, and nothing waits for its response any longer. Apart from abandoned calls, each
+//! key has at most one mutating call in flight.
+//!
+//! Operations, responses and timers record their effects in a [`DeferredEffects`]. The parent
+//! module executes those effects after it releases the mutex that protects this state. A
+//! *completion* is the callback that receives an operation's result.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet, VecDeque};
@@ -60,7 +63,7 @@ pub(super) struct RenewedGrant {
     pub(super) sent_at: Moment,
 }
 
-/// Effects of a state change, executed after the state lock is released.
+/// Effects of a state change, executed after the mutex that protects the state is released.
 #[derive(Default)]
 pub(super) struct DeferredEffects {
     pub(super) renewed: Vec<RenewedGrant>,
@@ -85,8 +88,8 @@ impl DeferredEffects {
 pub(super) struct ServiceGrant {
     pub(super) session: SessionId,
     pub(super) req: u64,
-    /// The token reported to the host. If the service has no fencing tokens, it comes from a local
-    /// counter.
+    /// The token reported to the host. If the service has no fencing tokens, this token comes from
+    /// a local counter.
     pub(super) token: Token,
     /// The token issued by the service. Equal to `token` if the service supports fencing tokens.
     pub(super) service_token: u64,
@@ -100,7 +103,8 @@ pub(super) struct ServiceGrant {
 }
 
 impl ServiceGrant {
-    /// Returns the remaining TTL in nanoseconds, by the holder's clock and minus its safety margin.
+    /// Returns the remaining TTL in nanoseconds by this process's clock, minus the safety margin
+    /// for clock drift.
     pub(super) fn remaining_ns(&self, now: Moment) -> u64 {
         remaining_ns(self.ttl_ms, self.sent_at, now)
     }
@@ -166,7 +170,8 @@ pub(super) enum CallPurpose {
         req: u64,
         is_blocking: bool,
     },
-    /// Renews a grant that arrived late, before it is reported.
+    /// Renews a grant that arrived with less than half of its TTL left, before the grant is
+    /// returned to the requester.
     Confirm {
         session: SessionId,
         req: u64,
@@ -216,7 +221,7 @@ pub(super) struct ServiceLocks {
     pub(super) closed: bool,
 }
 
-/// Maximum number of keys tracked for the token monotonicity check.
+/// Maximum number of keys whose highest token is kept, to check that the service's tokens increase.
 pub(super) const TRACKED_KEYS_MAX: usize = 1 << 16;
 
 /// Calls one completion after several releases have finished.

@@ -19,7 +19,8 @@ use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 use crate::ledger::{Event, LockConflict, Outcome, TerminationReason, WaitAbortReason};
 use crate::plug::AcquireOutcome;
 
-/// Maximum duration of one blocking acquire in the service. The request is then sent again.
+/// Maximum duration of one blocking acquire in the service. After this time, the adapter sends the
+/// request again.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Minimum delay before retrying a failed renewal.
 const RETRY_MIN_NS: u64 = 10 * NS_PER_MS;
@@ -59,7 +60,8 @@ impl ServiceLocks {
         if entry.in_flight_call.is_some() {
             return;
         }
-        // Releases go first: until then the service may still consider the key held.
+        // Send releases first, because the service may consider the key held until it receives the
+        // release.
         if let Some((token, done)) = entry.releases.pop_front() {
             let operation = ServiceOperation::Release { token };
             return self.start_call(
@@ -180,7 +182,7 @@ impl ServiceLocks {
         self.timers.push(Reverse((at_ns, timer)));
     }
 
-    /// Sets a timer for the next deadline of the key, unless an earlier one is set.
+    /// Sets a timer for the next deadline of the key, unless the key already has an earlier timer.
     fn set_key_timer(&mut self, key: &Key, effects: &mut DeferredEffects) {
         let (renew, Some(entry)) = (self.settings.caps.renew, self.entries.get_mut(key)) else {
             return;
@@ -227,8 +229,8 @@ impl ServiceLocks {
         }
     }
 
-    /// Removes and returns the queued requests that match `should_remove`. Abandons a blocking
-    /// acquire that is in flight for one of them.
+    /// Removes and returns the queued requests that match `should_remove`. If a blocking acquire is
+    /// in flight for a removed request, abandons that call.
     pub(super) fn take_requests(
         &mut self,
         key: &Key,
@@ -364,6 +366,7 @@ impl ServiceLocks {
         now.boottime_ns.saturating_add(poll - poll / 4 + self.rng.below(poll / 2 + 1))
     }
 
+    /// If a renewal is due, postpones it by a twelfth of the TTL, but by at least `RETRY_MIN_NS`.
     fn retry_renewal(&mut self, key: &Key, now: Moment) {
         if let Some(held) = self.entries.get_mut(key).and_then(|e| e.held.as_mut())
             && now.boottime_ns >= held.renew_ns
@@ -374,9 +377,9 @@ impl ServiceLocks {
         }
     }
 
-    /// Returns whether a call that was waiting for a thread should still be sent. An abandoned call
-    /// is not sent, unless it is a release. An unsent call is removed here, because no response
-    /// will arrive to remove it.
+    /// Returns whether a call that was waiting for a thread should still be sent. Abandoned
+    /// releases are still sent, but other abandoned calls are not. A call that will not be sent is
+    /// removed here, because no response will arrive to remove it.
     pub(super) fn confirm_send(&mut self, id: u64) -> bool {
         let Some(call) = self.calls.get(&id) else { return false };
         let is_wanted = !call.is_abandoned || matches!(call.purpose, CallPurpose::Release { .. });
@@ -455,7 +458,8 @@ impl ServiceLocks {
             (Ok(AcquireOutcome::Acquired { token }), Some(index)) => (token, index),
             (Ok(AcquireOutcome::Acquired { token }), None) => {
                 // The requester is gone, so release the grant. Without fencing tokens the release
-                // could free a newer grant, so skip it if this process holds the key again.
+                // could free a newer grant, so skip the release if this process holds the key
+                // again.
                 if entry.held.is_none() || self.settings.caps.fencing {
                     entry.releases.push_back((token, None));
                 }
@@ -579,7 +583,8 @@ impl ServiceLocks {
             );
             return Err(Error::new(Status::ServiceFailed, message).with_token(seen));
         }
-        // Bounds memory. Clearing only weakens this sanity check on the service.
+        // Clear the map to bound its memory. This only weakens the check that the service's tokens
+        // increase.
         if self.highest_tokens.len() >= TRACKED_KEYS_MAX {
             self.highest_tokens.clear();
         }
@@ -666,7 +671,7 @@ impl ServiceLocks {
     }
 }
 
-/// Returns the time of the next renewal: a third of the TTL after the last one was sent.
+/// Returns the time of the next renewal: a third of the TTL after `sent_at`.
 fn renew_ns(sent_at: Moment, ttl_ms: u32) -> u64 {
     sent_at.boottime_ns.saturating_add(u64::from(ttl_ms) * NS_PER_MS / 3)
 }

@@ -7,7 +7,8 @@ use super::base::{tenure_bytes, tenure_error};
 use super::guard::guard;
 use crate::base::Error;
 
-// Only the position of `err` matters, so each parameter needs just the ABI of the real one.
+// A stub reads only `err`. Its other parameters just need the same ABI as those of the real
+// function, so that `err` arrives in the right register or stack position.
 type Address = *const c_void;
 type Bytes = tenure_bytes;
 #[repr(C)]

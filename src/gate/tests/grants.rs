@@ -1,4 +1,8 @@
 //! Tests of grants, heartbeats, epochs and clocks.
+//!
+//! The *publisher* tracks a gate's lease. A *tick* is a periodic call in which the publisher
+//! refreshes the gate's deadlines. BOOTTIME is CLOCK_BOOTTIME, RAW is CLOCK_MONOTONIC_RAW, and the
+//! TSC is the CPU's time stamp counter.
 
 use super::*;
 use crate::waiting::wait_until;
@@ -71,8 +75,8 @@ fn lease_expires_on_the_faster_clock() {
     r.clock.slew(10_000 * MS, 500 * MS);
     r.tick();
     assert_eq!(r.denial_reason(), DenialReason::Expired);
-    // BOOTTIME is slewed by the kernel's maximum and the publisher does not tick. The gate still
-    // closes before the lease expires on RAW.
+    // BOOTTIME runs about 10% slow, the most that the kernel allows, and the publisher does not
+    // tick. The gate still closes before the lease expires on RAW.
     let mut r = rig(&[("gate.refresh_window_ms", "10000")]);
     r.grant(1, 1_000).unwrap();
     r.clock.slew(USABLE_1S, USABLE_1S * 9 / 10 - USABLE_1S / 1_000);

@@ -205,7 +205,7 @@ fn client_cannot_remove_its_own_admin_permission() {
     first.check_request(None, &set("* * lock admin")).unwrap();
 }
 
-// Otherwise a client whose permissions were removed could not release its locks.
+// A client whose permissions were removed must still be able to release its locks.
 #[test]
 fn renewal_and_release_need_no_permission() {
     let (table, token) = (table("ops * admin"), Token(1));
@@ -257,7 +257,7 @@ fn queries_are_filtered_by_read_permission() {
     let QueryResult::Locks(seen) = ledger.query_as(&table, Some("web"), &first) else {
         unreachable!()
     };
-    // Hidden locks sort before the visible one, and must not count against the limit.
+    // Locks that the client may not read sort before `x1`. They must not count against the limit.
     assert_eq!(seen.iter().map(|l| l.key.as_bytes()).collect::<Vec<_>>(), [b"x1"]);
     let QueryResult::Sessions(seen) = ledger.query_as(&table, Some("s"), &Query::Sessions) else {
         unreachable!()

@@ -1,4 +1,5 @@
-//! Per-client quotas for the tables of the ledger's components.
+//! Per-client quotas for the tables of the ledger's components. A *component* is a
+//! sub-state-machine of the ledger, such as the catalog.
 //!
 //! # Problem
 //!
@@ -7,16 +8,18 @@
 //!
 //! # Protocol
 //!
-//! The member that admits a client's operation attaches a [`Caller`] to it. Before a component adds
-//! or resizes an *item*, it *charges* the item to that caller, and rejects the operation if this
-//! would exceed the caller's quota. Removing the item releases the charge. The members' own
-//! operations have no caller, and their items are not charged.
+//! The member that admits a client's operation attaches a [`Caller`] to the operation. An *item* is
+//! a row in a component's table. Before a component adds or resizes an item, it *charges* the item
+//! to that caller. The component rejects the operation if the charge would exceed the caller's
+//! quota. Removing the item releases the charge. The members' own operations have no caller, and
+//! their items are not charged.
 //!
 //! # Why it is safe
 //!
-//! The caller and its quota are part of the log entry, so all replicas reach the same decision,
-//! even if their `acl_file` settings differ. The check uses the state to which the operation is
-//! applied. Pipelining requests, or spreading them over several members, thus gains nothing.
+//! The caller and its quota are part of the log entry, so all members reach the same decision, even
+//! if their `acl_file` settings differ. The check uses the state to which the operation is applied.
+//! A client thus cannot exceed its quota by pipelining requests or by spreading them over several
+//! members.
 
 use std::collections::BTreeMap;
 
@@ -37,11 +40,12 @@ use crate::base::{Key, SessionId};
 /// A limit that all clients share, and of which each client may use its quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum Resource {
-    /// The number of jobs with a recently claimed tick.
+    /// The number of jobs for which a process has recently claimed a tick (a scheduled fire time)
+    /// in order to run it.
     Jobs,
     /// The number of granter-issued leases.
     IssuedLeases,
-    /// The number of gate campaigns.
+    /// The number of gates that are registered as candidates for a lease.
     Campaigns,
     /// The number of handover records.
     HandoverRecords,
@@ -49,7 +53,7 @@ pub enum Resource {
     Schedules,
     /// The total size of schedules and their runs.
     ScheduleBytes,
-    /// The number of run budgets.
+    /// The number of budgets: named limits on the units that concurrent runs may take.
     Budgets,
     /// The total size of the catalog's objects.
     CatalogBytes,
@@ -93,7 +97,7 @@ impl Resource {
     }
 }
 
-/// Something in a component's state that uses a [`Resource`].
+/// A row in a component's table that uses a [`Resource`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum Item {
     Job(Key),
@@ -126,7 +130,7 @@ impl Item {
     }
 }
 
-/// The amount of its resource that each item uses after an operation; 0 for a removed item.
+/// For each item, how much of its resource the item uses after an operation; 0 for a removed item.
 pub(in crate::ledger) type Amounts = BTreeMap<Item, u64>;
 
 /// The client that an item is charged to, and the amount.
@@ -161,7 +165,8 @@ impl Charges {
     }
 
     fn check(&self, client: &str, percent: u32, amounts: &Amounts) -> Result<(), Rejection> {
-        // For each resource, what the client is charged for these items before and after.
+        // For each resource, what the client is charged for these items before and after the
+        // operation.
         let mut changes: BTreeMap<Resource, (u64, u64)> = BTreeMap::new();
         for (item, amount) in amounts {
             let own = self.by_item.get(item).filter(|charge| charge.client == client);

@@ -1,4 +1,7 @@
 //! Tests that every [`Resource`] has a quota, and that removing an item releases its charge.
+//!
+//! An *item* is a row in one of the ledger's tables, such as a schedule. Its *charge* is the amount
+//! that counts against the quota of the client that added the item.
 
 use std::sync::Arc;
 
@@ -38,7 +41,8 @@ fn create(name: ObjectName, bytes: usize) -> CatalogStep {
     CatalogStep::Create { name, parent: None, payload, if_not_exists: false }
 }
 
-/// Returns the name of object number `n`. For [`Resource::CatalogKinds`], each has its own kind.
+/// Returns the name of object number `n`. For [`Resource::CatalogKinds`], each object has its own
+/// kind.
 fn object(resource: Resource, n: u64) -> ObjectName {
     let length = if resource == Resource::CatalogKinds { n as usize } else { 1 };
     ObjectName::new(&"t".repeat(length), &n.to_string())
@@ -122,7 +126,8 @@ impl Fixture {
     /// Adds item number `n` for a client with a quota of 1%. Returns whether the quota allowed it.
     fn add(&mut self, client: &str, resource: Resource, n: u64) -> bool {
         let (session, Op::Component(op)) = self.addition(resource, n) else { panic!() };
-        // Jobs need no session, and the test of their release outlives all sessions.
+        // Jobs need no session. Use none, because `remove_first` advances the clock to remove the
+        // job, which also expires all sessions.
         let session = if resource == Resource::Jobs { SessionId(0) } else { session };
         let caller = Caller { name: Some(client.into()), quota_percent: 1, ddl_prefixes: vec![] };
         let op = Op::Client(Box::new(ClientOp { caller, op }));

@@ -56,7 +56,10 @@ impl AclTable {
         }
         match &request.op {
             // A client must not choose its own name, permissions or quota.
-            Op::Client(_) => Err(Error::invalid("operation", "only a member can name the caller")),
+            Op::Client(_) => Err(Error::invalid(
+                "operation",
+                "a client cannot set its own name, permissions or quota; only a member can",
+            )),
             Op::OpenSession { .. } | Op::TakeOver { .. } | Op::Tick => self.require_any(client),
             Op::Acquire { key, .. } | Op::HandOver { key, .. } => {
                 self.require(client, Permission::Lock, key.as_bytes())
@@ -102,14 +105,15 @@ impl AclTable {
                     self.require(client, Permission::Lock, lease_key.as_bytes())
                 }
                 GateOp::Switchover { .. } => self.require(client, Permission::Admin, ALL),
-                // On apply, the ledger checks that the command is addressed to this session.
+                // On apply, the ledger checks that the switchover command is addressed to this
+                // session.
                 GateOp::Accept { .. } | GateOp::Report { .. } => Ok(()),
             },
             Op::Component(ComponentOp::Catalog(op)) => match op {
                 CatalogOp::Open { .. } | CatalogOp::Close { .. } => {
                     self.require(client, Permission::Lock, catalog::CATALOG_WATCH_KEY)
                 }
-                // The ledger ignores this unless the session is a catalog host.
+                // The ledger ignores the report unless the session is a catalog host.
                 CatalogOp::Report { .. } => Ok(()),
                 CatalogOp::Commit { steps, .. } => {
                     self.require_any(client)?;
@@ -138,8 +142,9 @@ impl AclTable {
         schedule_names(op).into_iter().try_for_each(require)
     }
 
-    /// Checks the names in a step. The catalog checks the other objects that the step affects, such
-    /// as the children of a dropped object, when it applies the step.
+    /// Checks the client's permission on the names in one step (create, alter or drop) of a catalog
+    /// change. A step can also affect objects that it does not name, such as the children of a
+    /// dropped object. The catalog checks those objects when it applies the step.
     fn check_catalog_step(&self, client: Option<&str>, step: &CatalogStep) -> Result<()> {
         if let CatalogStep::Schedule { op, .. } = step {
             return self.check_schedule_op(client, op);
@@ -255,7 +260,8 @@ fn forbidden(client: Option<&str>, reason: &str) -> Error {
 /// Returns the names on which an orchestrator operation requires the `schedule` permission.
 fn schedule_names(op: &OrchOp) -> Vec<&str> {
     match op {
-        // The schedule's runs take units of its budgets, which other schedules may need.
+        // A budget is a named limit that schedules share. This schedule's runs take units that
+        // other schedules may need, so the client also needs the permission on each budget.
         OrchOp::Define { schedule, .. } => {
             [&schedule.id].into_iter().chain(schedule.budgets.keys()).map(String::as_str).collect()
         }

@@ -1,6 +1,7 @@
 //! Removes from query results what a client may not read.
 //!
-//! Wildcard match arms are denied, so a new query does not compile until it is handled here.
+//! A lint forbids wildcard match arms in this file, so every new query must be handled here
+//! explicitly.
 #![deny(clippy::wildcard_enum_match_arm)]
 
 use std::sync::Arc;
@@ -35,8 +36,8 @@ impl Ledger {
         result
     }
 
-    /// Executes a query that must skip unreadable items while it scans, because they would
-    /// otherwise count against its limit. Returns `None` for other queries.
+    /// Executes a query that must skip unreadable items while it scans, because those items would
+    /// otherwise count against the query's limit. Returns `None` for other queries.
     fn query_readable(
         &self,
         acl: &AclTable,

@@ -2,8 +2,12 @@
 //!
 //! An operator defines both in one text document; see [`AclTable::parse`]. The ledger replicates
 //! that text, so all members have the same ACL. The member that receives a request enforces the ACL
-//! before proposing it. Its replica may be stale, so the checks that depend on the state of a
-//! component run when the operation is applied, for the [`Caller`] that the member has attached.
+//! before it proposes the request.
+//!
+//! That member's copy of the ledger may be stale. Some checks depend on the state of a *component*,
+//! a sub-state-machine of the ledger such as the catalog. Those checks therefore run later, when
+//! the operation is applied. They use the client's name and limits, which the member attaches to
+//! the operation as a [`Caller`].
 //!
 //! | module | purpose |
 //! |---|---|

@@ -3,11 +3,12 @@
 use super::super::components::ComponentOp;
 use crate::base::codec::{Decode, Encode};
 
-/// The client on whose behalf a member proposes an operation, with the limits that the member's
-/// ACL sets for it.
+/// The client on whose behalf a member proposes an operation, with the limits that the member's ACL
+/// sets for that client.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Caller {
-    /// The name in the client's certificate. A client without one has no individual quota.
+    /// The name in the client's certificate. A client without a certificate has no individual
+    /// quota.
     pub name: Option<String>,
     /// The client's quota, as a percentage of each limit.
     pub quota_percent: u32,
@@ -23,7 +24,7 @@ impl Caller {
     }
 }
 
-/// A client's operation on a component.
+/// A client's operation on a component (a sub-state-machine of the ledger, such as the catalog).
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ClientOp {
     /// The client.

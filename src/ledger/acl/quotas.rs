@@ -16,8 +16,8 @@ use super::charges::Resource;
 use super::op::Caller;
 use super::table::{AclTable, Permission};
 
-/// `max_sessions` and `max_locks` are divided by this to give the amount that is reserved for the
-/// cluster members' own sessions and locks. Clients cannot use that reserve.
+/// 1/32 of `max_sessions` and of `max_locks` is reserved for the cluster members' own sessions and
+/// locks. Clients cannot use that reserve.
 const MEMBER_RESERVE_DIVISOR: u64 = 32;
 
 /// Returns how much of `limit` a client with a quota of `percent` may use; at least 1.
@@ -117,7 +117,7 @@ impl AclTable {
     }
 
     /// Checks that one more request of the client fits within its quota of the wait queue of `key`.
-    /// `pending` is the number of its requests in flight that may join that queue.
+    /// `pending` is the number of the client's requests in flight that may join that queue.
     ///
     /// # Errors
     /// [`Status::Limit`], identifying the lock, the quota and the client.
@@ -129,7 +129,8 @@ impl AclTable {
         pending: u64,
     ) -> Result<()> {
         let (limit, percent) = (u64::from(ledger.params().max_waiters_per_key), self.quota(client));
-        // Most queues are too short to matter, which saves counting the client's own waiters.
+        // If the whole queue is shorter than the quota, the client cannot exceed the quota. That is
+        // the usual case, and it avoids counting the client's own waiters.
         if ledger.queue_length(key) + pending < quota_of(limit, percent) {
             return Ok(());
         }
@@ -141,7 +142,7 @@ impl AclTable {
     /// Checks that `demand` fits within the client's quota and leaves the members' reserve intact.
     ///
     /// `all` is the demand of all clients' requests that are in flight (not yet applied), and `own`
-    /// is this client's part of it. A client without a certificate is anonymous and has no
+    /// is this client's part of `all`. A client without a certificate is anonymous and has no
     /// individual quota.
     ///
     /// # Errors

@@ -1,4 +1,8 @@
 //! [`Acl`]: the ledger component that stores the ACL and the clients' quota usage.
+//!
+//! A *component* is a sub-state-machine of the ledger, such as the catalog. An *item* is a row in a
+//! component's table. A *charge* records which client's quota an item counts against, and by how
+//! much.
 
 use std::sync::Arc;
 
@@ -78,7 +82,8 @@ impl Component for Acl {
         }
     }
 
-    // Only an operator knows whether the ACL has changed since this state.
+    // A forced recovery may restore an outdated ACL. Only an operator can know that, so keep the
+    // ACL unchanged.
     fn recover(&mut self, _: Recovery, _: &mut ComponentContext<'_>) {}
 
     fn write_snapshot(&self, out: &mut dyn FnMut(AclImage) -> Result<()>) -> Result<()> {

@@ -117,16 +117,16 @@ impl AclTable {
     /// ```
     ///
     /// A trailing `*` in a client name matches any suffix. The second column is always a prefix:
-    /// `order` also matches `orders/1`, and `*` matches everything. It applies to the names of
-    /// locks, leases, jobs, schedules, budgets, catalog objects and sessions.
+    /// `order` also matches `orders/1`, and `*` matches everything. The prefix applies to the names
+    /// of locks, leases, jobs, schedules, budgets, catalog objects and sessions.
     ///
     /// If the text has no permission rules, everything is allowed. Otherwise, anything that no rule
     /// allows is denied.
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] for a malformed line, with its line number. Also
-    /// returned if the text is too long, or if it has permission rules but none grants `admin`,
-    /// because nobody could then change the ACL.
+    /// [`crate::base::Status::InvalidArgument`] for a malformed line, with its line number. The
+    /// same error is returned if the text is too long. It is also returned if the text has
+    /// permission rules and no rule grants `admin`, because nobody could then change the ACL.
     pub fn parse(text: &str) -> Result<AclTable> {
         if text.len() > ACL_MAX {
             let reason = format_args!("{} bytes exceeds the limit of {ACL_MAX}", text.len());

@@ -1,5 +1,6 @@
-//! Atomic execution of a batch. Each step is validated and applied to the table in turn. If a step
-//! is rejected, an undo log rolls back the earlier steps.
+//! Atomic execution of a *batch*: a list of *steps*, such as create, alter or drop. Each step is
+//! validated and applied to the table of catalog objects in turn. If a step is rejected, an undo
+//! log rolls back the earlier steps.
 //!
 //! A *family* is a root object and its children, which are versioned and leased together. A *host*
 //! is a database process that has registered with the catalog and caches the schema. A change has
@@ -119,7 +120,8 @@ impl<'a> BatchExecutor<'a> {
         }
     }
 
-    /// Returns the amounts that the executed steps charge or release, excluding schedules.
+    /// Returns the quota usage of each object and kind that the executed steps changed; 0 for a
+    /// removed object or kind. Schedules are not included.
     pub(super) fn amounts(&self) -> Amounts {
         let mut amounts = Amounts::new();
         for effect in &self.effects.objects {
@@ -128,7 +130,9 @@ impl<'a> BatchExecutor<'a> {
             if self.table.kinds().all(|used| *used != **kind) {
                 amounts.insert(Item::CatalogKind(kind.clone()), 0);
             } else if self.hosts.is_empty() && self.effects.new_kinds.contains(kind) {
-                // While a host is live, only its kinds can be used, and those fit within the limit.
+                // A new kind counts against the quota only if no host is live. Otherwise, a batch
+                // can use only the kinds that the hosts support, and those kinds fit within
+                // `HOST_KINDS_MAX`.
                 amounts.insert(Item::CatalogKind(kind.clone()), 1);
             }
         }
@@ -274,8 +278,9 @@ impl<'a> BatchExecutor<'a> {
         }
     }
 
-    /// Rejects a name that was freed by a drop or rename that has not converged. Some host may
-    /// still use the name for the old object. The same holds for a name that this batch has freed.
+    /// Rejects a name that a drop or rename has freed, until that change has converged. Some host
+    /// may still use the name for the old object. For the same reason, a name that this batch has
+    /// freed is rejected while any host is live.
     fn check_name_available(&self, name: &ObjectName) -> StepResult {
         let is_freed = self.effects.former_names.iter().any(|(former, _)| former == name);
         if is_freed && !self.hosts.is_empty() {
@@ -289,9 +294,10 @@ impl<'a> BatchExecutor<'a> {
         }
     }
 
-    /// Rejects a second definition of an object in this batch. Transactions would skip the first
-    /// one, so concurrent transactions could be two stages apart. A family that this batch has
-    /// created is exempt, because no transaction uses it yet.
+    /// Rejects a second definition (payload) of an object in this batch. Each definition is one
+    /// stage of an online schema change. No transaction would see the first definition, so
+    /// concurrent transactions could be two stages apart. A family that this batch has created is
+    /// exempt, because no transaction uses it yet.
     fn check_first_definition(&self, object: &CatalogObject) -> StepResult {
         let (mut is_defined, mut is_new_family) = (false, false);
         for effect in &self.effects.objects {
@@ -342,7 +348,7 @@ impl<'a> BatchExecutor<'a> {
         self.undo.push((id, before));
     }
 
-    /// Increments the version of a family, unless this batch already has.
+    /// Increments the version of a family, unless this batch has already incremented it.
     fn bump_version(&mut self, family: u64) {
         let Some(root) = self.table.get(family).cloned() else { return };
         if root.changed != self.version {

@@ -1,4 +1,5 @@
-//! Size and format validation of catalog operations.
+//! Size and format validation of catalog operations. A *batch* is an atomic list of *steps*, such
+//! as create, alter or drop.
 
 use super::super::bounds::{check_bytes, check_count};
 use super::super::component::Component;

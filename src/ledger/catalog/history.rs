@@ -16,7 +16,8 @@ const RETAINED_BATCHES: usize = 1_000;
 const RETAINED_BYTES: usize = 16 << 20;
 /// Hard limit, which applies even if fewer than `RETAINED_BATCHES` batches remain.
 const BYTES_MAX: usize = 64 << 20;
-/// Memory overhead of a record and of an effect, in addition to the encoded size.
+/// Memory overhead in bytes of a record (one batch) and of an effect (a change to one object), in
+/// addition to the encoded size.
 const RECORD_BYTES: usize = 128;
 const EFFECT_BYTES: usize = 256;
 

@@ -2,7 +2,8 @@
 //!
 //! A *host* is a database process that has registered with the catalog and caches the schema. A
 //! *family* is a root object and its children, which are versioned and leased together. A change
-//! has *converged* once every live host has applied it and uses no older version.
+//! has *converged* once every live host has applied it and uses no older version. Here, a *lease*
+//! is a transaction's pin on the family versions that it uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,8 +68,9 @@ impl CatalogHost {
     /// version.
     fn has_converged(&self, family: u64, change: &FamilyChange) -> bool {
         let uses_older = self.old_versions.get(&family).is_some_and(|used| *used < change.version);
-        // A host grants no leases until it has applied `start_version`. It can thus never use a
-        // version that an earlier change superseded, so such changes need not wait for it.
+        // A host grants no leases until it has applied `start_version`. The host thus never uses a
+        // version that was superseded before it registered. Changes up to `start_version` need not
+        // wait for this host.
         self.applied.max(self.start_version) >= change.since
             && (!uses_older || mutant!("old-versions-ignored"))
     }
@@ -140,8 +142,8 @@ impl UnconvergedChanges {
         removed_any
     }
 
-    /// Returns whether `host` delays a change made at schema version `version` to `family`. For
-    /// either argument, 0 matches any change.
+    /// Returns whether `host` delays the convergence of the change that schema version `version`
+    /// made to `family`. A `version` or `family` of 0 matches any change.
     pub(super) fn are_delayed_by(&self, host: &CatalogHost, version: u64, family: u64) -> bool {
         self.families.iter().any(|(changed_family, change)| {
             (version == 0 || change.since == version)

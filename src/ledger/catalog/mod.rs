@@ -11,31 +11,32 @@
 //!
 //! A root object (one without a parent) and its children form a *family*. A family has one version,
 //! and a transaction *leases* whole families: it pins the versions that it uses, locally on its
-//! host. A *batch* is a list of *steps*, such as create, alter or drop. It is applied atomically
-//! and increments the *schema version*, a single counter for the whole catalog.
+//! host. A *batch* is a list of *steps*, such as create, alter or drop. A batch is applied
+//! atomically and increments the *schema version*, a single counter for the whole catalog.
 //!
-//! Each host registers under a session and applies the batches in order. It reports the last schema
-//! version that it has applied and the superseded family versions that its leases still use. A
-//! change has *converged* once every live host has applied it and uses no older version. The ledger
-//! rejects the next change to a family until that family's previous change has converged. This is
-//! the two-version rule of F1 (Rae et al., "Online, Asynchronous Schema Change in F1", VLDB 2013).
+//! Each host registers under a session and applies the batches in order. The host reports the last
+//! schema version that it has applied. It also reports the superseded family versions that its
+//! leases still use. A change has *converged* once every live host has applied it and uses no older
+//! version. The ledger rejects the next change to a family until that family's previous change has
+//! converged. This is the two-version rule of F1 (Rae et al., "Online, Asynchronous Schema Change
+//! in F1", VLDB 2013).
 //!
 //! # Why it is safe
 //!
-//! A host never grants a new lease on a version that it has superseded, so a converged change stays
-//! converged. A new host grants no leases until it has applied the schema version at which it
-//! registered. The ledger stops waiting for a host when the host closes or its session ends. Expiry
-//! of the session is safe because each lease checks the host's local deadline for the session. That
-//! deadline passes before the session expires in the ledger, so the leases are already invalid by
-//! then. `node::catalog` implements the host side.
+//! Once a host has applied a change, it never grants a new lease on the older version, so a
+//! converged change stays converged. A new host grants no leases until it has applied the schema
+//! version at which it registered. The ledger stops waiting for a host when the host closes or its
+//! session ends. It is safe to stop waiting after session expiry, because each lease checks the
+//! host's local deadline for the session. That deadline passes before the session expires in the
+//! ledger, so the leases are already invalid by then. `node::catalog` implements the host side.
 //!
 //! Invariants after every operation:
 //! - A batch is applied atomically, and a retry with the same ID is not applied again.
 //! - A family changes only after its previous change has converged, so live hosts use at most two
-//!   consecutive versions of it.
+//!   consecutive versions of the family.
 //! - A name freed by a drop or rename stays reserved until that change has converged.
-//! - Both rules also apply within a batch. While any host is live, a batch cannot reuse a name that
-//!   it has freed, or set two payloads for one object of an existing family.
+//! - The previous two rules also apply within a batch. While any host is live, a batch cannot reuse
+//!   a name that it has freed, or set two payloads for one object of an existing family.
 //! - Every live host supports the kind of every object.
 //! - Versions only increase, even across a forced recovery.
 
@@ -85,8 +86,8 @@ pub const BATCH_MAX: usize = 512 << 10;
 pub const EFFECTS_MAX: usize = 2_000;
 /// Maximum number of registered hosts.
 pub const HOSTS_MAX: usize = 2_048;
-/// Maximum number of superseded family versions in a host's report. A host that uses more postpones
-/// its report.
+/// Maximum number of superseded family versions in a host's report. If a host uses more versions
+/// than this, it postpones its report.
 pub const OLD_VERSIONS_MAX: usize = 16_384;
 /// Maximum length of the error message in a host's report, in bytes.
 pub const HOST_ERROR_MAX: usize = 256;

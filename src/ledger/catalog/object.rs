@@ -134,7 +134,8 @@ pub struct CatalogRecord {
     pub families: Vec<FamilyVersion>,
 }
 
-/// A host's position in the catalog history. The host persists it atomically with its data.
+/// A host's position in the catalog history. The host persists the position atomically with the
+/// host's own data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CatalogPosition {
     /// Incarnation: a random ID of the catalog, replaced after a forced recovery of the cluster.

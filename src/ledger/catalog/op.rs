@@ -4,6 +4,11 @@
 //! *family* is a root object and its children, which are versioned and leased together. A change
 //! has *converged* once every live host has applied it and uses no older version. The catalog's
 //! *incarnation* is a random ID that changes after a forced recovery.
+//!
+//! A *batch* is an atomic list of *steps*, such as create, alter or drop. An *effect* is the
+//! resulting change to one object. A host's *position* consists of the incarnation and the last
+//! schema version that the host has applied. A host *leases* a family to keep using one version of
+//! that family.
 
 use std::sync::Arc;
 
@@ -27,10 +32,10 @@ pub enum CatalogOp {
         kinds: Vec<String>,
         /// Position stored with the host's data; `None` if the host has no data.
         position: Option<CatalogPosition>,
-        /// Random value that becomes the catalog's incarnation if it has none yet.
+        /// Random value that becomes the incarnation if the catalog has no incarnation yet.
         seed: u128,
-        /// True if the host validates proposed changes and is reachable through the cluster member
-        /// that has the session's name.
+        /// True if the host validates proposed changes. Such a host is reached through the cluster
+        /// member whose name equals the session's name.
         checks: bool,
     },
     /// Reports the host's progress.
@@ -46,7 +51,7 @@ pub enum CatalogOp {
         /// The error that prevents the host from applying the next batch; empty if none.
         error: String,
     },
-    /// Deregisters the host. Changes no longer wait for its leases.
+    /// Deregisters the host. Schema changes can then converge without waiting for its leases.
     Close {
         /// The host's registration number.
         registration: u64,
@@ -231,9 +236,9 @@ pub enum CatalogRejection {
     },
     /// The catalog contains objects of a kind that the registering host does not support.
     MissingKind,
-    /// The position belongs to another catalog, or is ahead of this one.
+    /// The position belongs to another catalog, or is ahead of this catalog's schema version.
     ForeignPosition,
-    /// The host is not registered under this session, or a newer registration has superseded it.
+    /// The host is not registered under this session, or the host has since registered again.
     NotOpen,
     /// The limit on the catalog's size, number of kinds or number of hosts has been reached.
     Full {
@@ -249,7 +254,8 @@ pub enum CatalogRejection {
     },
     /// An earlier step of the batch freed the name, and a host may still be using it.
     NameFreedInBatch,
-    /// An earlier step of the batch set the object's payload, and a host may be using its family.
+    /// An earlier step of the batch set the object's payload, and a host may be using the object's
+    /// family.
     DefinedTwiceInBatch,
     /// The step affects a parent or child on which the client lacks the `ddl` permission.
     Forbidden,
@@ -261,12 +267,14 @@ pub enum CatalogOutcome {
     /// The host is registered.
     Opened {
         /// Current schema version. The host must not grant leases until it has applied this
-        /// version, because earlier changes do not wait for the host.
+        /// version, because changes up to this version can converge without waiting for the host's
+        /// leases.
         version: u64,
         /// True if the host must discard its schema and reload the whole catalog.
         reset: bool,
     },
-    /// The report or `Close` was recorded, or was ignored because a newer one had been recorded.
+    /// The report or `Close` was recorded, or was ignored because a newer operation of the same
+    /// host had been recorded.
     Recorded,
     /// The batch was committed, by this request or by an earlier one with the same ID.
     Committed {

@@ -76,8 +76,8 @@ pub struct CatalogHead {
     rev: u64,
 }
 
-/// One part of a snapshot. Objects precede the batches so that the batches can share their payloads
-/// when loaded.
+/// One part of a snapshot. Objects precede the batches, so that a loaded batch can share an
+/// object's payload instead of keeping a copy.
 #[derive(Debug, Encode, Decode)]
 pub enum CatalogImage {
     /// The head, and the schema version after which the history is complete.
@@ -151,7 +151,8 @@ impl CatalogState {
         self.remove_converged(is_alive);
     }
 
-    /// Returns whether a host at `position` must discard its schema and reload the whole catalog.
+    /// Returns whether a host whose stored schema is at `position` must discard its schema and
+    /// reload the whole catalog.
     fn needs_reset(
         &self,
         position: Option<CatalogPosition>,
@@ -221,7 +222,8 @@ impl CatalogState {
         host.filter(is_current).ok_or(CatalogRejection::NotOpen)
     }
 
-    /// Deregisters a host. Leaves a tombstone, so that a delayed `Open` has no effect.
+    /// Deregisters a host. Leaves a tombstone with the registration number, so that a delayed
+    /// `Open` has no effect.
     fn close(&mut self, (session, name): (SessionId, String), registration: u64) {
         let has_capacity = self.hosts.len() < HOSTS_MAX;
         if self.hosts.contains_key(&session) || has_capacity {
@@ -307,8 +309,8 @@ impl CatalogState {
             self.record((id, by, cx.now), effects, last_id);
             self.remove_converged(is_alive);
         }
-        // Record a no-op batch too: a retried `DROP IF EXISTS` must not drop an object created
-        // since.
+        // Record the ID of a no-op batch too. Otherwise a retried `DROP IF EXISTS` could drop an
+        // object that was created after the first attempt.
         self.committed.push_back((id, self.head.version));
         if self.committed.len() > DEDUP_WINDOW {
             self.committed.pop_front();
@@ -437,7 +439,8 @@ impl CatalogState {
     }
 }
 
-/// Returns the amounts that an executed batch charges or releases, including its schedules.
+/// Returns the quota amounts that an executed batch charges or releases, including those of its
+/// schedule steps.
 fn batch_amounts(
     executor: &BatchExecutor<'_>,
     steps: &[CatalogStep],

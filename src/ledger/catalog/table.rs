@@ -1,5 +1,6 @@
 //! [`CatalogTable`]: the catalog objects and their indexes. The ledger owns the authoritative
-//! table. Each host keeps a copy and updates it by replaying batch records.
+//! table. Each host keeps a copy and updates it by replaying *batches*, which are atomic lists of
+//! schema changes.
 //!
 //! A host loads its copy page by page while the catalog keeps changing. Until the host has replayed
 //! the batches that were committed meanwhile, the copy can mix objects from different schema
@@ -100,7 +101,8 @@ impl CatalogTable {
         let hash = |name: &str| self.hasher.hash_one(name);
         let names = self.names.entry(kind.clone()).or_default();
         match names.entry(hash(name), |o| o.name.name == *name, |o| hash(&o.name.name)) {
-            // A copy that is being read page by page may still hold the name's previous owner.
+            // A copy that is being loaded page by page may still hold an object that had this name
+            // earlier.
             Entry::Occupied(mut former) => former.get_mut().clone_from(&object),
             Entry::Vacant(free) => drop(free.insert(object.clone())),
         }
@@ -116,7 +118,8 @@ impl CatalogTable {
     pub fn remove(&mut self, id: u64) -> Option<Arc<CatalogObject>> {
         let object = self.objects.remove(&id)?;
         let ObjectName { kind, name } = &object.name;
-        // In a copy that is being read page by page, the name may already belong to another object.
+        // In a copy that is being loaded page by page, the name may already belong to another
+        // object.
         if let Some(names) = self.names.get_mut(kind)
             && let Ok(entry) = names.find_entry(self.hasher.hash_one(name.as_str()), |o| o.id == id)
         {
@@ -136,7 +139,8 @@ impl CatalogTable {
             match effect {
                 CatalogEffect::Create(object) => drop(self.put(object.clone())),
                 CatalogEffect::Alter { id, name, version, payload, .. } => {
-                    // A copy that was read page by page may already reflect a later drop.
+                    // A copy that was loaded page by page may lack the object, because a later
+                    // batch dropped the object before its page was read.
                     let Some(object) = self.get(*id) else { continue };
                     let payload = payload.as_ref().unwrap_or(&object.payload).clone();
                     let (name, version, changed) = (name.clone(), *version, record.version);
@@ -149,7 +153,8 @@ impl CatalogTable {
         }
         for changed in &record.families {
             let (version, since) = (changed.version, record.version);
-            // Skip a root whose version was already set by one of the effects.
+            // A family (a root object and its children) stores its version in the root. Skip the
+            // root if an effect above has already set that version.
             if let Some(root) = self.get(changed.family)
                 && (root.version, root.changed) != (version, since)
             {

@@ -1,7 +1,9 @@
 //! Bounded model check of the two-version rule: explores every interleaving of events on two hosts,
 //! up to a fixed depth.
 //!
-//! The rule is that live hosts use at most two consecutive versions of an object.
+//! The rule is that live hosts use at most two consecutive versions of an object. A host uses a
+//! version while it holds a *lease* on that version. A *family* is a root object and its children,
+//! which are versioned and leased together.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use crate::ledger::recovery::RecoveryFloors;
@@ -56,7 +58,7 @@ struct ModelHost {
     ready: u64,
     applied: u64,
     leases: BTreeSet<u64>,
-    /// Reports in flight.
+    /// Progress reports in flight, as (applied version, older versions that are still leased).
     reports: VecDeque<(u64, BTreeSet<u64>)>,
 }
 
@@ -131,7 +133,8 @@ impl ModelState {
         }
     }
 
-    /// Returns the state that determines future behavior, used to prune duplicate states.
+    /// Returns the fields that determine future behavior. The search visits only one of the states
+    /// that have the same key.
     fn key(&self) -> impl Eq + std::hash::Hash + use<> {
         let known = self.sessions.map(|session| {
             let host = self.catalog.hosts.get(&session?)?;
@@ -206,8 +209,8 @@ impl ModelState {
     }
 }
 
-// Rule K4 of `sim::catalog`. Every mutant of these rules in `scripts/mutants.py` is detected within
-// eight steps.
+// Checks the two-version rule, which is K4 in `sim::catalog`. `scripts/mutants.py` lists mutants
+// (deliberate bugs) that break the rule. The search finds each of them within eight steps.
 #[test]
 fn at_most_two_consecutive_versions_are_in_use() {
     const STEPS: usize = 9;

@@ -6,7 +6,8 @@
 //! starts at most once, regardless of the number of callers or their clock skew.
 //!
 //! If the job table is full, jobs that have not been claimed for 30 days are evicted and lose their
-//! high-water marks. Until that age, a job counts against the quota of the client that added it.
+//! high-water marks. A job counts against the quota of the client that added it, until the job has
+//! gone unclaimed for 30 days.
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]

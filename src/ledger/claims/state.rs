@@ -22,8 +22,8 @@ use super::op::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimQuery};
 pub(in crate::ledger) const JOBS_MAX: u64 = 16_384;
 /// How long a job is protected from eviction after its last claim: 30 days, in ms of ledger time.
 pub(super) const RETENTION_MS: u64 = 30 * 86_400_000;
-/// Number of claims retained per job to deduplicate retries. One is not enough, because a retry can
-/// arrive after other callers have claimed later ticks.
+/// Number of claims retained per job to deduplicate retries. The last claim alone is not enough,
+/// because a retry can arrive after other callers have claimed later ticks.
 pub(super) const RETAINED_CLAIMS: usize = 8;
 /// Maximum number of jobs in one snapshot part.
 const PART_ITEMS: usize = 512;
@@ -86,7 +86,7 @@ impl Claims {
         Ok(())
     }
 
-    /// Releases the charges for the jobs that have not been claimed for [`RETENTION_MS`].
+    /// Releases the quota charges for the jobs that have not been claimed for [`RETENTION_MS`].
     fn release_old_jobs(&mut self, cx: &ComponentContext<'_>) {
         let is_old = |(at, _): &(u64, Key)| cx.now.saturating_sub(*at) >= RETENTION_MS;
         while self.by_age.first().is_some_and(is_old)
@@ -168,7 +168,8 @@ impl Component for Claims {
         self.infos(&KeyRange::prefix(&query.prefix), limit_to_usize(query.limit), cx.now)
     }
 
-    // `apply` enforces the recovery's tick floor, which also covers jobs without a record.
+    // Nothing to do here: `apply` rejects every tick up to the time of the last restore from a
+    // snapshot file. That check also protects jobs that are missing from the restored state.
     fn recover(&mut self, _: Recovery, _: &mut ComponentContext<'_>) {}
 
     fn write_snapshot(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {

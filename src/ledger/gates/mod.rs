@@ -1,8 +1,8 @@
 //! Gate campaigns and switchover commands.
 //!
 //! A gate's lease is an ordinary lock in the lock table. This component only records which locks
-//! are gate leases, and the names of the gates that *campaign* for them, that is, the candidates to
-//! hold them.
+//! are gate leases, and which gates *campaign* for each lease. A gate campaigns by registering as a
+//! candidate for the lease.
 //!
 //! A *switchover* is a planned handover of the lease to a successor. A switchover command is
 //! addressed to the session that holds the lease. That session accepts the command, performs the

@@ -50,9 +50,10 @@ pub enum GateOp {
         lease_key: Key,
         /// The token of the requesting session's grant.
         token: Token,
-        /// Orders the updates under one token. A delayed duplicate of an earlier one is ignored.
+        /// Sequence number of this update among those with the same token. A delayed duplicate of
+        /// an earlier update is ignored.
         sequence: u64,
-        /// The record. An empty one deletes the stored record.
+        /// The record. An empty record deletes the stored record.
         record: Vec<u8>,
     },
     /// Removes the requesting session's registration for a lease.

@@ -128,7 +128,8 @@ impl GateCampaigns {
             cx.release_charge(&Item::HandoverRecord(lease_key.clone()));
             return Ok(GateOutcome::Done);
         }
-        // Only a new record is charged, so that a quota never keeps a successor from replacing one.
+        // Only a new record is charged, so that a successor can replace an existing record even if
+        // its quota is exhausted.
         if !self.records.contains_key(lease_key) {
             if self.records.len() as u64 >= RECORDS_MAX {
                 return Err(Rejection::Limit { kind: LimitKind::Leases, max: RECORDS_MAX });

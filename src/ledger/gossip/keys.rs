@@ -123,7 +123,7 @@ impl GossipKeys {
         }
     }
 
-    /// Returns when [`GossipKeys::advance`] next needs to run.
+    /// Returns the ledger time at which [`GossipKeys::advance`] next needs to run, in ms.
     pub(super) fn deadline(&self) -> Option<u64> {
         let next = self.find(self.pending).map(|key| key.since_ms + PROPAGATION_MS);
         let has_older_keys = self.keys.iter().any(|key| key.id < self.active);
@@ -131,7 +131,8 @@ impl GossipKeys {
         next.into_iter().chain(active.map(|key| key.since_ms + DAY_MS)).min()
     }
 
-    /// Activates the pending key and removes keys older than the active one, if either is due.
+    /// Activates the pending key if its propagation delay has passed. Removes the keys that are
+    /// older than the active key if the active key is a day old.
     pub(super) fn advance(&mut self, now_ms: u64) {
         if self.find(self.pending).is_some_and(|key| now_ms >= key.since_ms + PROPAGATION_MS) {
             (self.active, self.pending) = (self.pending, 0);

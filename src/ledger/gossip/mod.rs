@@ -1,9 +1,9 @@
 //! The list of gossip participants, and the keys that protect their datagrams.
 //!
-//! Every participant caches the list, so a join must not force all of them to reread it. The list
-//! is therefore stored as a compacted log: one row for each participant and one tombstone for each
-//! recent departure, ordered by revision. A reader requests the rows after the last revision that
-//! it has seen. The same query, from revision 0, pages through the whole list.
+//! Every participant caches the list. Rereading the whole list after each join would be too
+//! expensive, so the list is stored as a compacted log: one row for each participant and one
+//! tombstone for each recent departure, ordered by revision. A reader requests the rows after the
+//! last revision that it has seen. The same query, from revision 0, pages through the whole list.
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]

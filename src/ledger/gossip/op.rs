@@ -7,7 +7,8 @@ use crate::base::codec::{Decode, Encode};
 /// An operation on the participants or the keys.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum GossipOp {
-    /// Registers the requesting session as a participant under its name, until it terminates.
+    /// Registers the requesting session as a gossip participant, under the session's name. The
+    /// registration lasts until the session terminates.
     Join {
         /// The participant's UDP address, `host:port`.
         address: String,
@@ -45,7 +46,7 @@ pub enum GossipOutcome {
 pub enum ParticipantStatus {
     /// The session participates at this address.
     Listed(String),
-    /// The session was closed or superseded.
+    /// The session was closed, or a new session took it over.
     Closed,
     /// The session expired.
     Expired,

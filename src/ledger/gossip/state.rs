@@ -1,7 +1,8 @@
 //! [`GossipRegistry`]: the gossip participants and keys as a component of the ledger.
 //!
 //! A *participant* is a session that has joined gossip. A *departure* is the tombstone row that
-//! replaces a participant's row when its session ends, so that incremental readers see the removal.
+//! replaces a participant's row when its session ends. Readers fetch only the rows that changed
+//! since their last read, and the tombstone shows them the removal.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -143,7 +144,8 @@ impl Component for GossipRegistry {
             self.append(row);
         }
         if self.keys.is_rotation_due(now) {
-            // A join succeeds even if the key IDs are exhausted.
+            // The rotation fails if the key IDs are exhausted. Ignore that error: the join must
+            // still succeed.
             _ = self.update_keys(|keys| keys.change(&GossipKeyOp::Rotate(secret), now));
         }
         Ok(GossipOutcome::Joined)
@@ -161,7 +163,8 @@ impl Component for GossipRegistry {
         }
     }
 
-    // Invalidates all cached copies, because they may contain changes that the recovery lost.
+    // Forces all readers to reload the list, because their cached copies may contain changes that
+    // the forced recovery lost.
     fn recover(&mut self, recovery: Recovery, _: &mut ComponentContext<'_>) {
         self.rev = recovery.advance(self.rev);
         self.floor = self.rev;

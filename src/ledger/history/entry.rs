@@ -25,7 +25,8 @@ pub enum HistoryKind {
     },
     /// A switchover of a gate's lease failed. The note contains the reason.
     SwitchoverFailed,
-    /// A replica group promoted a new primary after an election. The note contains the positions.
+    /// A replica group promoted a new primary after an election. The note contains the log
+    /// positions of the new and the previous primary.
     Failover {
         /// Upper bound on the acknowledged writes that were lost, as a time span in ms; `None` if
         /// an operator or an unsafe option accepted an unbounded loss.
@@ -44,8 +45,8 @@ pub struct HistoryEvent {
     pub holder: String,
     /// The fencing token of the grant or run; 0 if there is none.
     pub token: Token,
-    /// The session name of the actual or requested successor. Empty if the command selected the
-    /// next candidate, or if the event is not a switchover.
+    /// The session name of the actual or requested successor. Empty if the switchover command named
+    /// no successor, or if the event does not concern a change of holder.
     pub successor: String,
     /// A human-readable reason. The history truncates long notes.
     pub note: String,

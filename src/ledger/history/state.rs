@@ -109,7 +109,9 @@ impl Component for History {
     }
 
     fn recover(&mut self, recovery: Recovery, _: &mut ComponentContext<'_>) {
-        // Readers request the entries after the last one that they have seen, which may be lost.
+        // A reader requests the entries after the last sequence number that it has seen. That
+        // number may belong to an entry that the forced recovery lost. Renumber the entries above
+        // all such numbers, so that the reader does not skip new events.
         let shift = recovery.advance(self.last()) - self.last();
         self.entries.iter_mut().for_each(|entry| entry.seq += shift);
     }

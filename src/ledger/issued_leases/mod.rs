@@ -1,4 +1,4 @@
-//! Granter-issued leases: records how long each lease holder may still act.
+//! Granter-issued leases. This module records how long each lease holder may still act.
 //!
 //! A granter is a controller that promotes holders and sends them leases. The granter itself can
 //! fail over, and its messages can be delayed. A new granter must not promote a successor while a

@@ -8,7 +8,7 @@ use crate::base::codec::{Decode, Encode};
 use crate::base::{Key, Token};
 
 /// A lock that the requesting session must hold for an operation to be accepted: the granter's
-/// lock, a replica group's lock or the rebalancer's lock.
+/// lock, a replica group's lock, or the lock that elects the shard rebalancer.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct RequiredLock {
     /// The lock.

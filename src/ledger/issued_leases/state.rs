@@ -106,7 +106,8 @@ impl IssuedLeases {
             return Err(Rejection::Limit { kind: LimitKind::Leases, max: LEASES_MAX });
         }
         let last = previous.map_or(0, |record| record.epoch);
-        // A forced recovery may have lost promotions, so skip the epochs that they can have used.
+        // A forced recovery restarts the cluster from an outdated state, and may have lost
+        // promotions. Skip the epochs that those promotions may have used.
         let epoch = if epoch == 0 { last.max(cx.ledger.floors().token.0) + 1 } else { epoch };
         if epoch <= last || epoch >= EPOCH_END {
             return Ok(IssuedLeaseOutcome::Stale { epoch: last });
@@ -181,7 +182,8 @@ impl Component for IssuedLeases {
                 if *ttl_ms == 0 || *ttl_ms > cx.ledger.params().max_ttl_ms {
                     return Err(Rejection::Invalid(InvalidField::Ttl));
                 }
-                // A holder from before a forced recovery may have been replaced since.
+                // Do not extend the lease of a holder that was promoted before a forced recovery. A
+                // log entry that the recovery lost may have replaced that holder.
                 let floor = cx.ledger.floors().token;
                 match self.0.get_mut(lease_key).filter(|record| record.granter_token > floor) {
                     Some(record) if record.epoch == *epoch && !record.acknowledged => {
@@ -209,7 +211,9 @@ impl Component for IssuedLeases {
         self.infos(&KeyRange::prefix(&query.prefix), limit_to_usize(query.limit), cx.now)
     }
 
-    // `apply` enforces the recovery's token floor, which also covers leases without a record.
+    // Nothing to do here: `apply` compares epochs and granter tokens with the lower bound that the
+    // forced recovery has set. That bound also protects leases that are missing from the recovered
+    // state.
     fn recover(&mut self, _: Recovery, _: &mut ComponentContext<'_>) {}
 
     fn write_snapshot(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {

@@ -4,6 +4,9 @@
 //! A *stripe* is one partition of the lock table. A *record* is a grant or a waiting request. A
 //! grant's ID is its fencing token, and a waiter's ID is its *ticket*, which gives its arrival
 //! order. A *group* in an identifier is a multi-key request.
+//!
+//! A *component* is a part of the ledger's state with its own operations, such as the routing
+//! table. A component can restrict which sessions are *eligible* for a lock.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -69,8 +72,8 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         let common = self.common();
         let outcome = match &request.op {
             Op::Tick => Outcome::Ticked,
-            // A component request with a sequence number falls through to the last arm instead,
-            // where its session deduplicates retries.
+            // These two arms handle component requests without a sequence number. The last arm
+            // handles the others, and uses the session's outcome cache to deduplicate retries.
             Op::Component(op) if request.seq == 0 => {
                 self.execute_component(request.session, None, op)
             }
@@ -273,8 +276,8 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         if keys.is_empty() || keys.iter().collect::<BTreeSet<_>>().len() != keys.len() {
             return reject(Rejection::Invalid(InvalidField::Keys));
         }
-        // A lock that is granted by rank (a priority that a component assigns) instead of arrival
-        // order cannot be part of a multi-key request.
+        // A multi-key request relies on arrival order. It therefore cannot include a lock whose
+        // holder a component chooses, such as the lock of a replica group.
         if keys.iter().any(|key| {
             key.is_reserved() && common.eligibility(key, session) != Eligibility::Unrestricted
         }) {
@@ -399,7 +402,8 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
 
     // ---- multi-key requests --------------------------------------------------------------------
 
-    /// Processes all ready multi-key requests, oldest first.
+    /// Processes the multi-key requests in `cx.ready`, oldest first. Each request is granted,
+    /// aborted or left waiting.
     pub(crate) fn process_groups(&mut self) {
         while let Some(first) = self.cx.ready.iter().copied().min() {
             self.process_group(first);
@@ -510,7 +514,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         // time.
         let mut sessions_ended = common.concurrent;
         while budget > 0 {
-            // The previous step may have armed a timer that is already due, in any stripe.
+            // The previous iteration may have armed a timer that is already due, in any stripe.
             if std::mem::take(&mut self.cx.overdue) {
                 heads = self.due_heads(now);
             }
@@ -644,9 +648,9 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
             next_deadline = next_deadline.min(stripe.next_deadline().unwrap_or(NEVER));
         }
         // Orchestrator runs can start and sessions can terminate without any stripe lock. Both
-        // register a deadline. Hold the component and session index mutexes until
-        // `set_next_deadline` below, which could otherwise overwrite such a deadline with a later
-        // one.
+        // events register a deadline. Hold the component mutexes and the session index mutex until
+        // `set_next_deadline` below. Otherwise that call could overwrite a newly registered
+        // deadline with a later deadline.
         let components: Vec<_> = self.common().components.all().map(lock).collect();
         let deadlines = components.iter().filter_map(|component| component.deadline());
         next_deadline = deadlines.fold(next_deadline, u64::min);
@@ -660,7 +664,8 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
     }
 }
 
-/// Merges the outcomes for two keys of one request, keeping the first token and the shorter TTL.
+/// Merges the outcomes for two keys of one request, keeping the first token and the shorter TTL. A
+/// TTL of 0 in `a` means that no key has been merged yet.
 fn merge_outcomes(a: Outcome, b: Outcome, first: u64) -> Outcome {
     match (a, b) {
         (Outcome::Granted { remaining_ms: x, .. }, Outcome::Granted { remaining_ms: y, .. }) => {

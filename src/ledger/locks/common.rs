@@ -57,7 +57,8 @@ pub(crate) struct CommonState {
     seeds: [u64; 3],
     /// Waiting multi-key requests, by first ticket.
     groups: Mutex<BTreeMap<u64, KeyGroup>>,
-    /// The last token or ticket issued. A single counter totally orders grants and waiters.
+    /// The last token or ticket issued. Tokens and tickets share this counter, so all grants and
+    /// waiters are in one total order.
     counter: CachePadded<AtomicU64>,
     /// The part of `max_locks` that no stripe has reserved. Each grant or waiter uses one unit.
     budget: CachePadded<AtomicU64>,
@@ -194,8 +195,9 @@ impl CommonState {
         })
     }
 
-    /// Returns whether a session may be granted a reserved lock. The most restrictive component
-    /// decides.
+    /// Returns whether a session may be granted a lock whose key is reserved (starts with
+    /// `tenure/`). Every component of the ledger, such as the routing table, is consulted, and the
+    /// most restrictive result applies.
     #[cold]
     pub(crate) fn eligibility(&self, key: &Key, session: SessionId) -> Eligibility {
         let rules =
@@ -242,13 +244,15 @@ impl CommonState {
     }
 }
 
-/// The time of an operation, read lazily. An uncontended release never needs to read the clock.
+/// The ledger time of an operation, in ms. The clock can be read lazily. An uncontended release
+/// never needs to read the clock.
 pub(crate) enum OpTime<'a> {
     At(u64),
     Lazy(&'a dyn Fn() -> u64),
 }
 
-/// Per-operation context: the current time, the stripes available and the accumulated side effects.
+/// The context of one operation: the current time, whether the caller holds all stripes, and the
+/// accumulated side effects.
 pub(crate) struct OpContext<'a> {
     pub(crate) common: &'a CommonState,
     pub(crate) now: OpTime<'a>,
@@ -258,7 +262,8 @@ pub(crate) struct OpContext<'a> {
     /// Multi-key requests to process, by first ticket. Each is at the head of one of its queues.
     /// Either that key is now available to the request, or the request must be aborted.
     pub(crate) ready: Vec<u64>,
-    /// Locks whose wait queues must be rechecked because a component changed eligibility.
+    /// Locks whose wait queues must be rechecked because a component changed which sessions may be
+    /// granted them.
     pub(crate) locks_to_recheck: Vec<Key>,
     /// Set if the operation registered a new earliest deadline.
     pub(crate) has_earlier_deadline: bool,

@@ -58,8 +58,8 @@ impl LedgerAccess for CommonState {
 }
 
 impl OpContext<'_> {
-    /// Locks a component and calls `action` with it and its context. Then registers the component's
-    /// deadline and converts its side effects into events.
+    /// Locks a component's mutex and calls `action` with the component and its context. Then
+    /// registers the component's deadline and converts the side effects of `action` into events.
     fn with_component<C: Component + ?Sized, R>(
         &mut self,
         component: &Mutex<C>,
@@ -110,7 +110,7 @@ impl OpContext<'_> {
         result
     }
 
-    /// Appends an event to the history and notifies its watchers.
+    /// Appends an event to the history and notifies the history's watchers.
     fn add_to_history(&mut self, event: HistoryEvent) {
         let (now, common) = (self.now(), self.common);
         let mut history = lock(&common.components.history);
@@ -164,8 +164,8 @@ impl OpContext<'_> {
 
     /// Expires up to one batch of overdue items in each component.
     ///
-    /// Finding terminated sessions requires a scan of each component, so it is done only if
-    /// `sessions_ended` is set.
+    /// If `sessions_ended` is set, also looks for references to terminated sessions. That search is
+    /// optional because it scans each component.
     pub(super) fn expire_components(&mut self, sessions_ended: bool) {
         let (now, common) = (self.now(), self.common);
         for component in common.components.all() {

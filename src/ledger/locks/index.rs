@@ -15,9 +15,9 @@ use super::stripe::Stripe;
 
 #[derive(Default)]
 pub(crate) struct StripeIndex {
-    /// Entries in key order. Not maintained when the ledger is shared between threads: such a
-    /// ledger has no consensus thread that a scan could stall, and the index would slow down every
-    /// acquisition.
+    /// Entries in key order. This index avoids full scans, which would stall the consensus (Raft)
+    /// thread. A ledger that is shared between threads has no consensus thread. Such a ledger
+    /// leaves the index empty, because maintaining it would slow down every acquisition.
     pub(super) keys: BTreeMap<Key, u32>,
     /// Keys that have waiters, grouped by queue length, longest first.
     pub(super) queues: BTreeMap<Reverse<u32>, BTreeMap<Key, ()>>,
@@ -25,7 +25,7 @@ pub(crate) struct StripeIndex {
     pub(super) waiting: u64,
     /// Grants that were added to a key that already had a holder, by token.
     by_token: BTreeMap<u64, u32>,
-    /// The same grants, by key entry, session list, request ID and token.
+    /// The same grants, by entry, session (as the index of its record list), request ID and token.
     by_request: BTreeMap<(u32, u32, u64, u64), u32>,
 }
 
@@ -83,8 +83,8 @@ impl Stripe {
         }
     }
 
-    /// Returns the oldest grant on `entry` issued for request `req` of the session that owns
-    /// `list`.
+    /// Returns the oldest grant on `entry` that belongs to request `req`. `list` is the index of
+    /// the requesting session's record list.
     pub(super) fn find_holder_by_request(&self, entry: u32, list: u32, req: u64) -> Option<u32> {
         match self.entries[entry].first_holder {
             NONE => None,

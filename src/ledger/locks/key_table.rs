@@ -1,4 +1,5 @@
-//! [`KeyTable`]: the hash table that maps keys to their entries.
+//! [`KeyTable`]: the hash table that maps lock keys to their entries. An *entry* is the state of
+//! one key.
 //!
 //! A hash table rehashes all of its items when it grows. With a million keys that would stall the
 //! consensus thread for over 100 ms, so a large table is split into partitions that grow
@@ -18,8 +19,9 @@ pub(crate) struct KeyTable {
     partitions: Option<Box<[HashTable<u32>; PARTITIONS]>>,
 }
 
-/// Selects a partition by bits 48 to 55 of the hash. Other bits select the lock-table stripe, the
-/// bucket and hashbrown's control tag, and reusing those would distribute the keys unevenly.
+/// Selects a partition by bits 48 to 55 of the hash. Other bits select the stripe (a section of the
+/// lock table with its own `KeyTable`), the bucket and hashbrown's control tag. Reusing those bits
+/// would distribute the keys unevenly.
 #[inline(always)]
 fn partition_of(hash: u64) -> usize {
     (hash >> 48) as usize % PARTITIONS

@@ -38,9 +38,9 @@ impl Stripe {
         wait: WaitLimit,
     ) -> Outcome {
         let (now, common) = (cx.now(), cx.common);
-        // The session may terminate right after this check. That is safe: its cleanup needs this
-        // stripe, which the caller holds, so the cleanup runs later and finds the grant created
-        // here.
+        // The session may terminate right after this check. That is safe, because the session's
+        // cleanup needs this stripe, which the caller holds. The cleanup therefore runs later and
+        // finds the grant created here.
         let Some(slot) = common.sessions.find_alive(origin.session, now) else {
             return reject(Rejection::NoSession);
         };
@@ -54,7 +54,8 @@ impl Stripe {
         let requester =
             &Requester { session: origin.session, slot, req: origin.req, flags: origin.flags };
         if self.spare == 0 && !self.reserve(cx, 1) {
-            // Other stripes may have unused reservations, which only the all-stripes path reclaims.
+            // Each stripe reserves a part of the `max_locks` limit. Other stripes may have unused
+            // reservations, but only a caller that holds all stripes can reclaim them.
             let max = cx.common.params.max_locks;
             return if cx.has_all_stripes {
                 reject(Rejection::Limit { kind: LimitKind::Locks, max })
@@ -119,8 +120,9 @@ impl Stripe {
         self.expire_holders(cx, entry, kind == SEMAPHORE);
         let (waiting, delayed) =
             self.key_details(entry).map_or((0, false), |x| (x.waiting, x.delay_until != 0));
-        // A ranked lock goes to its best eligible waiter as soon as it is available. If it is
-        // available now, all its waiters must be ineligible, so this request may bypass them.
+        // For some locks, such as a replica group's lock, the ledger chooses the one session that
+        // is eligible. Such a lock is never granted to the other waiters, so the chosen session may
+        // bypass them.
         let is_next = match eligibility {
             Eligibility::Unrestricted => waiting == 0,
             Eligibility::Chosen => true,
@@ -212,7 +214,7 @@ impl Stripe {
     }
 
     /// Returns whether a grant belongs to `session` and, if the clock has been read, is unexpired.
-    /// `owner_slot` is the slot index of the grant's owner.
+    /// `owner_slot` is the index of the grant's owner in the session table.
     #[inline]
     fn is_current(
         cx: &OpContext<'_>,
@@ -506,9 +508,9 @@ impl Stripe {
     /// Transfers a grant to another session, with a new token that fences off the old holder. The
     /// wait queue is unaffected.
     ///
-    /// Some grants cannot be transferred: one that has expired, one that is being revoked, the
-    /// lease of a gate that may still be open, and one for which the new session is ineligible.
-    /// Such a grant is terminated instead, and the function returns false.
+    /// A grant cannot be transferred if it has expired, is being revoked, or is the lease of a gate
+    /// that may still be open. Nor can it be transferred if the new session is ineligible for the
+    /// lock. Such a grant is terminated instead, and the function returns false.
     pub(crate) fn transfer(
         &mut self,
         cx: &mut OpContext<'_>,

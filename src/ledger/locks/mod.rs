@@ -7,15 +7,15 @@
 //!
 //! - Each key has a list of holders and a FIFO wait queue. Each grant or waiter is one *record*.
 //! - A grant is identified by its fencing *token*, and a waiter by its *ticket*. Both come from one
-//!   increasing counter, so a later grant always has a larger token. A resource can thus reject a
-//!   holder that does not yet know that it has lost the lock.
+//!   increasing counter, so a later grant always has a larger token. A resource that compares
+//!   tokens can thus reject a former holder, even before that holder notices the loss.
 //! - A grant is invalid from its deadline onwards, even before a timer removes it. Renewals check
 //!   the deadline, so they cannot revive an expired grant.
 //! - When a grant is lost rather than released, its *lock-delay* keeps the key unavailable for a
 //!   while. This protects resources that do not check tokens.
 //! - A multi-key request (`group` in identifiers) joins all its queues in one step, and is granted
-//!   only when it is at the head of all of them. All queues are in ticket order, so multi-key
-//!   requests cannot deadlock with each other.
+//!   only when it is at the head of all of them. Any two such requests are therefore in the same
+//!   order in every queue that they share, so they cannot deadlock with each other.
 //!
 //! The lock table is partitioned into *stripes* by key hash, so that several threads can use an
 //! in-memory ledger concurrently. Expiry is ordered by deadline and then by token or ticket, so the

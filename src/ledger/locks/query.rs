@@ -59,7 +59,8 @@ impl Stripe {
         }
     }
 
-    /// Returns a key's first unexpired holder, unless that holder's gate lease has been revoked.
+    /// Returns a key's oldest unexpired holder. Returns `None` if there is no such holder, or if
+    /// its grant is a gate lease that has been revoked.
     pub(crate) fn first_holder(
         &self,
         cx: &mut OpContext<'_>,
@@ -76,9 +77,9 @@ impl Stripe {
         })
     }
 
-    /// Reconstructs the outcome of request `req` after it was evicted from the outcome cache.
-    /// Returns `Queued` or `Granted`, or `None` if the request is no longer active or is a waiting
-    /// multi-key request.
+    /// Reconstructs the outcome of request `req` after the session's cache has evicted that
+    /// outcome. Returns `Queued` or `Granted`, or `None` if the request is no longer active or is a
+    /// waiting multi-key request.
     pub(crate) fn outcome_of(
         &self,
         cx: &mut OpContext<'_>,
@@ -164,7 +165,8 @@ impl Stripe {
         (!info.holders.is_empty() || !info.waiters.is_empty() || info.delay_ms != 0).then_some(info)
     }
 
-    /// Counts a key's waiters whose session has the name with this index.
+    /// Counts a key's waiters that have a given session name. `name_index` is the index of that
+    /// name in `SessionNames`.
     pub(crate) fn count_waiters(
         &self,
         cx: &OpContext<'_>,
@@ -194,7 +196,8 @@ impl Stripe {
         indexed.chain(scanned)
     }
 
-    /// Returns the first `limit` keys of this stripe in a range, in no particular order.
+    /// Returns the `limit` smallest keys of this stripe that are in `range`. The result is not
+    /// necessarily sorted.
     pub(crate) fn keys(&self, range: &KeyRange<'_>, limit: usize) -> Vec<Key> {
         let needed = if self.index.keys.is_empty() { usize::MAX } else { limit };
         let mut keys: Vec<Key> = self.entries_in(range).take(needed).map(|(key, _)| key).collect();
@@ -207,7 +210,7 @@ impl Stripe {
 
     /// Returns the number of waiters for keys with this prefix, and the `limit` keys with the
     /// longest queues, each with its queue length. With `include_uncontended`, keys without waiters
-    /// fill the list.
+    /// fill any remaining places in the list.
     pub(crate) fn busiest(
         &self,
         prefix: &[u8],

@@ -364,7 +364,8 @@ impl Stripe {
     }
 
     /// Grants the key to waiters in FIFO order, stopping at the first one that must keep waiting.
-    /// Expired waiters are dequeued. A replica group's lock goes to the chosen session instead.
+    /// Expired waiters are dequeued. A replica group's lock ignores FIFO order, and goes only to
+    /// the session that the group has elected.
     pub(crate) fn grant_waiters(&mut self, cx: &mut OpContext<'_>, entry: u32) {
         if self.entries[entry].name.is_reserved() && self.grant_to_chosen(cx, entry) {
             return;
@@ -385,7 +386,8 @@ impl Stripe {
                 || cx.common.sessions.check_expiry(slot, now);
             let r = &self.records[first];
             let (group, timed_out) = (r.is(GROUP), r.since <= now);
-            // A multi-key request can span stripes, so defer it to `process_groups`.
+            // A multi-key request can have keys in other stripes (partitions of the lock table), so
+            // defer the request to `process_groups`.
             if group
                 && (!alive
                     || timed_out
@@ -406,8 +408,8 @@ impl Stripe {
         }
     }
 
-    /// Processes the wait queue of a lock whose holder a component chooses. Returns false for other
-    /// locks.
+    /// Processes the wait queue of a lock that only a chosen session may acquire, such as a replica
+    /// group's lock. Returns false for other locks.
     #[cold]
     fn grant_to_chosen(&mut self, cx: &mut OpContext<'_>, entry: u32) -> bool {
         let Some(key) = self.entries[entry].name.key() else { return false };
@@ -454,11 +456,12 @@ impl Stripe {
         cx.events.push(Event::Granted { session, req, token: Token(token), remaining_ms });
     }
 
-    /// Removes a key's expired grants and its lock-delay, if that has elapsed. Unless `all` is set,
-    /// stops at the first unexpired grant.
+    /// Removes a key's expired grants, and clears its lock-delay if the delay has elapsed. Unless
+    /// `all` is set, stops at the first unexpired grant.
     pub(crate) fn expire_holders(&mut self, cx: &mut OpContext<'_>, entry: u32, all: bool) {
         let now = cx.now();
-        // Nothing expires before the earliest deadline, so the full scan can be skipped until then.
+        // Nothing expires before the ledger's earliest deadline, so the full scan can be skipped
+        // until then.
         let all = all && cx.common.next_deadline() <= now;
         let mut changed = false;
         let mut record = self.entries[entry].first_holder;

@@ -10,13 +10,13 @@
 //! 2. The grant ends when the holder confirms by releasing it, or when it expires.
 //!
 //! A holder that keeps renewing and never confirms would make the lease irrevocable. The ledger
-//! therefore terminates its session after a confirmation timeout. The session is then *superseded*,
-//! as it is when a new process takes it over.
+//! therefore terminates the holder's session after a confirmation timeout. The session is then in
+//! the state *superseded*, the same state as after a takeover by a new process.
 //!
 //! The holder of a superseded session may still be running. The ledger therefore adds one TTL to
-//! the *lock-delay* of its gate leases, which is the time for which the key stays unavailable. No
-//! renewal succeeds once the session is superseded, so the lease expires for the holder before the
-//! lock-delay ends.
+//! the *lock-delay* of that session's gate leases. The lock-delay is the time for which the key
+//! stays unavailable. No renewal succeeds once the session is superseded, so the lease expires for
+//! the holder before the lock-delay ends.
 
 use crate::base::Token;
 use crate::base::mutant::mutant;
@@ -52,8 +52,9 @@ impl Stripe {
         let timeout = now + u64::from(self.longest_lease(cx, record)) + u64::from(slot.ttl());
         self.records[record].set_revocation(Revocation::Unconfirmed { timeout });
         self.arm(cx, ExpiryTarget::Record(record), timeout);
-        // A record has only one timer. If that timer has just fired to start this revocation,
-        // nothing is left to expire the grant, so arm the expiry timer again.
+        // A grant has only one timer, which serves both revocation and expiry. If that timer has
+        // just fired to start this revocation, nothing is left to expire the grant, so arm the
+        // expiry timer again.
         self.arm_grant_timer(cx, record, slot);
         if let Some(key) = self.entries[entry].name.key() {
             cx.report_loss(slot.id(), key, Token(token), reason);

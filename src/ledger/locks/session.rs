@@ -11,7 +11,8 @@
 //!
 //! A *record* is a grant or a waiting request, and a *stripe* is one partition of the lock table. A
 //! session's *secret* is a random value that proves ownership of it. A session is *superseded* when
-//! a new session takes it over, or when it fails to confirm the revocation of a gate's lease.
+//! a new session takes it over, or when its owner fails to confirm the revocation of a gate's
+//! lease.
 
 use crate::base::mutant::mutant;
 use std::cmp::Reverse;
@@ -34,8 +35,8 @@ const SLOT_MASK: u64 = (1 << SLOT_BITS) - 1;
 /// Number of low bits of a slot index that select the slot within its page.
 ///
 /// The table is a fixed-depth radix tree. Pages are allocated on first use and never move. Pages
-/// are small to bound the memory that a snapshot can demand: with scattered IDs, each of its
-/// sessions needs a page of its own (I-30).
+/// are small in order to bound the memory needed to load a snapshot. If the snapshot's session IDs
+/// are scattered, each session needs a page of its own (I-30).
 const PAGE_BITS: u32 = 6;
 const PAGE: usize = 1 << PAGE_BITS;
 const BRANCH_BITS: u32 = 9;
@@ -95,7 +96,8 @@ pub(crate) struct SessionSlot {
     ttl: AtomicU32,
     /// Lower bound on the TTLs of the grants that this session's renewals extend, in ms.
     min_ttl: AtomicU32,
-    /// The length of `details.cancelled`, so that acquisitions can skip the mutex when it is empty.
+    /// The length of `details.cancelled`, so that acquisitions can skip the mutex when that list is
+    /// empty.
     cancelled: AtomicU32,
     /// Index of the session's name in [`SessionNames`].
     name: AtomicU32,
@@ -252,8 +254,8 @@ impl SessionSlot {
     }
 
     pub(crate) fn details(&self) -> MutexGuard<'_, SessionDetails> {
-        // Ignoring poisoning is safe: a panic under this mutex also happens under a stripe lock,
-        // which poisons the whole engine.
+        // Ignoring poisoning is safe. A thread that panics under this mutex also holds a stripe
+        // lock, and a poisoned stripe lock makes the whole engine fail.
         lock(&self.details)
     }
 
@@ -456,8 +458,8 @@ impl Sessions {
             // A concurrent renewal may have stored a later time. Never move the deadline backwards.
             let next = now.max(at);
             if slot.liveness.compare_exchange(word, next, AcqRel, Acquire).is_ok() {
-                // Another thread may have freed the slot and reused it for a new session since the
-                // lookup.
+                // Check the ID again: since `find`, another thread may have freed the slot and
+                // reused it for a new session.
                 return (slot.id() == id).then(|| next + u64::from(slot.ttl()) - now);
             }
         }

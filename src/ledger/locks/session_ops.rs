@@ -97,8 +97,8 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
                 continue;
             }
             // A gate's lease is normally not transferred, and stays unavailable until it expires,
-            // because the old process may still admit writes. A process that has exited cannot, so
-            // its gate leases can be treated as ordinary locks.
+            // because the old process may still admit writes. A process that has exited admits no
+            // writes, so its gate leases can be treated as ordinary locks.
             if predecessor_exited {
                 stripe.records[record].clear(GATE);
             }
@@ -123,9 +123,9 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         }
     }
 
-    /// Closes all sessions. Their holders may not know that yet, so each held lock stays
-    /// unavailable until its lease must have expired, and then for the lock-delay that its holder
-    /// requested.
+    /// Closes all sessions. Lock holders may not know yet that their sessions are closed. Each held
+    /// lock therefore stays unavailable until its lease has certainly expired, and then for the
+    /// lock-delay that its holder requested.
     pub(crate) fn close_all_sessions(&mut self) {
         let now = self.cx.now();
         let common = self.common();
@@ -166,15 +166,15 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         if common.next_deadline() <= now
             && Sessions::time_since_renewal(slot, now) > u64::from(slot.min_ttl())
         {
-            // Grants whose TTL is shorter than the time since the last renewal have expired, and
-            // this renewal must not revive them. Normally their timers have already removed them,
+            // A grant has expired if its TTL is shorter than the time since the last renewal. This
+            // renewal must not revive such grants. Normally their timers have already removed them,
             // so this scan is needed only while some timer is overdue.
             //
             // This block must do nothing but remove those grants, because not every member enters
             // it. `min_ttl()` is the shortest TTL that the session's renewals have had to extend,
             // including grants that were since released. A member that restores a snapshot does not
-            // see released grants, so it can have a higher value and skip the block. Any other
-            // effect would therefore make the members diverge (I-13).
+            // see released grants, so its `min_ttl()` can be higher, and it can skip the block. Any
+            // other effect would therefore make the members diverge (I-13).
             for (_, stripe_index, record) in self.records_of(session) {
                 let stripe = self.stripes.stripe(stripe_index);
                 let (entry, renewed) =

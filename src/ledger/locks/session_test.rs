@@ -1,5 +1,8 @@
 //! Tests that session slots are allocated lazily, and that a restored table assigns the same slots
 //! as the original.
+//!
+//! The session table stores each session in a *slot*, and allocates slots one *page* at a time. A
+//! *gap* is a range of slots that were unused in a restored snapshot.
 
 #![allow(clippy::unwrap_used)]
 

@@ -188,8 +188,9 @@ pub(crate) struct LockRecord {
     /// For a grant, the time from which its TTL is measured. For a waiter, its deadline.
     pub(crate) since: u64,
     pub(crate) req: u64,
-    /// The time of this slab slot's timer; 0 if there is none. The timer belongs to the slot: it
-    /// stays in the heap when the record is freed, and the slot's next record can reuse it.
+    /// The time of this slab slot's timer; 0 if there is none. The timer belongs to the slot. It
+    /// stays in the stripe's timer heap when the record is freed, and the slot's next record can
+    /// reuse the timer.
     pub(crate) timer_at: u64,
     details: Option<Box<LockRecordDetails>>,
     pub(crate) ttl: u32,
@@ -218,12 +219,13 @@ struct LockRecordDetails {
 pub(crate) enum Revocation {
     /// The grant is revoked at this time unless its holder releases it first.
     Scheduled { at: u64 },
-    /// A gate's lease was revoked, and its holder must confirm before this time.
+    /// A gate's lease was revoked, and its holder must confirm before this time, by releasing the
+    /// lease.
     Unconfirmed { timeout: u64 },
 }
 
 impl Revocation {
-    /// Returns the time of the next step.
+    /// Returns the ledger time at which the revocation next needs action, in ms.
     pub(crate) fn due(self) -> u64 {
         match self {
             Revocation::Scheduled { at } | Revocation::Unconfirmed { timeout: at } => at,
@@ -255,7 +257,8 @@ pub(crate) const GATE: u8 = 128;
 pub(crate) const AMOUNT_MAX: u32 = (1 << 24) - 1;
 
 impl LockRecord {
-    /// Initializes an unlinked record in a vacant slot, preserving the slot's timer.
+    /// Initializes a record in a vacant slot, and preserves the slot's timer. The record is not yet
+    /// linked into any list.
     ///
     /// The fields are written in place, because building the record elsewhere and copying it would
     /// dominate the cost.
@@ -528,7 +531,7 @@ pub(crate) struct KeyEntry {
     pub(crate) name: PackedKey,
     /// The first holder's record.
     pub(crate) first_holder: u32,
-    /// Index of the [`KeyDetails`]; [`NONE`] until the key needs them.
+    /// Index of the [`KeyDetails`]; [`NONE`] until the key needs details.
     pub(crate) details: u32,
 }
 
@@ -564,7 +567,8 @@ pub(crate) struct KeyDetails {
     pub(crate) groups: u32,
     /// When the lock-delay expires; 0 if there is none.
     pub(crate) delay_until: u64,
-    /// The token of the grant whose loss started the lock-delay. It breaks ties between timers.
+    /// The token of the grant whose loss started the lock-delay. The token orders timers that have
+    /// the same deadline.
     pub(crate) delay_id: u64,
     pub(crate) timer_at: u64,
 }

@@ -2,8 +2,8 @@
 //!
 //! A single-key operation depends only on its stripe and an [`OpContext`], and never accesses
 //! another stripe. However, if a multi-key request is waiting for the key, the operation needs all
-//! stripes. If the caller does not hold them, the operation calls [`OpContext::escalate`] before it
-//! changes anything.
+//! stripes. If the caller does not hold them, the operation changes nothing and calls
+//! [`OpContext::escalate`]. The caller then retries with all stripes held.
 //!
 //! Hot-path functions are `#[inline(always)]`, because a call would cost as much as their bodies.
 //!
@@ -29,8 +29,8 @@ use super::slab::{
 };
 use super::timer::{ExpiryTarget, LockTimer};
 
-/// Empty session lists are kept for reuse by the session's next lock. They are freed once there are
-/// more of them than this constant plus half the number of all lists.
+/// Empty session lists are kept for reuse by the session's next lock. The empty lists are freed
+/// once their number exceeds `IDLE_LISTS + total / 2`, where `total` counts all lists.
 const IDLE_LISTS: u32 = 16;
 
 /// The session and request ID of a request.
@@ -119,7 +119,8 @@ impl Stripe {
         if at == NONE {
             at = self.key_details.allocate();
             let first = self.entries[entry].first_holder;
-            // The slot's timer may still be in the heap, so `timer_at` must survive slot reuse.
+            // The slab slot's timer may still be in the `timers` heap, so `timer_at` must survive
+            // slot reuse.
             let timer_at = self.key_details[at].timer_at;
             let holders = u32::from(first != NONE);
             self.key_details[at] = KeyDetails {
@@ -155,8 +156,8 @@ impl Stripe {
             (session_expiry, TerminationReason::SessionExpired)
         };
         match record.revocation() {
-            // A gate's lease is exempt, because the gate may admit writes until the lease expires.
-            // See the `revocation` module.
+            // A revocation brings the deadline forward, except for a gate's lease: the gate may
+            // admit writes until the lease expires. See the `revocation` module.
             Some(revocation) if revocation.due() < at && !record.is(GATE) => {
                 (revocation.due(), TerminationReason::Revoked)
             }
@@ -319,7 +320,8 @@ impl Stripe {
         }
     }
 
-    /// Moves a record to the end of its session's list, because its ID is now the largest.
+    /// Moves a record to the end of its session's list, because the list is sorted by ID and the
+    /// record has just received the largest ID (a new token).
     pub(crate) fn move_to_list_end(&mut self, record: u32) {
         self.unlink_from_session(record);
         let list = self.records[record].list;
@@ -351,7 +353,8 @@ impl Stripe {
         self.records.clear_and_release(record, LockRecord::vacate);
         self.used -= 1;
         self.spare += 1;
-        // Keep at least one batch, so that alternating acquires and releases stay stripe-local.
+        // Keep at least one batch of budget units, so that alternating acquires and releases do not
+        // touch the shared counter.
         if self.spare > 2 * cx.common.batch() {
             self.spare -= cx.common.batch();
             cx.common.release_capacity(cx.common.batch());

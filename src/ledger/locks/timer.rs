@@ -1,8 +1,9 @@
 //! A stripe's timers: a lazily updated min-heap with at most a few timers per slab slot.
 //!
-//! A timer's time is only a lower bound on its target's deadline. When the timer is due, it is
-//! checked against the record, and rescheduled if the record has been renewed or replaced. Renewals
-//! and releases therefore never need to remove or move a timer.
+//! A timer's *target* is the record or lock-delay that the timer expires. The timer's time is only
+//! a lower bound on the target's deadline. When the timer is due, it is checked against the record,
+//! and rescheduled if the record has been renewed or replaced. Renewals and releases therefore
+//! never need to remove or move a timer.
 //!
 //! A *stripe* is one partition of the lock table. A *record* is a grant or a waiting request.
 //! Records are stored in reusable slab slots. A timer is *stale* if its slot has since been given a
@@ -15,7 +16,7 @@ use super::common::OpContext;
 use super::slab::{GROUP, WAITING};
 use super::stripe::Stripe;
 
-/// Stale timers are not pruned while the heap is smaller than this.
+/// Stale timers are not pruned while the heap has fewer timers than this.
 const STALE_MIN: usize = 1 << 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,7 +68,7 @@ impl Stripe {
     }
 
     /// Returns the time and ID of the earliest timer, if it is due at `now`. Discards stale timers
-    /// and reschedules premature ones along the way.
+    /// along the way, and reschedules timers whose target now has a different deadline.
     pub(crate) fn due(&mut self, cx: &mut OpContext<'_>, now: u64) -> Option<(u64, u64)> {
         while let Some(&Reverse(timer)) = self.timers.peek() {
             if timer.at > now {

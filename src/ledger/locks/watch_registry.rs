@@ -1,7 +1,8 @@
-//! [`WatchRegistry`]: the keys that are watched on one replica.
+//! [`WatchRegistry`]: the keys that are watched on one replica of the ledger.
 //!
 //! The registry is not replicated state. It affects only which watch events are generated. When a
-//! replica replaces its ledger, the new ledger shares the same registry.
+//! replica replaces its ledger, for example with a snapshot, the new ledger shares the same
+//! registry.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::*};
 use std::sync::{PoisonError, RwLock};

@@ -1,4 +1,5 @@
-//! Commands from operators and the rebalancer.
+//! Executes the commands that change the routing table. They come from operators and from the
+//! *rebalancer*, which plans migrations automatically.
 //!
 //! A *group* is a primary and its replicas. A replica outside the group's in-sync set is a
 //! *learner* (unrelated to Raft learners).
@@ -74,14 +75,16 @@ impl RouteChange<'_> {
         }
     }
 
-    /// Assigns shards to the group that has their data, after a forced recovery. Aborts their
-    /// migrations, because the table may not show their actual progress.
+    /// Assigns shards to the group that has their data, after a forced recovery (a restart of the
+    /// cluster from an outdated state). Aborts the migrations of these shards, because the
+    /// recovered table may not show how far the migrations had progressed.
     fn assign(&mut self, ranges: &[ShardRange], to: &str) -> RouteOpResult {
         let group = self.find_shard_group(to)?.number;
         if ranges.iter().any(|range| range.last >= self.table().settings.shards) {
             return Err(RouteRejection::NoShard);
         }
-        // Include migrations past cutover: their cleanup would delete the data at the source.
+        // Also abort migrations that are past cutover. Their cleanup would delete the data at the
+        // source group, which may be the group that now receives the shards.
         let overlaps =
             |row: &&Migration| row.ranges().iter().any(|a| ranges.iter().any(|b| a.overlaps(*b)));
         let overlapping: Vec<Migration> =
@@ -166,7 +169,8 @@ impl RouteChange<'_> {
             if !same {
                 return Err(RouteRejection::Exists);
             }
-            // A retry: shards that have migrated to other groups in the meantime stay there.
+            // The group exists with the same settings, so this is a retry. Assign only the shards
+            // that have no owner; shards that have since migrated to other groups stay there.
             if !spec.ranges.is_empty() && !table.can_own_shards(existing) {
                 return Err(RouteRejection::WrongHost);
             }
@@ -437,7 +441,8 @@ impl RouteChange<'_> {
             return Err(RouteRejection::MembershipChanging);
         }
         if row.epoch.0 == 0 {
-            // The new replica has no primary to catch up with, and could win the first election.
+            // The group has never had a primary. The new replica would have no primary to catch up
+            // with, and could win the first election.
             return Err(RouteRejection::NoPrimary);
         }
         let outcome = self.start_migration(kind, MigrationStep::CatchUp, next_id(), 0)?;
@@ -490,7 +495,8 @@ impl RouteChange<'_> {
             && node.session.0 == 0
             && self.table().groups_of(name).next().is_none()
         {
-            // The node will register again when it starts.
+            // The node is not running and has no replicas, so remove its row. The node will
+            // register again, as active, when it starts.
             self.remove_node(node.name);
         } else {
             self.put_node(NodeRow { state, ..node });
@@ -584,8 +590,9 @@ impl RouteChange<'_> {
         {
             let is_removed = |r: &GroupReplica| r.node == *node && !r.in_sync;
             if group.replicas.iter().any(is_removed) {
-                // If the addition is still in progress, this swaps the old and the new membership,
-                // and an election continues to need both.
+                // If the membership change that added the learner is still in progress,
+                // `set_replicas` swaps the old and the new membership. An election then still needs
+                // reports from both memberships.
                 let remaining = group.replicas.iter().filter(|r| !is_removed(r)).cloned();
                 group.set_replicas(remaining.collect());
                 self.put_group(group.clone());

@@ -4,7 +4,7 @@
 //!
 //! A lease prevents two primaries, but does not prove that its holder has the data. Electing a
 //! stale or empty replica loses acknowledged writes, and the other replicas then overwrite their
-//! good copies with its log.
+//! good copies with that replica's log.
 //!
 //! # Algorithm
 //!
@@ -14,8 +14,8 @@
 //! 2. When there are enough reports, the ledger waits up to [`REPORT_WAIT_MS`] for more, and elects
 //!    the *furthest* replica, the one with the highest position. In the `Elected` phase, only that
 //!    replica can acquire the lease.
-//! 3. The winner promotes its host and records that in the ledger. Only in the resulting phase,
-//!    `Serving`, do the other replicas follow it.
+//! 3. The winner promotes its host and records the promotion in the ledger. The phase becomes
+//!    `Serving`, and only then do the other replicas follow the winner.
 //!
 //! A replica is *unproven* after a restart, a resynchronization or a rollback, until the primary
 //! has seen it catch up again; otherwise it is *proven*. An unproven replica may have lost records
@@ -26,22 +26,24 @@
 //!   them is in sync; or all replicas have reported.
 //!
 //! The winner must also have reached the group's *floor*, the highest position that all in-sync
-//! replicas have reported. This catches the case in which every reporting disk was rolled back.
+//! replicas have reported. This check catches the case in which every reporting disk was rolled
+//! back.
 //!
 //! # Why it is safe
 //! - A detached replica cannot confirm further writes of the old primary, so its report stays true.
 //! - `sync`: every in-sync replica has confirmed every acknowledged write, and a proven replica
-//!   still has those writes. If all in-sync replicas have reported, the reports include any of them
-//!   that kept its data.
+//!   still has those writes. If all in-sync replicas have reported and at least one has kept its
+//!   data, that replica's report covers those writes.
 //! - `async`: any half of the replicas intersects every majority, so a write that the host has
 //!   replicated to a majority is on at least one reporting replica. After a membership change, half
-//!   of the old replicas must report as well, until a majority of the new replicas hold the log up
-//!   to the change.
+//!   of the old replicas must report as well. This requirement ends once a majority of the new
+//!   replicas hold the log up to the change.
 //! - `async`: the floor trails the primary by at most the *lag limit* (the `lag_ms` option), and
 //!   the primary accepts writes for at most one lease TTL after it loses contact with the ledger.
-//!   The sum of the two bounds the data loss.
-//! - The furthest log contains all of these writes. Within an epoch, logs are prefixes of one
-//!   another, and each epoch starts from a log that an election has validated.
+//!   A failover therefore loses at most the writes of one lag limit plus one lease TTL.
+//! - The furthest log contains every acknowledged write that any reporting replica has. Within an
+//!   epoch, logs are prefixes of one another, and each epoch starts from a log that an election has
+//!   validated.
 //!
 //! The in-sync set comes from Kafka, and the treatment of restarted replicas from its KIP-903 and
 //! KIP-966.
@@ -127,8 +129,9 @@ impl<'a> ElectionReports<'a> {
     fn position(&self, replica: &GroupReplica) -> Option<ReplicaPosition> {
         let report = self.progress.replicas.get(&replica.node)?;
         let position = report.position.filter(|_| report.is_detached && replica.session.0 != 0)?;
-        // Only a replica in `winners` can have a log in a later epoch of this group. Any other such
-        // log belongs to another group, and its higher epoch must not win the election.
+        // `winners` lists the replicas that were elected since the last recorded promotion. Only
+        // they can have a log whose epoch is above the group's epoch. On any other replica, such a
+        // log belongs to another group, and must not win the election by its higher epoch.
         let is_foreign = position.log().is_some_and(|log| log.epoch > self.group.epoch.0)
             && !self.progress.winners.contains(&replica.node);
         Some(if is_foreign { ReplicaPosition::Unknown } else { position })
@@ -228,9 +231,10 @@ impl<'a> ElectionReports<'a> {
         }
     }
 
-    /// Returns the winner of a regular election if an operator has accepted a loss that has become
-    /// unnecessary, because the missing replicas have returned. Once a replica has been elected,
-    /// its log may be in a later epoch and would win by position, so the decision then stands.
+    /// An operator may accept a data loss, and the missing replicas may then return. In that case
+    /// the loss is unnecessary, and this function returns the winner of a regular election. The
+    /// operator's decision becomes final once a replica has been elected: that replica's log may
+    /// then be in a later epoch, and would also win a regular election.
     fn avoid_accepted_loss(&self) -> Option<ElectionWinner<'a>> {
         let is_revocable = matches!(self.group.basis, ElectionBasis::AcceptedLoss(_))
             && self.group.epoch.0 != 0
@@ -238,7 +242,7 @@ impl<'a> ElectionReports<'a> {
         is_revocable.then(|| self.count_positions(false).ok()).flatten()
     }
 
-    /// Elects the replica that an operator has named, once it has detached.
+    /// Elects the replica that an operator has named, once that replica has detached.
     fn named(&self, node: &str) -> Result<ElectionWinner<'a>, ElectionBlocker> {
         let reported = self.group.replica(node).and_then(|r| Some((r, self.position(r)?)));
         let missing = || ElectionBlocker::MissingReports(vec![node.to_owned()]);
@@ -282,7 +286,8 @@ impl<'a> ElectionReports<'a> {
             && !mutant!("unrecorded-promotion-hides-loss");
         let is_bounded = is_safe && !(is_unrecorded && group.trust_restarted_disks);
         // If the former primary is proven and has reported, the winner is at least as far as the
-        // primary's complete log, so nothing is lost. An unrecorded promotion voids this argument.
+        // primary's complete log, so nothing is lost. After an unrecorded promotion this does not
+        // hold, because the winner may be further only by its epoch.
         let has_whole_log = !is_unrecorded
             && group.replica(&group.primary).is_some_and(|r| self.is_proven(r, false));
         let max_loss_ms = is_bounded.then_some(if has_whole_log { 0 } else { group.max_loss_ms });
@@ -303,8 +308,9 @@ impl RouteTable {
 }
 
 impl RouteChange<'_> {
-    /// Starts an election, unless one is in progress, the group's round is no longer `round`, or
-    /// its lease is held.
+    /// Starts an election. `round` is the table revision at which the group entered the phase that
+    /// the caller saw. Does nothing if the phase has changed since then or an election is in
+    /// progress. Fails if the group's lease is held.
     pub(super) fn open_election(
         &mut self,
         number: u32,
@@ -373,14 +379,15 @@ impl RouteChange<'_> {
             since_ms: now,
         };
         if winner.is_unclean {
-            // Keep the basis `Unclean` until a promotion is recorded. If the winner fails after
-            // writing the first record of its epoch, it wins a later election by position, and the
-            // data loss must still be reported then.
+            // Keep `basis` (the rule for the next election) at `Unclean` until a promotion is
+            // recorded. The winner may fail after writing the first record of its epoch. It would
+            // then win a later election by position, and that election must still report the data
+            // loss.
             group.basis = ElectionBasis::Unclean;
         } else if reports.avoid_accepted_loss().is_some() {
             group.basis = ElectionBasis::Positions;
         } else if group.basis == ElectionBasis::AllEmpty {
-            // Every replica has all of the group's data, because there is none.
+            // The group has no data yet, so every replica is in sync and proven.
             group.basis = ElectionBasis::Positions;
             for replica in &mut group.replicas {
                 (replica.in_sync, replica.unproven_rev) = (true, 0);
@@ -406,9 +413,9 @@ impl RouteChange<'_> {
         self.record_promotion_event(&group, &elect, epoch, is_reset);
         let (rev, progress) = (self.rev, self.progress(group.number));
         let is_election = matches!(elect.cause, PromotionCause::Election { .. });
-        // The loop below shrinks the in-sync set in this order and stops at `min_in_sync`. So put
-        // last the replicas to keep: those that are likely to be running and, among them, those
-        // that come first in the group's list.
+        // The loop below shrinks the in-sync set in this order and stops at `min_in_sync`. The
+        // replicas to keep must therefore come last. Prefer to keep replicas that are likely to be
+        // running, and then replicas that are early in the group's list.
         let mut order: Vec<usize> = (0..group.replicas.len()).rev().collect();
         order.sort_by_key(|index| {
             let GroupReplica { node, session, .. } = &group.replicas[*index];
@@ -434,9 +441,9 @@ impl RouteChange<'_> {
             (progress.floor, group.previous_members) = (None, Vec::new());
         }
         if group.mode == ReplicationMode::Async {
-            // Replica lag is measured from zero again under the new primary. Without raising the
-            // floor here, a second failover could lose up to the lag limit of both primaries'
-            // writes.
+            // Replica lag is measured from zero again under the new primary. Raise the floor to the
+            // winner's position. Otherwise a second failover could lose twice the lag limit: once
+            // from the old primary's writes and once from the new primary's.
             progress.floor = progress.floor.max(elect.position.log().filter(|p| p.epoch < epoch.0));
         }
         progress.history = PositionHistory::default();
@@ -491,8 +498,8 @@ impl RouteChange<'_> {
         self.effects.events.extend(group_lock_key(&group.name).map(event));
     }
 
-    /// Makes the election choose `node` regardless of its position, unless a regular election
-    /// becomes possible first.
+    /// Makes the election choose `node` regardless of its position. If a regular election becomes
+    /// possible first, the regular result applies instead.
     pub(super) fn accept_loss(&mut self, group: &str, node: &str) -> RouteOpResult {
         let mut row = self.find_group(group)?;
         let replica = row.replica(node).ok_or(RouteRejection::NoReplica)?;

@@ -32,7 +32,7 @@ impl RoutesFixture {
         self.open_election(1).unwrap();
     }
 
-    /// Returns why there is no winner, even after every timer has fired.
+    /// Advances the clock past all election timers, and returns why there is still no winner.
     fn blocker(&mut self) -> ElectionBlocker {
         self.advance(UNSAFE_WAIT_MS + REPORT_WAIT_MS);
         assert_eq!(self.row(1).phase, GroupPhase::Electing);
@@ -43,7 +43,8 @@ impl RoutesFixture {
         self.execute(RouteCommand::AlterGroup(GroupChange { group: "g1".into(), ..change }))
     }
 
-    /// Promotes the winner, and returns the loss bound of the resulting event.
+    /// Promotes the winner, and returns the upper bound on lost writes that the resulting failover
+    /// event reports, in ms.
     fn reported_loss_ms(&mut self) -> Option<u64> {
         self.promote(1);
         let result = self.ledger.query(&Query::Component(ComponentQuery::History(0)));

@@ -12,7 +12,7 @@ use crate::ledger::{
 
 /// TTL of sessions and leases. Nothing renews them.
 pub(super) const TTL_MS: u32 = 60_000;
-/// The loss bound that every primary declares.
+/// The upper bound on lost writes that every primary declares at promotion, as a time span in ms.
 pub(super) const MAX_LOSS_MS: u64 = 7_000;
 
 /// A ledger with a session for each node.
@@ -67,7 +67,8 @@ impl RoutesFixture {
         self.sessions.insert(name.into(), id);
     }
 
-    /// Returns the registration of a node whose process is as old as its session.
+    /// Returns a node's registration. The session ID serves as the process ID, so each new session
+    /// looks like a restarted process.
     pub(super) fn spec(&self, name: &str) -> NodeSpec {
         NodeSpec {
             address: format!("{name}:1"),
@@ -170,7 +171,8 @@ impl RoutesFixture {
         self.bootstrap(number, replicas, GroupSpec { ranges, ..GroupSpec::default() });
     }
 
-    /// Reports a replica's position. During an election, the replica has detached.
+    /// Reports a replica's position. During an election, the report also states that the replica
+    /// has detached.
     pub(super) fn report(&mut self, group: u32, node: &str, position: ReplicaPosition) {
         let row = self.row(group);
         let detached_in = (row.phase == GroupPhase::Electing).then_some(row.round);
@@ -230,7 +232,8 @@ impl RoutesFixture {
         }
     }
 
-    /// Requests a group's lock, and queues if it is not granted.
+    /// Requests a group's lock for `node`. The request waits in the queue if it is not granted at
+    /// once.
     pub(super) fn campaign(&mut self, group: u32, node: &str) -> Outcome {
         let key = group_lock_key(&format!("g{group}")).unwrap();
         let (spec, req) = (Spec { ttl_ms: TTL_MS, ..Spec::default() }, u64::from(group));

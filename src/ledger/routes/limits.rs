@@ -1,4 +1,4 @@
-//! Size limits of routing table operations, checked before an operation enters the log.
+//! Size limits of routing table operations, checked before an operation enters the Raft log.
 
 use std::collections::BTreeMap;
 

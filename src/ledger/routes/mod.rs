@@ -67,7 +67,8 @@ pub const GROUPS_MAX: usize = 65_536;
 pub const NODES_MAX: usize = 65_536;
 /// Maximum number of migrations in progress.
 pub const MIGRATIONS_MAX: usize = 4_096;
-/// Maximum length of a group name, in bytes. Leaves room for the `g/` prefix of its gate's name.
+/// Maximum length of a group name, in bytes. The group's gate is named `g/` followed by the group
+/// name, so the limit leaves two bytes for that prefix.
 pub const GROUP_NAME_MAX: usize = NODE_ID_MAX - 2;
 /// Maximum number of replicas in a group.
 pub const REPLICAS_MAX: usize = 16;
@@ -75,8 +76,9 @@ pub const REPLICAS_MAX: usize = 16;
 pub const RANGES_MAX: usize = 64;
 /// Maximum number of nodes in one command.
 pub const COMMAND_NODES_MAX: usize = 1_024;
-/// Maximum number of former groups whose data a node has yet to delete. The node keeps the data of
-/// any further groups.
+/// Maximum number of pending deletions per node. A deletion is pending from when the node leaves a
+/// group until the node has deleted that group's data. If the node leaves another group while at
+/// this limit, it keeps that group's data.
 pub const DROPS_MAX: usize = 1_024;
 /// Maximum number of groups in one position report or progress query.
 pub const REPORTS_MAX: usize = 64;
@@ -99,11 +101,12 @@ pub const ROUTES_WATCH_KEY: &[u8] = b"tenure/routes";
 
 /// Key prefix of the locks whose metadata carry the nodes' load reports.
 pub const LOAD_LOCK_PREFIX: &[u8] = b"tenure/load/";
-/// Key of the lock that elects the rebalancer.
+/// Key of the lock that elects the rebalancer, the node that plans migrations automatically.
 pub const BALANCER_KEY: &[u8] = b"tenure/balance";
 
-/// Returns whether `key` is an internal lock that shard hosts acquire. Such hosts may be clients of
-/// the cluster rather than members.
+/// Returns whether `key` is an internal lock for the hosts that store replicas: a group lock, a
+/// load report lock or the rebalancer's lock. Such hosts may be clients of the cluster rather than
+/// members.
 pub fn is_shard_host_lock(key: &Key) -> bool {
     let name = key.as_bytes();
     name.starts_with(GROUP_LOCK_PREFIX)

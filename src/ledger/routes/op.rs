@@ -4,8 +4,10 @@
 //! *learner* (unrelated to Raft learners).
 //!
 //! A shard migration copies the data, *fences* the shards (pauses writes to them), and then *cuts
-//! over* (makes the target group their owner). After a forced recovery, the table is *frozen*: it
-//! accepts only corrections until an operator confirms it.
+//! over* (makes the target group their owner). After a forced recovery (a restart of the cluster
+//! from a state that lacks later log entries), the table is *frozen*: it accepts only corrections
+//! until an operator confirms it. The *rebalancer* is the node that is elected to plan migrations
+//! automatically.
 
 use super::super::issued_leases::RequiredLock;
 use super::position::{LogPosition, ReplicaPosition};
@@ -35,14 +37,14 @@ pub enum RouteOp {
     Join {
         /// What the node declares.
         spec: NodeSpec,
-        /// ID of the previously registered process, if the caller has verified that this process
-        /// has exited; otherwise 0.
+        /// ID of the previously registered process, if the caller has verified that the previous
+        /// process has exited; otherwise 0.
         exited: u64,
     },
     /// Clears the registration of the process with this ID.
     Leave(u64),
-    /// Records that the calling node has deleted its data for this group, to which it no longer
-    /// belongs.
+    /// Records that the calling node has deleted its data for the named group, which the node has
+    /// left.
     Dropped(String),
     /// Records the calling node's log positions.
     Report {
@@ -59,15 +61,16 @@ pub enum RouteOp {
     OpenElection {
         /// Group ID.
         group: u32,
-        /// The group's round as the caller saw it. The operation does nothing if the round has
-        /// changed.
+        /// The group's `round` (the table revision at which its current phase started), as the
+        /// caller saw it. The operation does nothing if the round has changed.
         round: u64,
     },
     /// Executes a command from an operator or the rebalancer.
     Command {
         /// The command.
         command: RouteCommand,
-        /// If set, the command is rejected if a row that it names has changed since this revision.
+        /// The table revision on which the command is based; `None` skips the check. The command is
+        /// rejected if a row that it names has changed since that revision.
         expected: Option<u64>,
     },
     /// Applies a change proposed by a group's primary.
@@ -201,7 +204,8 @@ pub enum RouteCommand {
 /// A change that a group's primary proposes.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum PrimaryOp {
-    /// Records that the elected replica has promoted its host.
+    /// Records that the elected replica has promoted its host: the database server now acts as
+    /// primary.
     Promoted {
         /// Upper bound on the time span of the writes that are lost if this primary fails, in ms.
         max_loss_ms: u64,
@@ -213,9 +217,9 @@ pub enum PrimaryOp {
         /// Cutover attempt number.
         attempt: u32,
     },
-    /// Records that the target group's primary has seen that the source paused writes to the
-    /// shards. From then on, that primary does
-    /// not redirect requests for the migrating shards to the source.
+    /// Acknowledges that the source group has paused writes to the migrating shards. The target
+    /// group's primary proposes this, and from then on does not redirect requests for the migrating
+    /// shards to the source.
     AcknowledgeFence {
         /// Migration ID.
         id: u64,
@@ -244,7 +248,8 @@ pub enum PrimaryOp {
         /// Duration of the write pause, in microseconds.
         pause_us: u64,
     },
-    /// Records the progress of a migration and resets its stall timer.
+    /// Records the progress of a migration and restarts the timeout after which it counts as
+    /// stalled.
     Progress {
         /// Migration ID.
         id: u64,
@@ -283,9 +288,10 @@ pub enum PrimaryOp {
     /// Removes a replica for the migration with this ID: the old replica, or the new one if the
     /// migration was aborted.
     RemoveReplica(u64),
-    /// Completes a membership change in `async` mode.
+    /// Completes a membership change (the addition or removal of a replica) in `async` mode. From
+    /// then on, elections no longer need reports from half of the previous replicas.
     ConfirmMembership {
-        /// The replicas that hold the log up to the change.
+        /// The replicas that have all log records from before the membership change.
         holders: Vec<String>,
         /// Revision of the group's row, as for `Admit`.
         rev: u64,
@@ -321,8 +327,8 @@ pub enum RouteRejection {
         /// Current revision of that row.
         rev: u64,
     },
-    /// The caller does not hold the required lock under this token or, for a cutover, the target
-    /// group's primary has changed.
+    /// The caller does not hold the required lock under the token that it sent. A cutover is also
+    /// rejected in this way if the target group's primary has changed.
     NotPrimary {
         /// Token of the lock's current holder; 0 if none.
         current: Token,
@@ -355,8 +361,8 @@ pub enum RouteRejection {
     Decommissioned,
     /// Another process with a live session is registered under the node's name.
     NameInUse,
-    /// The node has yet to delete the data of a former replica: either of this group, or of any
-    /// group if the node has no spare capacity.
+    /// The node has yet to delete the data of a former replica. Either that replica belonged to the
+    /// requested group, or its data occupies the capacity that the new replica needs.
     StillDropping,
     /// The node was started for a different group, or its host cannot store shards.
     WrongHost,

@@ -51,7 +51,7 @@ impl<'a> Placement<'a> {
     }
 
     fn load(&self, node: &NodeRow) -> u32 {
-        // A former group occupies the node until its data has been deleted.
+        // A removed replica counts toward the load until the node has deleted its data.
         self.load.get(node.name.as_str()).copied().unwrap_or(0) + node.drops.len() as u32
     }
 
@@ -107,7 +107,7 @@ impl<'a> Placement<'a> {
         *self.load.entry(&node.name).or_default() += 1;
     }
 
-    /// Plans replacements for all replicas on the removed nodes. Returns the replacements, and the
+    /// Plans replacements for all replicas on the removed nodes. Returns the replacements and the
     /// groups for which too few nodes remain.
     pub fn plan_replacements(&mut self) -> (Vec<Replacement>, Vec<&'a GroupRow>) {
         self.plan_replacements_in(self.table.groups.values())

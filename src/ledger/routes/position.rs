@@ -74,7 +74,7 @@ impl fmt::Display for ReplicaPosition {
 /// lag. The caller chooses the clock and its unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct PositionHistory {
-    /// Ascending in both time and position.
+    /// Samples as (time, position), ascending in both.
     samples: VecDeque<(u64, LogPosition)>,
 }
 
@@ -87,8 +87,9 @@ impl PositionHistory {
         }
         self.samples.push_back((now, position));
         if self.samples.len() > SAMPLES_MAX {
-            // Remove the sample that leaves the smallest gap relative to its age. This keeps the
-            // relative error similar for short and for long lags.
+            // Removing a sample leaves a time gap between its two neighbours. Remove the sample for
+            // which that gap is smallest relative to the sample's age. This keeps the relative
+            // error similar for short and for long lags.
             let time = |index: usize| u128::from(self.samples[index].0);
             let relative_gap = |index: &usize| {
                 let gap = time(index + 1).saturating_sub(time(index - 1));

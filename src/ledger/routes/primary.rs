@@ -21,8 +21,8 @@ use crate::base::mutant::mutant;
 use crate::base::{SessionId, Token};
 
 impl RouteChange<'_> {
-    /// Applies an operation from `session`, which holds a group's `lock`. For a cutover, `target`
-    /// is the holder of the target group's lock.
+    /// Applies an operation from `session`, which holds the group lock `lock`. For a cutover,
+    /// `target` is the holder of the target group's lock.
     pub(super) fn apply_primary_op(
         &mut self,
         lock: &RequiredLock,
@@ -177,6 +177,8 @@ impl RouteChange<'_> {
         };
         if group.mode == ReplicationMode::Async {
             // If the successor fails before its promotion, no lagging replica may take its place.
+            // Raising the floor prevents that, because no replica behind the floor is elected
+            // automatically.
             let progress = self.progress(group.number);
             progress.floor = progress.floor.max(Some(position));
         }
@@ -188,8 +190,11 @@ impl RouteChange<'_> {
         let behind: Vec<String> =
             group.members().into_iter().filter(|node| !holders.contains(node)).collect();
         if 2 * behind.len() >= group.replicas.len() {
-            // Half of the replicas could hold an election without any holder among them. Marking
-            // them as unproven prevents that, and lets the repair of a degraded group continue.
+            // At least half of the replicas lack some log records from before the membership
+            // change. An `async` election needs reports from only half of the replicas, so these
+            // replicas could elect a primary that lacks those records. Mark them as unproven, so
+            // that they do not count toward that half. The change can then complete without waiting
+            // for them, and the repair of a degraded group can continue.
             for node in behind {
                 group.mark_unproven(&node, self.rev);
                 self.progress(group.number).replicas.entry(node).or_default().before_restart = None;
@@ -204,7 +209,7 @@ impl RouteChange<'_> {
         self.put_migration(Migration { progress_ms, ..row });
     }
 
-    /// Returns migration `id` if this group's primary drives it.
+    /// Returns migration `id` if the primary of `group` is responsible for it.
     fn owned_migration(&self, id: u64, group: &GroupRow) -> Result<Migration, RouteRejection> {
         let row = self.table().migrations.get(&id).filter(|row| row.group() == group.number);
         row.cloned().ok_or(RouteRejection::Stale)

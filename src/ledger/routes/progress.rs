@@ -1,8 +1,9 @@
-//! The log positions that replicas report, and the floor that the ledger derives from them.
+//! The log positions that replicas report, and the floor that the ledger derives from them. The
+//! *floor* is the highest position that all in-sync replicas have reported.
 //!
 //! Positions change several times a second under load. They are therefore stored outside the
-//! routing table, and a report changes neither the table's revision nor any node's copy of it.
-//! Primaries and operators read them with [`super::RouteQuery::Progress`].
+//! routing table, and a report changes neither the table's revision nor any node's copy of the
+//! table. Primaries and operators read the positions with [`super::RouteQuery::Progress`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,10 +39,11 @@ pub struct GroupProgress {
     pub floor: Option<LogPosition>,
     /// The reports, by node name.
     pub replicas: BTreeMap<String, ReplicaProgress>,
-    /// The positions that the last promoted primary has reported, on the ledger clock.
+    /// The positions that the last promoted primary has reported, each with its ledger time.
     pub(super) history: PositionHistory,
-    /// The replicas that have been chosen as primary since the last recorded promotion. Only these
-    /// can have written records in a later epoch of this group than the recorded one.
+    /// The replicas that have been chosen as primary since the last recorded promotion. In this
+    /// group, only these replicas can have written records with an epoch higher than that
+    /// promotion's epoch.
     pub(super) winners: BTreeSet<String>,
     /// Ledger time since which the current election has had at least one report.
     pub(super) first_report_ms: Option<u64>,

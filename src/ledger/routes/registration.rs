@@ -42,7 +42,9 @@ impl RouteChange<'_> {
         if !is_same_session || !only_errors {
             self.put_node(node);
         } else if node != old {
-            // A failing callback must not invalidate conditional commands or trigger a new plan.
+            // Only the callback errors have changed, so keep the row's revision. A new revision
+            // would fail the commands that expect the old revision, and make the rebalancer plan
+            // again.
             self.put_node_unversioned(node);
         }
         if is_restart || !is_same_session {
@@ -103,9 +105,9 @@ impl RouteChange<'_> {
         Ok(self.done())
     }
 
-    /// Called after a node's replica of `group` has been removed. If the host stores shards,
-    /// instructs it to delete the group's data. Completes the node's decommission if this was its
-    /// last replica.
+    /// Called after a node's replica of `group` has been removed. If the node stores shards,
+    /// instructs the node to delete the group's data. If the node is being decommissioned and has
+    /// no replica left, completes the decommission.
     pub(super) fn release_replica(&mut self, name: &str, group: &GroupRow) {
         let Some(mut node) = self.table().nodes.get(name).cloned() else { return };
         // Before the group's first promotion, any data on the node predates the group, so keep it.
@@ -114,8 +116,8 @@ impl RouteChange<'_> {
             node.drops.push(group.name.clone());
         }
         let is_empty = self.table().groups_of(name).next().is_none();
-        // If the node has no replica left and no deletion is pending, assume that it still has data
-        // until it reports otherwise.
+        // If the node has no replica left and no deletion is pending, nothing will delete its old
+        // data. Assume that the node has data until it reports otherwise.
         node.spec.has_data |= is_empty && node.drops.is_empty();
         if is_empty && node.state == NodeState::Decommissioning {
             node.state = NodeState::Decommissioned;

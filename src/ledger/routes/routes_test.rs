@@ -50,7 +50,7 @@ fn second_process_registers_only_after_the_first_has_ended() {
         c.submit("n2", RouteOp::Leave(spec.process.id)).unwrap();
         let report = |process| RouteOp::Report { process, seq: 1, seen_rev: 0, reports: vec![] };
         assert_eq!(c.submit("n2", report(first)), Err(RouteRejection::NoNode));
-        assert_eq!(c.row(1).replicas[1].session, first_session, "the clone has changed nothing");
+        assert_eq!(c.row(1).replicas[1].session, first_session, "the new process had no effect");
         match end {
             "session" => _ = c.apply(first_session, Op::CloseSession),
             "leave" => c.submit("n2", RouteOp::Leave(first)).unwrap(),
@@ -256,7 +256,7 @@ fn aborted_replica_change_is_rolled_back() {
     assert!(c.table().migrations.is_empty());
 }
 
-// F61.
+// Scenario F61 of docs/internals/evidence.md.
 #[test]
 fn decommission_is_rejected_if_too_few_nodes_remain() {
     let mut c = two_groups();

@@ -1,4 +1,4 @@
-//! Rows of the routing table. Snapshots, pages and change lists all use these row types.
+//! Rows of the routing table. Snapshots and query results both use these row types.
 //!
 //! A *group* is a primary and its replicas. In `sync` mode, its *in-sync* replicas have every
 //! acknowledged write. In `async` mode, they lag by at most the *lag limit* (the `lag_ms` option).
@@ -66,12 +66,13 @@ impl NodeState {
 /// Identifies the process that is registered under a node's name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
 pub struct ProcessIdentity {
-    /// Random ID, which distinguishes a restart from a new session.
+    /// Random ID of the process. It changes on a restart, but not when the same process opens a new
+    /// session.
     pub id: u64,
     /// Identifies the current boot of the machine and the PID namespace; 0 if unknown.
     pub namespace: u64,
-    /// Process ID within that namespace. A later process on the same machine uses it to verify that
-    /// this process has exited.
+    /// Process ID within that namespace. A later process on the same machine uses the PID to verify
+    /// that the registered process has exited.
     pub pid: u32,
 }
 
@@ -132,7 +133,8 @@ pub struct NodeRow {
     pub spec: NodeSpec,
     /// Administrative state.
     pub state: NodeState,
-    /// Former groups whose data the node has yet to delete. It cannot rejoin them until then.
+    /// Former groups whose data the node has yet to delete. The node cannot rejoin a group before
+    /// it has deleted that group's data.
     pub drops: Vec<String>,
     /// Table revision at which the row last changed, ignoring changes to its callback errors.
     pub rev: u64,
@@ -228,7 +230,8 @@ pub enum GroupPhase {
     /// There is no primary. The replicas detach and report their positions.
     #[default]
     Electing,
-    /// A replica has been chosen. It acquires the lease and promotes its host.
+    /// A replica has been chosen. It acquires the lease and then makes its database server the
+    /// primary.
     Elected(PrimaryElect),
     /// [`GroupRow::primary`] has been promoted, and the other replicas follow it.
     Serving,
@@ -257,8 +260,9 @@ pub struct GroupRow {
     pub number: u32,
     /// Name of the group.
     pub name: String,
-    /// The replicas. An election prefers the earlier of two replicas that rank equally by position,
-    /// node availability, having been the last primary, and being in sync.
+    /// The replicas. Their order is the last tie-breaker in an election: the earlier replica wins.
+    /// Before that, the election compares their positions, whether their nodes are available,
+    /// whether they were the last primary, and whether they are in sync.
     pub replicas: Vec<GroupReplica>,
     /// Target number of replicas.
     pub size: u32,
@@ -285,11 +289,12 @@ pub struct GroupRow {
     pub epoch: Token,
     /// Upper bound on the time span of the writes that are lost if that primary fails, in ms.
     pub max_loss_ms: u64,
-    /// In `async` mode, the replicas before the membership change in progress; empty if none is.
+    /// In `async` mode, the group's replicas before the current membership change (the addition or
+    /// removal of a replica); empty if no change is in progress.
     pub previous_members: Vec<String>,
-    /// The smallest range that covers the shards of all migrations into or out of the group.
-    /// Outside this range, any local data of another group's shards predates this group and is
-    /// never deleted.
+    /// The smallest range that covers the shards of all migrations into or out of the group. A
+    /// replica may have data for shards that its group does not own. Outside this range, no
+    /// migration can have left such data, so the data predates the group and is never deleted.
     pub migrated: Option<ShardRange>,
     /// Target node of a pending switchover; empty if none.
     pub successor: String,
@@ -332,8 +337,8 @@ impl GroupRow {
         }
     }
 
-    /// Prevents the promotion of `node` if it has been elected, because its process or its data is
-    /// no longer what the election has validated.
+    /// Prevents the promotion of `node` if it has been elected. Called when the node's session or
+    /// data has changed, because the election validated only the earlier state.
     pub(super) fn void_election_of(&mut self, node: &str) {
         if let GroupPhase::Elected(elect) = &mut self.phase
             && elect.node == node
@@ -389,8 +394,8 @@ pub enum MigrationStep {
     CatchUp,
     /// Replica migration: the new replica is in sync, and the old one is being removed.
     Replace,
-    /// Replica migration: aborted after the new replica joined the in-sync set, so that replica is
-    /// being removed again.
+    /// Replica migration: the migration was aborted after the new replica had joined the in-sync
+    /// set. The new replica is being removed again.
     Rollback,
 }
 
@@ -421,7 +426,7 @@ pub struct Migration {
     pub attempt: u32,
     /// Epoch of the primary that last updated the row.
     pub primary_epoch: Token,
-    /// Epoch of the target's primary that has acknowledged the current fence; 0 if none has.
+    /// Epoch of the target's primary that has acknowledged the current write pause; 0 if none has.
     pub target_epoch: Token,
     /// Source log offset up to which the target has all writes.
     pub position: u64,

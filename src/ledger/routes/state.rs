@@ -1,7 +1,8 @@
 //! [`Routes`]: the routing table's state machine, a component of the ledger.
 //!
-//! A *group* is a primary and its replicas. After a forced recovery, the table is *frozen*: it
-//! accepts only corrections until an operator confirms it.
+//! A *group* is a primary and its replicas. A *forced recovery* restarts the cluster from a state
+//! that lacks later log entries. The table is then *frozen*: it accepts only corrections until an
+//! operator confirms it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -30,10 +31,10 @@ use crate::base::{Key, Result, SessionId};
 
 /// Maximum number of entries in the change log.
 const CHANGE_LOG_MAX: usize = 4_096;
-/// A page ends with the row that brings it to this size, in bytes. Even with that row, it fits
-/// within a client's message size limit.
+/// Target size of a page, in bytes. The last row may take the page past this size, but the page
+/// still fits within a client's message size limit.
 const PAGE_BYTES: usize = 256 << 10;
-/// Maximum size of a response to `RouteQuery::Changes`.
+/// Maximum size of a response to `RouteQuery::Changes`, in bytes.
 const CHANGES_BYTES: usize = 512 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -178,8 +179,9 @@ impl RouteChange<'_> {
         self.routes.table.put(RouteRow::Group(GroupRow { rev: self.rev, ..row }));
     }
 
-    /// Records that a migration moves `ranges` into or out of a group. This keeps the row's own
-    /// revision, so that the other commands of a rebalancer plan remain valid.
+    /// Records that a migration moves `ranges` into or out of a group. The row's revision does not
+    /// change, because the rebalancer plans several commands from one table revision. A newer row
+    /// would make the ledger reject the remaining commands.
     pub(super) fn record_migrated(&mut self, number: u32, ranges: &[ShardRange]) {
         let Some(mut group) = self.table().groups.get(&number).cloned() else { return };
         let span = |a: ShardRange, b: ShardRange| ShardRange {
@@ -250,20 +252,22 @@ impl Routes {
         &self.table
     }
 
-    /// Freezes the table after a forced recovery, which may have lost changes that hosts have
-    /// already executed.
+    /// Freezes the table after a forced recovery. The recovered table may lack changes that hosts
+    /// have already executed.
     fn freeze(&mut self, recovery: Recovery) {
         self.table.rev = recovery.advance(self.table.rev);
         self.table.settings.frozen = true;
         let rev = self.table.rev;
         for node in self.table.nodes.values_mut() {
-            // The node may have deleted data, or rejoined a former group, since this state.
+            // In the lost changes, the node may have deleted data or rejoined a former group. Its
+            // pending deletions may thus be wrong, so discard them.
             (node.spec.process, node.drops) = (ProcessIdentity::default(), Vec::new());
         }
         for group in self.table.groups.values_mut() {
             (group.phase, group.round, group.rev) = (GroupPhase::Electing, rev, rev);
             group.successor.clear();
-            // The replica that an operator named in this state may no longer have the same data.
+            // Discard an operator's choice of primary, because the chosen replica may no longer
+            // have the same data.
             group.basis = match &group.basis {
                 ElectionBasis::FirstPrimary(_) => ElectionBasis::AllEmpty,
                 ElectionBasis::AcceptedLoss(_) => ElectionBasis::Unclean,
@@ -282,7 +286,8 @@ impl Routes {
                 GroupProgress { group, floor, winners: winners.collect(), ..Default::default() };
         }
         self.timers.clear();
-        // Cached copies may have seen different changes at the same revisions. Force a full read.
+        // The nodes' cached copies of the table may contain the lost changes. Force the nodes to
+        // read the whole table again.
         self.changes.clear();
         self.compacted_rev = rev;
     }

@@ -1,5 +1,5 @@
 //! [`RouteTable`]: the routing rows and their indexes. The ledger owns the authoritative table.
-//! Each node keeps a copy and updates it by applying changed rows.
+//! Each node keeps a copy and updates that copy by applying changed rows.
 //!
 //! A *group* is a primary and its replicas. A migration *cuts over* when the
 //! target group becomes the owner of its shards.
@@ -52,12 +52,13 @@ impl RouteTable {
         self.groups.get(self.names.get(name)?)
     }
 
-    /// Returns the name of a group; `-` if the group does not exist.
+    /// Returns the name of a group, or `-` if the group does not exist.
     pub fn group_name(&self, number: u32) -> &str {
         self.groups.get(&number).map_or("-", |group| &group.name)
     }
 
-    /// Returns the maximal single-owner ranges, starting at shard `from`, as (range, owner).
+    /// Returns the shards from `from` onward as (range, owner). Adjacent shards with the same owner
+    /// form one range.
     pub fn ranges(&self, from: u32) -> impl Iterator<Item = (ShardRange, u32)> {
         self.parts_of(ShardRange { first: from, last: u32::MAX })
     }
@@ -130,7 +131,7 @@ impl RouteTable {
         self.groups.values().filter(move |group| group.replica(node).is_some())
     }
 
-    /// Returns whether a node is active and not draining, so that it wants primary roles.
+    /// Returns whether a node is active and not draining, and therefore accepts primary roles.
     pub fn is_available(&self, node: &str) -> bool {
         let is_available = |row: &NodeRow| row.state == NodeState::Active && !row.spec.is_draining;
         self.nodes.get(node).is_some_and(is_available)

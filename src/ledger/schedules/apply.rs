@@ -1,9 +1,11 @@
-//! Applies orchestrator operations. The result is deterministic: it depends only on the state, the
-//! ledger clock and the operation.
+//! Applies the operations of the orchestrator (the job scheduler). The result is deterministic: it
+//! depends only on the state, the ledger clock and the operation.
 //!
 //! A *tick* is a scheduled fire time, and a *target* is the cluster, node or host-defined unit that
 //! it runs for. A target's *watermark* is the time up to which its ticks have been started,
-//! buffered or skipped. The parent module defines runs, attempts, workers, budgets and the driver.
+//! buffered or skipped. A *worker* is a session that has registered to execute runs, and the
+//! *driver* is the node that dispatches work. A *budget* is a named cluster-wide semaphore.
+//! *Cluster time* is the median of the nodes' wall clocks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -25,8 +27,7 @@ use super::state::{
 };
 use super::tasks::{TaskRecord, unsuccessful_tasks};
 
-/// Number of remembered worker names (`first_seen`) above which the names of departed workers are
-/// pruned.
+/// When `first_seen` holds more worker names than this, the names of departed workers are removed.
 const NAMES_MAX: usize = 4096;
 
 /// Truncates a message, note or reason to [`MESSAGE_MAX`] bytes.
@@ -90,7 +91,7 @@ impl OrchestratorState {
             OrchOp::Reset { schedule } => self.reset(schedule.as_deref()),
         };
         if self.version != before {
-            // Session 0 addresses the driver, whichever node that is.
+            // Waking session 0 wakes the driver, whichever node that is.
             cx.wake(SessionId(0));
         }
         outcome
@@ -125,16 +126,17 @@ impl OrchestratorState {
         }
         self.definition_bytes = self.definition_bytes - before + after;
         // This time may become the schedule's `created_ms`, and only ticks after `created_ms` are
-        // due. Every tick that has started is either at or before this time, or recorded in `early`
-        // (see the `time` module). Clearing the watermarks below thus cannot repeat a tick.
+        // due. Every tick that has started is either at or before this time, or recorded in
+        // `early`, the set of ticks that had started before cluster time stepped back. Neither kind
+        // of tick can start again. Clearing the watermarks below therefore cannot repeat a tick.
         let now_ms = self.effective_time(now_ms).max(self.nominal_ms);
         // Revisions come from one global counter, so a recreated schedule never reuses one.
         self.last_revision += 1;
         let (revision, definition) = (self.last_revision, Arc::new(schedule.clone()));
         match self.schedules.get_mut(&schedule.id) {
             Some(entry) => {
-                // Restart from now: do not catch up on ticks from before a calendar change, or from
-                // while the schedule was disabled.
+                // If the tick times have changed or the schedule is re-enabled, restart it from
+                // now, so that it does not catch up on earlier ticks.
                 if calendar(&entry.definition) != calendar(schedule)
                     || (schedule.enabled && !entry.definition.enabled)
                 {
@@ -142,7 +144,8 @@ impl OrchestratorState {
                     entry.watermarks.clear();
                 }
                 // Runs that never started adopt the new definition if the size limit and the
-                // caller's quota allow. An error in the old definition may have kept them waiting.
+                // caller's quota allow. They may be waiting only because of an error in the old
+                // definition.
                 for run in &entry.active {
                     let run = self.runs.get_mut(run);
                     let Some(run) = run.filter(|r| r.state == RunState::Due && r.attempt == 0)
@@ -444,7 +447,8 @@ impl OrchestratorState {
         self.detach(run);
         let Some(r) = self.runs.get_mut(&run) else { return };
         (r.state, r.reason, r.until) = (RunState::Due, reason, cx.now + after_ms);
-        // 99 is an arbitrary tag that marks this event as a requeue in the journal digest.
+        // 99 is an arbitrary tag that marks this event as a requeue in the journal digest, a
+        // running hash of run events.
         let (schedule, target, words) = (
             r.schedule.clone(),
             r.target.clone(),
@@ -501,7 +505,7 @@ impl OrchestratorState {
             if state.is_failure() && entry.tick_failures.0 == r.tick_ms {
                 entry.tick_failures.1 += 1;
             }
-            // Promote the oldest buffered tick of this target.
+            // Create a run for the oldest buffered tick of this target.
             let next = entry.buffer.iter().position(|(target, _)| *target == r.target);
             if let Some((target, tick_ms)) = next.and_then(|at| entry.buffer.remove(at)) {
                 self.create_run(&r.schedule, &target, tick_ms, cx);

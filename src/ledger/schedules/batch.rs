@@ -1,4 +1,5 @@
-//! Validates schedule changes that are part of another component's atomic batch.
+//! Validates schedule changes that another component of the ledger, such as the catalog, applies as
+//! part of an atomic batch.
 
 use std::collections::BTreeMap;
 
@@ -36,8 +37,9 @@ impl<'a> ScheduleValidator<'a> {
         ScheduleValidator { state, changed: BTreeMap::new(), schedules, bytes }
     }
 
-    /// Validates the next operation. `exists` specifies whether its schedule must or must not
-    /// exist. Once the whole batch has passed, the caller can apply the operations in order.
+    /// Validates the next operation. The operation's schedule must exist if `exists` is true, and
+    /// must not exist otherwise. Once the whole batch has passed, the caller can apply the
+    /// operations in order.
     ///
     /// # Errors
     /// The reason for rejecting the operation.
@@ -62,8 +64,9 @@ impl<'a> ScheduleValidator<'a> {
             (None, true) => return Err(ScheduleRejection::NotFound),
             _ => {}
         }
-        // A schedule that this batch has already written has no known revision yet. Revision 0
-        // means that the schedule does not exist, so it must not match either.
+        // A schedule that this batch has already written has no known revision yet, so no expected
+        // revision can match. That includes an expected revision of 0, which means that the
+        // schedule does not exist.
         let revision =
             existing.filter(|_| !self.changed.contains_key(id)).map_or(0, |e| e.revision);
         let is_known = revision != 0 || before.is_none();

@@ -1,4 +1,4 @@
-//! Validation of orchestrator operations before they enter the log.
+//! Validates the operations of the orchestrator (the job scheduler) before they enter the Raft log.
 
 use crate::base::Result;
 use crate::base::mutant::mutant;
@@ -14,8 +14,8 @@ fn names<'a>(field: &str, texts: impl IntoIterator<Item = &'a String>) -> Result
 }
 
 impl Schedule {
-    /// Validates every field of a definition that is about to be written. Every front end reaches
-    /// this function, because the log admits no definition without it.
+    /// Validates every field of a definition that is about to be written. Every definition passes
+    /// this check before it enters the Raft log, whichever API submitted it.
     ///
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`], naming the field.

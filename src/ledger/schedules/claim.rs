@@ -5,7 +5,12 @@
 //!
 //! A *tick* is a scheduled fire time, and a *target* is the cluster, node or host-defined unit that
 //! it runs for. A target's *watermark* is the time up to which its ticks have been started,
-//! buffered or skipped. To *claim* a tick is to advance the watermark to it and start its run.
+//! buffered or skipped. To *claim* a tick is to advance the watermark to that tick and start its
+//! run.
+//!
+//! A *worker* is a session that has registered to execute runs. An operation's *proposer* is the
+//! node that submits it, and the *driver* is the node that dispatches work. A *budget* is a named
+//! cluster-wide semaphore. *Cluster time* is the median of the nodes' wall clocks.
 
 use crate::base::mutant::mutant;
 use crate::base::{SessionId, Token};
@@ -62,8 +67,8 @@ impl OrchestratorState {
             return OrchOutcome::Halted;
         }
         // Check overlap before parallelism. The target's own active run may be what exhausts the
-        // parallelism limit. In the other order, the tick would then wait instead of being handled
-        // by the overlap policy.
+        // parallelism limit. If parallelism were checked first, the tick would then wait instead of
+        // being handled by the overlap policy.
         let (active_count, other) = self.active_runs(entry, &claim.target);
         if active_count >= Self::max_active_runs(&definition) {
             return self.apply_overlap(claim, other, now_ms, cx);
@@ -298,7 +303,8 @@ impl OrchestratorState {
             }
         }
         self.counts.claimed += 1;
-        // 100 is an arbitrary tag that marks this event as a start in the journal digest.
+        // 100 is an arbitrary tag that marks this event as a start in the journal digest, a running
+        // hash of run events.
         self.journal(&schedule, &target, [tick_ms as u64, run, u64::from(attempt), token.0, 100]);
         self.touch(&schedule);
         cx.wake(worker);
@@ -328,8 +334,9 @@ impl OrchestratorState {
         })
     }
 
-    /// Advances a target's watermark past skipped ticks. With a `count` of 0, advances it past an
-    /// early tick instead: one that had already started when cluster time stepped back.
+    /// Advances a target's watermark past skipped ticks. With a `count` of 0, advances the
+    /// watermark past an *early* tick instead. An early tick had already started when cluster time
+    /// stepped back.
     pub(super) fn skip(&mut self, op: &OrchOp) -> OrchOutcome {
         let OrchOp::Skip { schedule, target, revision, from_ms, upto_ms, count, reason, now_ms } =
             op

@@ -1,4 +1,4 @@
-//! Implements the ledger's [`Component`] interface for the orchestrator.
+//! Implements the ledger's [`Component`] interface for the orchestrator (the job scheduler).
 
 use crate::base::{Result, SessionId};
 
@@ -36,7 +36,7 @@ impl Component for OrchestratorState {
         cx: &mut ComponentContext<'_>,
     ) -> std::result::Result<OrchOutcome, Rejection> {
         // Reject operations from an expired session. The driver (the node that dispatches work)
-        // submits its operations without a session, as session 0, so they are exempt.
+        // submits its operations without a session, as session 0, so those operations are exempt.
         if cx.session.0 != 0 && cx.requester.is_none() {
             return Err(Rejection::NoSession);
         }

@@ -20,18 +20,20 @@
 //! # Claiming ticks
 //!
 //! Each target of a schedule has a watermark. Every tick up to the watermark has been *processed*:
-//! started, buffered or skipped. A claim is a compare-and-swap on the watermark. A single log
-//! entry advances the watermark, creates the run, issues its fencing token and lease, and acquires
-//! its budgets. Host code runs only after that entry is applied.
+//! started, buffered or skipped. A *claim* is a request to start a tick, and works as a
+//! compare-and-swap on the watermark. A single log entry advances the watermark, creates the run,
+//! issues its fencing token and lease, and acquires its budgets. Host code runs only after that
+//! entry is applied.
 //!
-//! All replicas apply claims in log order, so a second claim of a tick finds it at or below the
-//! watermark and is rejected, regardless of clock skew between the proposers.
+//! All members apply claims in log order. When a tick is claimed a second time, the tick is
+//! therefore already at or below the watermark. The ledger rejects that claim, regardless of clock
+//! skew between the proposers.
 //!
 //! # Run leases
 //!
 //! A worker renews the lease of each of its attempts. Leases expire by the ledger clock, never by
-//! wall time. On expiry the run is requeued, up to [`Schedule::lost_retries()`] times, and
-//! otherwise marked lost. Each attempt gets a higher fencing token, and the ledger rejects
+//! wall time. On expiry the run is requeued, up to [`Schedule::lost_retries()`] times. After that,
+//! the run is marked lost. Each attempt gets a higher fencing token, and the ledger rejects
 //! renewals, checkpoints and results that carry a stale token.
 //!
 //! Ticks are compared with cluster time, the median of the nodes' wall clocks; see the `time`

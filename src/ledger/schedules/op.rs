@@ -1,9 +1,11 @@
-//! Orchestrator operations and their outcomes.
+//! Operations of the orchestrator (the job scheduler), and their outcomes.
 //!
 //! A *tick* is a scheduled fire time, and a *target* is the cluster, node or host-defined unit that
 //! it runs for. A target's *watermark* is the time up to which its ticks have been started,
-//! buffered or skipped. The *proposer* is the node that submits an operation. The parent module
-//! defines runs, attempts, workers and budgets.
+//! buffered or skipped. The *proposer* is the node that submits an operation. A *worker* is a
+//! session that has registered to execute runs. A *budget* is a named cluster-wide semaphore. A
+//! *singleton* schedule has the whole cluster as its only target. *Cluster time* is the median of
+//! the nodes' wall clocks.
 
 use std::collections::BTreeMap;
 
@@ -21,8 +23,9 @@ pub const MESSAGE_MAX: usize = 256;
 /// Whether a schedule's windows (times at which runs may start) and blackouts (times at which they
 /// may not) allow a start. Applies to one schedule revision at one point in time.
 ///
-/// The proposer computes the status, because replicas may have different time zone data and would
-/// diverge. The ledger only checks that the revision is current.
+/// The proposer computes the status, because members may have different time zone data. If each
+/// member computed the status, their ledgers could diverge. The ledger only checks that the
+/// revision is current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum WindowStatus {
     /// Runs may start.
@@ -67,7 +70,8 @@ pub struct Claim {
 /// Why a tick was skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum SkipReason {
-    /// No node started the tick in time, and the misfire policy does not catch up on it.
+    /// No node started the tick in time, and the schedule's policy for late ticks (`MisfirePolicy`)
+    /// does not run it.
     Misfire,
     /// The start deadline passed before the tick could be started.
     Deadline,
@@ -294,7 +298,7 @@ pub enum OrchOp {
         now_ms: i64,
     },
     /// Rewinds future watermarks to the current time, to recover from a clock that ran ahead. Ticks
-    /// that the fast clock has already started can then run a second time.
+    /// that started too early because of that clock can then run a second time.
     Reset {
         /// Schedule ID; `None` for all schedules.
         schedule: Option<String>,

@@ -1,10 +1,12 @@
-//! Orchestrator queries and their results.
+//! Queries of the orchestrator (the job scheduler), and their results.
 //!
 //! The C and Python APIs return these results as JSON, so the field names are public API.
 //!
 //! A *tick* is a scheduled fire time, and a *target* is the cluster, node or host-defined unit that
 //! it runs for. A target's *watermark* is the time up to which its ticks have been started,
-//! buffered or skipped. The *driver* is the node that dispatches work.
+//! buffered or skipped. The *driver* is the node that dispatches work, and a *worker* is a session
+//! that has registered to execute runs. A *budget* is a named cluster-wide semaphore. *Cluster
+//! time* is the median of the nodes' wall clocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -193,7 +195,8 @@ impl OrchestratorState {
                 let from = entry.history.len().saturating_sub(*limit as usize);
                 OrchQueryResult::History(entry.history.range(from..).cloned().collect())
             }),
-            // No run has ID 0. History records use it for skipped ticks, which must not match.
+            // No run has ID 0. The history records of skipped ticks use that ID, and this query
+            // must not return them.
             OrchQuery::Run(0) => None,
             OrchQuery::Run(id) => match self.runs.get(id) {
                 Some(run) => Some(OrchQueryResult::ActiveRun(Box::new(self.run_info(run, now)))),

@@ -1,4 +1,5 @@
-//! What orchestrator operations charge against the caller's quota.
+//! Computes what each operation of the orchestrator (the job scheduler) charges against the
+//! caller's quota.
 
 use super::super::acl::{Amounts, Item};
 use super::op::{OrchOp, OrchOutcome};
@@ -26,7 +27,8 @@ impl OrchestratorState {
                 Amounts::from([(Item::Budget(name.clone()), u64::from(*limit != 0))])
             }
             // Workers and clock reports belong to sessions, which have their own quota. The driver
-            // claims ticks for all schedules, so their runs are not charged to it.
+            // (the node that dispatches work) starts the scheduled runs on behalf of all clients,
+            // so those runs are not charged to the driver.
             OrchOp::Join { .. }
             | OrchOp::Leave
             | OrchOp::Claim(_)
@@ -46,7 +48,8 @@ impl OrchestratorState {
 }
 
 impl OrchOutcome {
-    /// Returns whether an operation that has [`OrchestratorState::amounts`] took effect.
+    /// Returns whether the operation took effect. The result is meaningful only for operations for
+    /// which [`OrchestratorState::amounts`] returns a charge.
     pub(super) fn took_effect(self) -> bool {
         matches!(
             self,

@@ -1,4 +1,7 @@
-//! The orchestrator's part of a forced recovery; see [`crate::ledger::recovery`].
+//! The part of a forced recovery that concerns the orchestrator (the job scheduler).
+//!
+//! A *forced recovery* restarts a cluster from a state that lacks later log entries. Those entries
+//! may have started runs. See [`crate::ledger::recovery`].
 
 use super::super::component::ComponentContext;
 use super::super::recovery::Recovery;
@@ -18,7 +21,8 @@ impl OrchestratorState {
 
     /// Marks all ticks up to `floor_ms` as processed, because they may have started already.
     fn skip_ticks_upto(&mut self, floor_ms: i64) {
-        // The stored offset dates from the snapshot. The next clock report sets a new one.
+        // The offset between wall time and the ledger clock dates from the snapshot, so discard it.
+        // The next report of a node's wall clock sets a new offset.
         (self.time, self.cluster_time_ms) = (ClusterTime::default(), None);
         self.nominal_ms = self.nominal_ms.max(floor_ms);
         for entry in self.schedules.values_mut() {

@@ -1,7 +1,8 @@
 //! The [`Schedule`] definition: its binary and JSON encodings, and its validation.
 //!
 //! A *tick* is a scheduled fire time. A *run* executes one tick for one *target*: the cluster, a
-//! node or a unit that the host defines. An *attempt* assigns a run to one worker.
+//! node or a unit that the host defines. An *attempt* assigns a run to one *worker*, a session that
+//! has registered to execute runs. A *handler* is the host callback that executes one kind of task.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +32,7 @@ pub const LEASE_MIN_MS: u32 = 100;
 const BUDGETS_MAX: usize = 16;
 /// Maximum interval between ticks, and maximum jitter, in ms: 366 days.
 const INTERVAL_MAX_MS: u64 = 366 * 86_400_000;
-/// Maximum distance of an interval's origin from 1970, in ms: 10,000 years.
+/// Maximum distance of `anchor_ms` from 1970, in ms: 10,000 years.
 const ANCHOR_MAX_MS: u64 = 10_000 * INTERVAL_MAX_MS;
 const MINUTES_PER_DAY: u16 = 1440;
 
@@ -268,7 +269,8 @@ pub struct Schedule {
     /// Fixed interval between ticks, in ms; 0 for none. A schedule with neither a cron expression
     /// nor an interval runs only when triggered.
     pub every_ms: u64,
-    /// Origin of the fixed intervals, in Unix ms.
+    /// Origin of the fixed intervals, in Unix ms. Ticks occur at this time plus a multiple of
+    /// `every_ms`.
     pub anchor_ms: i64,
     /// IANA time zone of the cron expression, the windows and the blackouts.
     pub zone: String,
@@ -293,8 +295,8 @@ pub struct Schedule {
     pub on_window_close: WindowClosePolicy,
     /// Policy for missed ticks.
     pub misfire: MisfirePolicy,
-    /// Maximum delay before a tick counts as missed, in ms. 0 means no deadline, or 60 s with
-    /// [`MisfirePolicy::Skip`].
+    /// Maximum delay before a tick counts as missed, in ms. 0 selects the default: 60 s with
+    /// [`MisfirePolicy::Skip`], and no deadline with the other policies.
     pub start_deadline_ms: u64,
     /// Policy for ticks that are due during a run.
     pub overlap: OverlapPolicy,
@@ -418,7 +420,7 @@ fn check_windows<'a>(
     if windows.all(is_valid) {
         return Ok(());
     }
-    Err(Error::invalid(field, "minutes must be 0 to 1439, and days 1 to 127"))
+    Err(Error::invalid(field, "minutes must be 0 to 1439, and days a bit mask of 1 to 127"))
 }
 
 fn check_throttle(field: &str, throttle: &Throttle) -> Result<()> {
@@ -435,7 +437,8 @@ impl Schedule {
     }
 
     /// The part of [`Schedule::validate`] that the ledger repeats when it applies a definition. It
-    /// omits the calendar, whose time zone data may differ between members.
+    /// does not check the cron expression or the time zone, because time zone data may differ
+    /// between members.
     pub(super) fn check(&self) -> Result<()> {
         name("id", &self.id)?;
         self.check_interval()?;
@@ -448,7 +451,8 @@ impl Schedule {
             check_throttle("throttle_windows", &window.throttle)?;
         }
         self.check_budgets()?;
-        // No worker can have an invalid label, so the schedule would never run.
+        // No worker can have an invalid label, so a schedule that requires such a label would never
+        // run.
         check_label_map("requires", &self.requires)?;
         check_bytes("params", &self.params, PARAMS_MAX)?;
         if self.attributes.iter().map(|(k, v)| k.len() + v.len()).sum::<usize>() > PARAMS_MAX {

@@ -1,4 +1,7 @@
-//! Snapshot encoding of the orchestrator state.
+//! Snapshot encoding of the state of the orchestrator (the job scheduler).
+//!
+//! The *driver* is the node that dispatches work, and a *worker* is a session that has registered
+//! to execute runs. *Cluster time* is the median of the nodes' wall clocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +50,7 @@ pub enum OrchestratorItem {
     /// A worker name and when it was first seen, in Unix ms.
     Name(String, i64),
     Budget(String, RunBudget),
-    /// The version at which a schedule was removed, and its ID.
+    /// The state version at which a schedule was removed, and the schedule's ID.
     Removed(u64, String),
 }
 

@@ -3,7 +3,9 @@
 //! A *tick* is a scheduled fire time, and a *target* is the cluster, node or host-defined unit that
 //! it runs for. A target's *watermark* is the time up to which its ticks have been started,
 //! buffered or skipped. A tick's *nominal* time is the time for which it is scheduled. The *driver*
-//! is the node that dispatches work. The parent module defines runs, attempts and workers.
+//! is the node that dispatches work. A *worker* is a session that has registered to execute runs. A
+//! *singleton* schedule has the whole cluster as its only target. *Cluster time* is the median of
+//! the nodes' wall clocks.
 //!
 //! Nodes cache parts of this state. The *state version* increases with every change that those
 //! cached copies must see.
@@ -288,7 +290,7 @@ pub struct OrchCounts {
     pub stuck: u64,
     /// Operations rejected because of a stale token.
     pub stale_tokens: u64,
-    /// Claims and skips rejected because the tick was already processed.
+    /// Requests to start or skip a tick that were rejected because the tick was already processed.
     pub already_claimed: u64,
     /// Lease renewals.
     pub renewals: u64,
@@ -323,9 +325,9 @@ pub struct ScheduleEntry {
     pub definition: Arc<Schedule>,
     /// Revision of the definition. Unique across all schedules in this ledger, and never reused.
     pub revision: u64,
-    /// No tick at or before this time is due, for any target. In Unix ms. Despite the name, it is
-    /// not only the creation time. It is set when the schedule is created or re-enabled, and when a
-    /// setting that determines its ticks changes.
+    /// A time in Unix ms. No tick at or before this time is due, for any target. Despite the name,
+    /// the field is not only the creation time. It is set when the schedule is created or
+    /// re-enabled, and when a setting that determines its ticks changes.
     pub created_ms: i64,
     /// Time of the last write, in Unix ms.
     pub updated_ms: i64,
@@ -340,7 +342,8 @@ pub struct ScheduleEntry {
     pub active: BTreeSet<u64>,
     /// Latest history records, oldest first.
     pub history: VecDeque<HistoryRecord>,
-    /// The most recently claimed tick and its failure count, for `halt_after_failures`.
+    /// The nominal time of the most recently started tick, and the number of its runs that failed.
+    /// Used for `halt_after_failures`.
     pub tick_failures: (i64, u32),
     /// State version at which the schedule last changed.
     pub changed: u64,

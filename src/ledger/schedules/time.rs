@@ -6,26 +6,26 @@
 //! the node that dispatches work.
 //!
 //! Ticks are wall-clock times, but any node's wall clock may be wrong. A single fast clock must not
-//! start ticks early. Nor may it push a watermark far into the future, because no tick before that
-//! watermark would run.
+//! start ticks early. Nor may that clock push a watermark far into the future, because no tick
+//! before that watermark would run.
 //!
-//! Each node that runs an orchestrator reports its wall clock, and the ledger stores each report as
-//! an offset from the ledger clock (the replicated monotonic clock that expires leases). Cluster
-//! time is the ledger clock plus the median offset, so one wrong clock out of three has no effect.
-//! With an even number of reports, there are two middle offsets, and the ledger picks whichever is
-//! closer to the offset already in use.
+//! Each node that runs an orchestrator (the job scheduler) reports its wall clock, and the ledger
+//! stores each report as an offset from the ledger clock (the replicated monotonic clock that
+//! expires leases). Cluster time is the ledger clock plus the median offset, so one wrong clock out
+//! of three has no effect. With an even number of reports, there are two middle offsets, and the
+//! ledger picks whichever is closer to the offset already in use.
 //!
 //! Many operations carry a reading of their proposer's wall clock. The ledger uses that reading if
 //! it is within [`MAX_SKEW_MS`] of cluster time, and uses cluster time otherwise.
 //!
 //! Cluster time can step backward, after a clock correction or on the first report. Watermarks that
 //! are then in the future are rewound, so that ticks skipped under the wrong time become due again.
-//! A rewind can also pass over ticks that have already started. Those are recorded as *early*
-//! ticks, so that they do not start a second time.
+//! A rewind can also move a watermark below ticks that have already started. Those ticks are
+//! recorded as *early* ticks, so that they do not start a second time.
 //!
 //! The rewind learns which ticks have started from the schedule's history, which has a limited
-//! length. If the records that it needs may have been evicted, the watermark stays in the future
-//! until an operator resets it.
+//! length. If the records that the rewind needs may have been evicted, the watermark stays in the
+//! future until an operator resets it.
 //!
 //! Run leases use only the ledger clock, so changes of cluster time do not affect them.
 
@@ -129,7 +129,8 @@ impl OrchestratorState {
         if let Some(current_ms) = self.cluster_time_ms {
             let latest = current_ms.saturating_add(MAX_SKEW_MS);
             // The last dispatch time (`nominal_ms`) and the workers' join times were not in the
-            // future when they were recorded. If one is now, cluster time has stepped back.
+            // future when they were recorded. If any of those times is in the future now, cluster
+            // time has stepped back.
             if self.nominal_ms > latest || self.first_seen.values().any(|since| *since > latest) {
                 self.rewind_all(current_ms);
             }
@@ -139,8 +140,8 @@ impl OrchestratorState {
 
     /// Returns the effective wall time of a driver operation, in Unix ms, and records it in
     /// `nominal_ms`. That field holds the latest time at which the driver dispatched work. The
-    /// result stays close to cluster time, and never decreases unless `rewind_all` has run since
-    /// the previous call.
+    /// result stays close to cluster time. It can be lower than the previous result only after
+    /// `rewind_all` has run.
     pub(super) fn advance_time(&mut self, now_ms: i64) -> i64 {
         let now_ms = self.correct_skew(now_ms);
         self.nominal_ms = self.nominal_ms.max(now_ms);
@@ -204,8 +205,9 @@ impl OrchestratorState {
     fn rewind_all(&mut self, current_ms: i64) {
         let latest = current_ms.saturating_add(MAX_SKEW_MS);
         self.nominal_ms = self.nominal_ms.min(current_ms);
-        // In an `each_node` schedule, a worker gets no ticks from before it joined. A join time in
-        // the future would keep the worker idle, so move it back to the present.
+        // In an `each_node` schedule, a worker (a session that executes runs) gets no ticks from
+        // before it joined. A join time in the future would keep the worker idle, so move the join
+        // time back to the present.
         let new_workers: BTreeSet<String> = self
             .first_seen
             .iter()
@@ -272,7 +274,8 @@ impl OrchestratorState {
     /// future.
     ///
     /// Returns `None` if the watermark must stay. That is the case if the history is too short to
-    /// rewind safely, or if the rewind is not full and no future tick was skipped.
+    /// rewind safely. A partial rewind (`is_full_rewind` is false) also returns `None` if no future
+    /// tick was skipped.
     fn find_resume_point(
         &self,
         id: &str,
@@ -337,7 +340,8 @@ impl OrchestratorState {
             }
             !undone
         });
-        // 98 is an arbitrary tag that marks this event as a rewind in the journal digest.
+        // 98 is an arbitrary tag that marks this event as a rewind in the journal digest, a running
+        // hash of run events.
         self.journal(id, target, [watermark.unwrap_or(i64::MIN) as u64, 0, 0, 0, 98]);
     }
 

@@ -138,8 +138,8 @@ fn refuted_suspect_is_never_declared_dead() {
     assert_eq!(sim.processes[3].detector.incarnation(), incarnation + 1);
 }
 
-/// If suspicions reached the suspect only through random gossip, this loss rate would cause
-/// hundreds of false deaths.
+/// Every message to a suspect includes the suspicion. If the suspect learned of it only through
+/// random gossip, this packet loss rate would cause hundreds of live peers to be declared dead.
 #[test]
 fn packet_loss_causes_no_false_deaths() {
     let mut sim = GossipSimulator::new(40, LAN, 1);
@@ -155,7 +155,7 @@ fn paused_process_raises_no_false_suspicions() {
         for kind in [StallKind::Stopped, StallKind::Suspended] {
             let mut sim = GossipSimulator::new(10, LAN, duration_ms);
             sim.run(3_000);
-            // Process 4 receives the suspicion, but stalls before the refutation.
+            // Process 4 receives the suspicion, but stalls before the refutation arrives.
             let incarnation = sim.processes[7].detector.incarnation();
             sim.inject_update(1, 7, PeerState::Suspect, incarnation);
             sim.stall(4, kind, duration_ms);

@@ -1,5 +1,5 @@
 //! Gossip simulator in virtual time. It models packet loss, delay and partitions; process crashes,
-//! pauses and restarts; and the ledger's directory.
+//! pauses and restarts; and the *directory*, the ledger's list of gossip participants.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -14,9 +14,9 @@ use crate::base::{Rng, SeededRng};
 
 /// Socket receive buffer size, in messages.
 const SOCKET_BUFFER: usize = 256;
-/// Batching delay for directory updates.
+/// Batching delay for directory updates, in microseconds.
 const BATCH_US: u64 = 100_000;
-/// Size overhead of sealing a message, in bytes.
+/// Size overhead of encrypting a message, in bytes.
 pub const ENVELOPE: u64 = 37;
 
 /// The default settings of a node.

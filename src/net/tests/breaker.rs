@@ -1,4 +1,6 @@
-//! Tests of the circuit breaker, and of the pings that close it.
+//! Tests of the circuit breaker, and of the pings that close it. An *open* breaker fails calls to
+//! an unresponsive peer immediately, except for one trial call after each waiting period (the
+//! *cooldown*). A *closed* breaker admits all calls.
 
 use super::super::simulated_network::SimulatedNetwork;
 use super::simulation::process_on;
@@ -117,7 +119,8 @@ fn recovered_peers_are_pinged_round_robin() {
             peers.push(a.net.peer(Some(id(&name)), vec![address]));
             others.push((name, other));
         }
-        // Reset five consecutive connections, each with a call outstanding.
+        // Five consecutive failures open a breaker. Reset the connection to each peer five times,
+        // each time with a call outstanding.
         for _ in 0..5 {
             let calls: Vec<_> = peers
                 .iter()
@@ -149,6 +152,6 @@ fn recovered_peers_are_pinged_round_robin() {
             sleep(10 * SECOND).await;
             remaining.push(a.net.status().unreachable.len());
         }
-        assert_eq!(remaining, [84, 68, 52, 36, 20, 4, 0], "sixteen in each interval");
+        assert_eq!(remaining, [84, 68, 52, 36, 20, 4, 0], "16 peers are pinged per interval");
     });
 }

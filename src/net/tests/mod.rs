@@ -21,7 +21,7 @@ pub const PANIC: Method = Method(4);
 pub const SMALL: Method = Method(6);
 pub const TICK: Method = Method(7);
 pub const LATE: Method = Method(9);
-/// Responds with 20,000 copies of the request.
+/// The handler responds to this method with 20,000 copies of the request.
 pub const LONG: Method = Method(10);
 
 pub const SECOND: Duration = Duration::from_secs(1);

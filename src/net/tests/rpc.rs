@@ -217,6 +217,6 @@ fn handshake_limit_is_per_listen_address() {
             b"x"[..]
         );
         let closed = tokio::time::timeout(SECOND / 10, idle.readable()).await;
-        assert!(closed.is_err(), "the node's handshake evicted the client's");
+        assert!(closed.is_err(), "the node's handshake must not evict the client's handshake");
     });
 }

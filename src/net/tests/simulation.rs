@@ -87,7 +87,8 @@ fn restarted_peer_is_reconnected() {
         restarted.hello.instance_id = 99;
         let restarted = restarted.build();
         restarted.net.listen("b:1", AllowedParties::All).await.unwrap();
-        // The incoming hello from `b` shows that it is back, so `a` skips its reconnect backoff.
+        // `b` connects to `a`. That shows that `b` is running again, so `a` skips its reconnect
+        // backoff.
         a.net.listen("a:1", AllowedParties::All).await.unwrap();
         let back = restarted.net.peer(Some(id("a")), vec!["a:1".to_owned()]);
         back.call(ConnectionClass::Control, short_call(ECHO), b"").await.unwrap();

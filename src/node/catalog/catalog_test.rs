@@ -1,4 +1,9 @@
 //! Tests of catalog hosts, on a single node and in a three-member cluster.
+//!
+//! A *batch* is one committed schema change, and a host's *position* identifies the last batch that
+//! the host has applied. A *reset* is a batch that replaces the host's whole schema. A catalog
+//! *lease* pins the object versions that one transaction reads. K4 and K7 are rules in
+//! `sim::catalog`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::SeqCst};
@@ -76,7 +81,8 @@ impl SchemaHost for SchemaStore {
         if crash != Some(CrashPoint::BeforeCommit) {
             let mut next = lock(&self.data).clone();
             next.apply(batch);
-            // Tests wait for the position and then read `batches`, so the position changes last.
+            // Tests wait for the position and then read `batches`, so update `batches` before the
+            // position.
             let version = if batch.is_reset { 0 } else { batch.position.version };
             lock(&self.batches).push(version);
             *lock(&self.data) = next;
@@ -264,7 +270,8 @@ fn foreign_position_is_rejected() {
     node.catalog_open(&options(None), Arc::new(SchemaStore::default())).unwrap();
 }
 
-// Rule K7 of `sim::catalog`. Simulates a killed host with a session that is never renewed.
+// Rule K7: a dead host delays changes by at most its session TTL. A session that is never renewed
+// simulates the dead host.
 #[test]
 fn dead_host_blocks_changes_until_its_session_expires() {
     let node = node_with(&[]);
@@ -373,7 +380,7 @@ fn lease_expires_with_the_local_session_deadline() {
 /// Number of running transactions per leased version.
 type VersionsInUse = Mutex<BTreeMap<u64, u32>>;
 
-/// Runs transactions that lease one object until `stop` is set. Runs at least one.
+/// Runs transactions that lease one object until `stop` is set. Runs at least one transaction.
 fn read_until(catalog: &Catalog, in_use: &VersionsInUse, stop: &AtomicBool) {
     let mut transactions = 0;
     while !stop.load(SeqCst) || transactions == 0 {

@@ -23,7 +23,8 @@ use crate::node::delivery::check_may_block;
 use crate::node::session::Session;
 use crate::node::wake::Deadline;
 
-/// Convergence poll interval in a process that has no open catalog, and so no watch.
+/// Convergence poll interval in a process that has no open catalog. Such a process is not notified
+/// of changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Fallback poll interval in a process with an open catalog, in case no notification arrives.
 const FALLBACK_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -44,7 +45,7 @@ pub struct CommittedChange {
 enum ChangeStage {
     /// Steps can be added.
     Open,
-    /// Sent and possibly committed. Only the same steps may be retried.
+    /// The change was sent and may have been committed. Only the same steps may be retried.
     Sent,
 }
 
@@ -80,8 +81,8 @@ impl CatalogChange {
         }
     }
 
-    /// Adds a step. It is validated against the catalog at commit, and sees the effects of the
-    /// steps before it.
+    /// Adds a step. The step is validated against the catalog at commit, and sees the effects of
+    /// the steps before it.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] for an invalid name, kind or payload; [`Status::Misuse`] if the
@@ -131,22 +132,23 @@ impl CatalogChange {
     }
 
     /// Commits the change and waits for it to converge. If an earlier change to the same objects
-    /// has not converged, waits for that first. `wait` limits the total time spent waiting for
-    /// convergence.
+    /// has not converged, first waits for that change to converge. `wait` limits the total time
+    /// spent waiting for convergence.
     ///
     /// Returns `Ok` once the change is committed, even if it has not converged. For a change
-    /// created by [`super::Catalog::change`], the local host has applied it by then, unless `wait`
-    /// has elapsed.
+    /// created by [`super::Catalog::change`], the local host has applied the change when this call
+    /// returns, unless `wait` has elapsed.
     ///
     /// # Errors
     /// These errors mean that the change was not committed:
     /// - [`Status::Exists`], [`Status::NotFound`], [`Status::InvalidArgument`], [`Status::Limit`]
     ///   or [`Status::Forbidden`].
     /// - [`Status::Conflict`]: an object is not at the expected version.
-    /// - [`Status::Unsafe`]: an object to drop has children, or the change reuses a name that it
-    ///   frees or sets two definitions for one object.
-    /// - [`Status::NotConverged`]: an earlier change has not converged. Names the lagging nodes.
-    /// - [`Status::Unsupported`]: a host does not support a kind. Names that node.
+    /// - [`Status::Unsafe`]: an object to drop has children, the change reuses a name that it
+    ///   frees, or the change sets two definitions for one object.
+    /// - [`Status::NotConverged`]: an earlier change has not converged. The message names the
+    ///   lagging nodes.
+    /// - [`Status::Unsupported`]: a host does not support a kind. The message names the node.
     /// - An error from [`super::SchemaHost::check_batch`].
     /// - [`Status::WouldDeadlock`]: called inside a callback.
     ///
@@ -192,13 +194,13 @@ impl CatalogChange {
     }
 
     /// Records that the local host has already checked the steps, so the next commit does not call
-    /// its check again.
+    /// the host's check again.
     pub fn mark_checked(&mut self) {
         self.is_checked = true;
     }
 
-    /// Submits the steps to a host's check: the local host's if it has one, otherwise a remote
-    /// host's.
+    /// Has a host validate the steps. Uses the local host if it implements `check_batch`, and a
+    /// remote host otherwise.
     fn check(&self, is_checked: bool) -> Result<()> {
         let request = self.request(self.steps.clone());
         let Some((_, steps)) = validation::checked_steps(&request) else { return Ok(()) };
@@ -258,7 +260,8 @@ impl CatalogChange {
     }
 
     /// Waits until the family's last change has converged or the deadline has passed. Polls with
-    /// reads, because each retried proposal would append a log entry.
+    /// read-only queries instead of retrying the commit, because each retry would append a Raft log
+    /// entry.
     fn wait_for_family(&self, family: u64, mut generation: u64, deadline: &Deadline) -> Result<()> {
         loop {
             self.wait_for_change(generation, deadline);

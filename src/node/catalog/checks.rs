@@ -2,7 +2,7 @@
 //! changes from clients, SQL statements and other members.
 //!
 //! The *check* is the callback `SchemaHost::check_batch`, with which the host accepts or rejects a
-//! schema change before it is committed.
+//! schema change before the change is committed. That decision is the check's *verdict*.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -81,12 +81,12 @@ impl HostChecks {
         }
     }
 
-    /// Runs the host's check of `change` (batch ID and steps) on a pool thread. If the same change
-    /// is already being checked, `done` receives that check's verdict.
+    /// Runs the host's check of `change` (its ID and its steps) on a pool thread. If the same
+    /// change is already being checked, `done` receives that check's verdict.
     ///
     /// # Errors
-    /// [`Status::Unavailable`] if too many checks are pending, all threads are hung, or a check of
-    /// identical steps under another batch ID is hung; [`Status::Io`] if no thread can be spawned.
+    /// [`Status::Unavailable`] if too many checks are pending, all threads are hung, or another
+    /// change with identical steps has a hung check; [`Status::Io`] if no thread can be spawned.
     pub fn submit(
         &self,
         host: &Arc<dyn SchemaHost>,

@@ -1,4 +1,5 @@
-//! Tests that a host checks every change, wherever the change originates.
+//! Tests that a host checks every change, wherever the change originates. The *check* is the
+//! callback `SchemaHost::check_batch`, which accepts or rejects a schema change before the commit.
 
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::sync::{Arc, mpsc};
@@ -102,7 +103,8 @@ fn hung_check_does_not_block_other_changes() {
     });
     let is_reported = || node.report().hung_checks == ["collection \"slow\""];
     wait_until("only the slow check to be reported as hung", is_reported);
-    // The hung change is not checked again, because that would occupy another thread.
+    // The hung change is not checked again, because a second check would hang and occupy another
+    // thread.
     let checks = host.checks.load(SeqCst);
     let again = commit(node.catalog_change().unwrap(), [create("slow", b"")], *LIMIT).unwrap_err();
     assert!(again.message().contains("an earlier check of the same change is hung"), "{again}");

@@ -1,14 +1,15 @@
-//! The catalog thread: delivers batches to the host in order, publishes the new versions to leases,
-//! and reports the host's progress to the ledger.
+//! The catalog thread: delivers batches to the host in order, makes the new versions available to
+//! transactions, and reports the host's progress to the ledger.
 //!
 //! A *batch* is one committed schema change. A host's *position* identifies the last batch that it
 //! has applied. A *family* is a root object with its children, and a transaction holds a *lease* on
 //! the family versions that it reads. `ledger::catalog` describes the protocol.
 //!
-//! One thread, `tenure-catalog`, runs [`CatalogFollower::round`]. It wakes when the ledger's
-//! catalog changes and when the last lease on a superseded version is released. A cluster member
-//! reads batches from its local ledger replica, so it needs no extra round trip between a change
-//! and its report.
+//! One thread, `tenure-catalog`, runs [`CatalogFollower::round`]. A *round* delivers the
+//! outstanding batches and reports progress. The thread wakes when the ledger's catalog changes and
+//! when the last lease on a superseded version is released. A cluster member reads batches from its
+//! local ledger replica, so it can apply and report a change without first fetching the change over
+//! the network.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -120,8 +121,9 @@ impl CatalogCore {
         &self.session.context.engine
     }
 
-    /// Returns whether other members can send changes to this host for checking. They address it by
-    /// session name, which must therefore be the member's node ID.
+    /// Returns whether other members can send changes to this host for checking. Those members use
+    /// the host's session name as the node ID to call, so the session name must equal this member's
+    /// node ID.
     fn accepts_remote_checks(&self) -> bool {
         let context = &self.session.context;
         self.host.has_check()
@@ -246,7 +248,7 @@ struct HostReport {
 
 /// State owned by the catalog thread.
 pub(super) struct CatalogFollower {
-    /// Local copy of the objects, at `table_version`. It is never behind the host's position.
+    /// Local copy of the objects, at `table_version`. The copy is never behind the host's position.
     table: CatalogTable,
     table_version: u64,
     position: Option<CatalogPosition>,
@@ -279,7 +281,7 @@ impl CatalogFollower {
     pub(super) fn new(core: &CatalogCore) -> Result<CatalogFollower> {
         let (wake, progress) = (core.wake.clone(), core.progress.clone());
         // Wake waiters directly: a caller waiting for convergence should not depend on the catalog
-        // thread, which may be blocked in the host or in a report.
+        // thread, which may be blocked in a host callback or in sending a report.
         let ready = Arc::new(move || {
             wake.raise();
             progress.notify();
@@ -331,7 +333,7 @@ impl CatalogFollower {
         }
     }
 
-    /// Runs one round. Returns the time until the next one is due.
+    /// Runs one round. Returns the time until the next round is due.
     pub(super) fn round(&mut self, core: &CatalogCore) -> Duration {
         let result = self.follow(core);
         result.unwrap_or_else(|error| {
@@ -380,7 +382,8 @@ impl CatalogFollower {
         })
     }
 
-    /// Checks the watch for catalog changes.
+    /// Polls the watch that reports catalog changes, and sets `is_stale` if the ledger must be
+    /// read.
     fn poll_feed(&mut self, core: &CatalogCore) {
         let now_us = core.now_us();
         let changes = self.changes.take(core.engine(), now_us);
@@ -415,7 +418,7 @@ impl CatalogFollower {
             |effect: &CatalogEffect| !core.kinds.iter().any(|kind| **kind == *effect.name().kind);
         if record.effects.iter().any(is_unsupported) {
             // The host cannot replay this batch: objects of an unsupported kind were created and
-            // later dropped while it was not registered.
+            // later dropped while the host was not registered.
             self.must_reset = true;
             return self.prepare(core);
         }
@@ -521,7 +524,8 @@ impl CatalogFollower {
         if core.execute(session, op)? == CatalogOutcome::Recorded {
             self.reported = Some(report);
         } else if !core.is_closed.swap(true, SeqCst) {
-            // Changes no longer wait for this host, so its leases must fail.
+            // The ledger rejected the report: this host is no longer registered. Changes no longer
+            // wait for this host, so its leases must fail.
             core.leases.close();
             tracing::error!(
                 host = core.session.name(),

@@ -31,11 +31,11 @@ pub trait SchemaHost: Send + Sync {
     /// returning.
     ///
     /// The batch is already committed and cannot be rejected. It is redelivered after an error, and
-    /// after a crash that precedes persisting the position.
+    /// also if the host crashes before it has persisted the position.
     ///
     /// # Errors
-    /// Any error. It is shown to operators, and the batch is retried with exponential backoff from
-    /// 0.1 s to 10 s.
+    /// Any error. The error is shown to operators, and the batch is retried with exponential
+    /// backoff from 0.1 s to 10 s.
     fn apply_batch(&self, batch: &CatalogBatch) -> Result<()>;
 
     /// Returns whether the host implements [`SchemaHost::check_batch`]. Called often, and must
@@ -46,8 +46,9 @@ pub trait SchemaHost: Send + Sync {
 
     /// Validates a change before it is proposed. Called only if [`SchemaHost::has_check`] is true.
     ///
-    /// Every change that hosts must apply is checked by a host: the host in the process that
-    /// creates the change or receives it from a client, or else the host of another member.
+    /// Each change that hosts must apply is checked before it is committed. The check runs on the
+    /// host in the process that created the change or received it from a client. If that host
+    /// cannot check the change, the host of another member checks it.
     ///
     /// For a change created through this catalog, the check runs on the thread that calls
     /// [`super::CatalogChange::commit`]. Other changes are checked on library threads, concurrently

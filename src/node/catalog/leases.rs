@@ -1,4 +1,5 @@
-//! Catalog leases: the host's side of the two-version rule described in `ledger::catalog`.
+//! Catalog leases, with which a transaction pins the versions of the schema objects that it reads.
+//! This is the host's side of the two-version rule described in `ledger::catalog`.
 //!
 //! A *family* is a root object with its children, which share one version. A *batch* is one
 //! committed schema change. The *two-version rule* allows at most two consecutive versions of a
@@ -6,19 +7,20 @@
 //!
 //! The ledger must not accept the next change to a family while a transaction still uses the
 //! version before the current one. To keep transactions cheap, leases are tracked locally: a lease
-//! takes no ledger lock and sends no message. It pins a snapshot of the catalog and increments a
-//! reference count on each family version that it reads.
+//! takes no ledger lock and sends no message. A lease pins a snapshot of the catalog and increments
+//! a reference count on each family version that it reads.
 //!
-//! After a batch, the catalog thread publishes the new versions and then marks the old ones as
-//! superseded. It reports to the ledger which superseded versions are still referenced. Releasing
-//! the last reference wakes the thread to report again.
+//! After a batch, the host's background thread (the *catalog thread*) publishes the new versions
+//! and then marks the old versions as superseded. The thread reports to the ledger which superseded
+//! versions are still referenced. Releasing the last reference wakes the thread to report again.
 //!
 //! This is safe for two reasons:
 //! - The mark and the reference count share one atomic word. If a lease increments the count before
 //!   the mark is set, the version is reported as still in use. Otherwise the lease sees the mark
 //!   and fails.
-//! - The ledger waits for a host only while its session is live. `get` and `finish` therefore check
-//!   the session's local deadline, which passes before the session expires in the ledger.
+//! - The ledger waits for a host only while the host's session is live. `get` and `finish`
+//!   therefore check the session's local deadline, which passes before the session expires in the
+//!   ledger.
 
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -34,11 +36,12 @@ use crate::node::wake::WakeSignal;
 
 /// Flag in `LeasedFamily::refs` that marks a superseded version. The lower bits count references.
 const REPLACED: u64 = 1 << 63;
-/// Number of partitions of the copy-on-write name index. A batch copies only those that it changes.
+/// Number of partitions of the copy-on-write name index. A batch copies only the partitions that it
+/// changes.
 const PARTITIONS: usize = 256;
 /// A session's deadline is normally checked against both `CLOCK_BOOTTIME` and
-/// `CLOCK_MONOTONIC_RAW`. After such a check, reading only `CLOCK_BOOTTIME` suffices for this long.
-/// The clocks cannot drift apart significantly in so short a time.
+/// `CLOCK_MONOTONIC_RAW`. After such a check, reading only `CLOCK_BOOTTIME` suffices for this long
+/// (1 ms). The clocks cannot drift apart significantly in so short a time.
 const SINGLE_CLOCK_WINDOW_NS: u64 = 1_000_000;
 
 /// One version of a family, with a count of the leases that use it.
@@ -79,7 +82,8 @@ impl LeasedFamily {
         false
     }
 
-    /// Releases a reference. Releasing the last reference to a superseded version raises `wake`.
+    /// Releases a reference. Releasing the last reference to a superseded version wakes the catalog
+    /// thread.
     #[inline]
     fn release(&self, wake: &WakeSignal) {
         if self.refs.fetch_sub(1, SeqCst) == REPLACED | 1 {
@@ -128,7 +132,8 @@ struct LeaseHost {
 }
 
 impl LeaseHost {
-    /// Checks that `session` is still live, so that its leases still block the next change.
+    /// Checks that `session` is still live, because the ledger waits for this host's leases only
+    /// while the session is live.
     #[inline]
     fn check(&self, session: SessionId) -> Result<()> {
         self.session.context.check()?;
@@ -279,8 +284,8 @@ impl LeaseTable {
 /// is finished or dropped. Dropping it skips the validity check of [`CatalogLease::finish`].
 pub struct CatalogLease {
     catalog: Arc<CatalogSnapshot>,
-    /// The first family in use, stored inline: most transactions use only one, and so do not
-    /// allocate.
+    /// The first family in use. Most transactions use only one family, so storing it outside
+    /// `others` avoids an allocation.
     first: Option<Arc<LeasedFamily>>,
     others: Vec<Arc<LeasedFamily>>,
 }
@@ -458,8 +463,8 @@ impl LeasePublisher {
 
     /// Installs the snapshot `next`, then marks the versions in `before` as superseded.
     fn install(&mut self, next: CatalogSnapshot, before: Vec<Arc<LeasedFamily>>) {
-        // Install first, so that a transaction that restarts because of the mark sees the new
-        // versions.
+        // Install first. A transaction that finds its version marked as superseded restarts, and
+        // must then see the new versions.
         *self.table.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
         before.iter().for_each(|old| old.mark_replaced());
         self.superseded.extend(before);

@@ -3,7 +3,8 @@
 //!
 //! A *host* is a database process that applies the catalog's changes in order. Its *position*
 //! identifies the last change that it has applied. A catalog *lease* pins the object versions that
-//! one transaction reads.
+//! one transaction reads. A *batch* is one committed schema change. An object's *kind* is its type,
+//! such as `collection`.
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
@@ -75,11 +76,11 @@ impl Node {
     /// and released its leases on older versions, or until the host's session ends.
     ///
     /// # Errors
-    /// [`Status::DataForeign`] if the position belongs to another catalog or is ahead of this one;
-    /// [`Status::Unsupported`] if the catalog contains kinds that the host does not support;
-    /// [`Status::InvalidArgument`] for invalid kinds; [`Status::Misuse`] if the node already has a
-    /// catalog host or runs on a lock service; [`Status::Io`] if no thread can be spawned;
-    /// [`Status::WouldDeadlock`] inside a callback.
+    /// [`Status::DataForeign`] if the position belongs to another catalog or is ahead of this
+    /// catalog; [`Status::Unsupported`] if the catalog contains kinds that the host does not
+    /// support; [`Status::InvalidArgument`] for invalid kinds; [`Status::Misuse`] if the node
+    /// already has a catalog host or runs on a lock service; [`Status::Io`] if no thread can be
+    /// spawned; [`Status::WouldDeadlock`] inside a callback.
     pub fn catalog_open(
         &self,
         options: &CatalogOptions,
@@ -107,7 +108,8 @@ impl Node {
         read_catalog(&self.0.context.engine)
     }
 
-    /// Returns the position of a fully up-to-date host.
+    /// Returns the catalog's latest position, which a host reaches once it has applied every
+    /// change.
     ///
     /// # Errors
     /// As [`Node::catalog_change`].
@@ -184,7 +186,8 @@ impl Session {
     }
 }
 
-/// Main loop of the catalog thread. Holds a strong reference to the core only during a round.
+/// Main loop of the catalog thread. Holds a strong reference to `CatalogCore` only during an
+/// iteration, so that the thread does not keep a dropped catalog alive.
 fn run_loop(core: &Weak<CatalogCore>, wake: &WakeSignal, mut follower: CatalogFollower) {
     loop {
         let next = {
@@ -256,20 +259,21 @@ impl OpenCatalog {
     fn shutdown(&self, timeout: Duration) {
         let core = &self.core;
         let context = &core.session.context;
-        // A forked child has none of the threads, and their mutexes may stay locked forever.
+        // A forked child has none of the parent's threads, so a mutex that one of those threads
+        // held would stay locked forever.
         if context.is_forked() || core.is_closed.swap(true, SeqCst) {
             return;
         }
-        // Invalidate the leases before deregistering, after which the ledger no longer waits for
-        // them.
+        // Invalidate the leases first. Once the host is deregistered, the ledger no longer waits
+        // for its leases before accepting a change.
         core.leases.close();
         let deadline = Deadline::after(timeout);
         core.checks.stop();
         core.wake.stop();
         core.wake_callers();
         let thread = lock(&self.thread).take();
-        // If the thread is still in a host callback at the deadline, it exits when the callback
-        // returns.
+        // If the thread is still in a host callback at the deadline, stop waiting. The thread exits
+        // when the callback returns.
         deadline.wait_for_thread(thread);
         core.checks.wait(deadline.remaining());
         if context.check().is_ok() {

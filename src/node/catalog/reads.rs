@@ -41,7 +41,7 @@ fn unexpected_result(result: &CatalogQueryResult) -> Error {
     Error::new(Status::Internal, format!("unexpected catalog query result: {result:?}"))
 }
 
-/// Returns the position of a fully up-to-date host.
+/// Returns the catalog's latest position, which a host reaches once it has applied every change.
 ///
 /// # Errors
 /// Any engine error.
@@ -87,8 +87,9 @@ pub(super) fn read_pending_hosts(
     }
 }
 
-/// Returns the names of the hosts on which a committed change has not converged. Convergence is
-/// permanent, so a stale local replica is safe to read once it contains the change.
+/// Returns the names of the hosts on which a committed change has not converged. Reads the local
+/// ledger replica if that replica contains the change. The replica may be stale, but a converged
+/// change stays converged, so a stale read can only overstate which hosts lag.
 ///
 /// # Errors
 /// Any engine error.
@@ -102,9 +103,8 @@ pub(super) fn read_lagging_hosts(engine: &Engine, version: u64) -> Result<Vec<St
     }
 }
 
-/// Reads one page of the batches after `position`. The read may be stale, in which case the catalog
-/// watch announces the missing batches later. Returns `None` if the host must reload the whole
-/// catalog.
+/// Reads one page of the batches after `position`. The read may be stale, in which case the host is
+/// notified of the missing batches later. Returns `None` if the host must reload the whole catalog.
 ///
 /// # Errors
 /// Any engine error.
@@ -124,8 +124,8 @@ pub(super) fn read_batches(
     {
         return Ok(Some(batches));
     }
-    // The local replica may fail to find the position only because it lags behind the host. Confirm
-    // with a linearizable read before forcing a reload.
+    // The local replica may be missing the position merely because the replica lags behind the
+    // host. Confirm with a linearizable read before forcing a reload.
     Ok(later(query_catalog(engine, query)?))
 }
 
@@ -305,8 +305,8 @@ pub(super) fn rejection_error(
         }
         CatalogRejection::DefinedTwiceInBatch => {
             let message = format!(
-                "cannot alter {name}: an earlier step sets its definition, which transactions \
-                 would skip; commit that step as a separate change first"
+                "cannot alter {name}: an earlier step sets its definition, and transactions \
+                 would skip that definition; commit that step as a separate change first"
             );
             error(Status::Unsafe, message)
         }
@@ -368,7 +368,7 @@ pub(super) fn rejection_error(
             error(Status::Unavailable, "the catalog host is re-registering; retry".to_owned())
         }
         CatalogRejection::Full { max } => {
-            error(Status::Limit, format!("{name}: limit of {max} reached"))
+            error(Status::Limit, format!("{name}: catalog or schedule limit of {max} reached"))
         }
         CatalogRejection::InvalidSchedule => {
             error(Status::InvalidArgument, format!("{name} is invalid"))

@@ -1,9 +1,10 @@
 //! Finds a host to validate a catalog change before it is proposed.
 //!
-//! A committed change cannot be rejected, so one host with a `check` callback must see it first. A
-//! client sends the change to a member. That member tries its own host first, and then the hosts of
-//! the other members. A member that starts a change itself does the same. A member called by
-//! another member tries only its own host, so calls never form a cycle.
+//! A committed change cannot be rejected, so one host with a `check` callback must check the change
+//! before the commit. Such a host is a *checker*. A client sends the change to a member. That
+//! member tries its own host first, and then the hosts of the other members. A member that starts a
+//! change itself tries the hosts in the same order. A member called by another member tries only
+//! its own host, so calls never form a cycle.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc;
@@ -21,7 +22,8 @@ use crate::node::context::NodeContext;
 use crate::node::rpc::{self, NodeCall};
 use crate::node::wake::Deadline;
 
-/// The response to [`NodeCall::CheckChange`]. A check that could not run is an error instead.
+/// The response to [`NodeCall::CheckChange`]. If the check could not run, the call returns an error
+/// instead of a verdict.
 #[derive(Debug, Encode, Decode)]
 pub(super) enum CheckVerdict {
     /// No host checks changes.
@@ -40,13 +42,13 @@ pub(super) fn checked_steps(request: &Request) -> Option<(u128, &[CatalogStep])>
     steps.iter().any(is_for_hosts).then_some((*id, steps))
 }
 
-/// Submits a change from this process to the check of a member's host.
+/// Has a member's host check a change that was created in this process.
 ///
 /// # Errors
 /// The host's rejection; [`Status::Unavailable`] if no host responds within `timeout`.
 pub(super) fn check(context: &NodeContext, change: &Request, timeout: Duration) -> Result<()> {
-    // Give the member only three quarters of the timeout. If its check times out, its error then
-    // reaches the client before the client's own timeout.
+    // Give the member only three quarters of the timeout. If the check times out, the member's
+    // error then reaches the client before the client's own timeout.
     let verdict = match context.engine.call_cluster(payload(change, timeout * 3 / 4)?) {
         Some(response) => rpc::decode(&response?)?,
         None => check_on_any_host(context, change, timeout)?,
@@ -157,7 +159,8 @@ fn check_on_local_host(
     };
     let (sender, receiver) = mpsc::sync_channel(1);
     core.checks.submit(&core.host, steps, Box::new(move |result| drop(sender.send(result))))?;
-    // Closing the catalog must release the host, even while this thread waits.
+    // `core` keeps the host object alive. Drop `core` before waiting, so that closing the catalog
+    // can free the host object.
     drop(core);
     match interrupt::receive_within(&receiver, timeout) {
         Ok(Ok(())) => Ok(CheckVerdict::Accepted),

@@ -1,8 +1,9 @@
-//! The gates of replica groups, whose campaigns do not open the gate automatically. A *campaign* is
-//! a gate's standing request for its lease (see `campaign`).
+//! The gates of replica groups. Such a gate does not open automatically when its campaign wins the
+//! lease. A *campaign* is a gate's standing request for its lease (see `campaign`).
 //!
-//! The component that owns the gate is notified of each grant. It either *activates* the lease,
-//! which opens the gate, once it is ready to serve, or withdraws from the campaign.
+//! The component that owns the gate is notified of each grant. When the component is ready to
+//! serve, it *activates* the lease, which opens the gate. Alternatively, the component withdraws
+//! from the campaign.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -17,7 +18,7 @@ use crate::node::session::Session;
 use crate::node::wake::Deadline;
 
 impl Gate {
-    /// Opens the gate of a replica group.
+    /// Creates the gate of a replica group. The gate starts closed.
     ///
     /// # Errors
     /// See [`crate::node::Node::gate`].
@@ -31,9 +32,9 @@ impl Gate {
         Ok(gate)
     }
 
-    /// Like [`Gate::hold_as`], but accepts reserved names and leaves the gate closed when the lock
-    /// is granted. `on_elected` receives each grant, on any thread, with no gate mutex held. If the
-    /// lease is lost, the gate closes and campaigns again.
+    /// Like [`Gate::hold_as`], but accepts lock names that are reserved for the library, and leaves
+    /// the gate closed when the lock is granted. `on_elected` receives each grant, on any thread,
+    /// with no gate mutex held. If the lease is lost, the gate closes and campaigns again.
     ///
     /// # Errors
     /// See [`Gate::hold_as`].
@@ -55,7 +56,8 @@ impl Gate {
     pub(in crate::node) fn activate_lease(&self, token: Token) -> Result<()> {
         self.context.check()?;
         if self.status().phase == GatePhase::Draining {
-            // The previous lease was lost in the middle of a switchover.
+            // The previous lease was lost in the middle of a switchover, which left the gate
+            // draining. Cancel that drain so that the gate can open.
             self.cancel_drain()?;
         }
         self.state.activate(token)

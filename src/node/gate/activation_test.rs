@@ -1,4 +1,6 @@
-//! Virtual-time tests of leases that their owner activates, drains and releases.
+//! Virtual-time tests of gates that do not open automatically when they are granted their lease.
+//! The gate's owner must first *activate* the lease, which persists the epoch and opens the gate. A
+//! *campaign* is a gate's standing request for its lease.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::sync::mpsc::{self, Receiver};
@@ -14,7 +16,8 @@ use crate::store::crash_disk::{CrashDisk, DiskFault};
 use crate::waiting::wait_until;
 
 const TTL: Duration = Duration::from_secs(2);
-/// The Raft engine expires leases in real time, while a manually stepped node does not renew them.
+/// TTL for tests on the Raft engine, which expires leases in real time. The test nodes have no
+/// background thread to renew leases, so the TTL must outlast the test.
 const LONG_TTL: Duration = Duration::from_secs(300);
 const TIMEOUT: Duration = Duration::from_secs(60);
 

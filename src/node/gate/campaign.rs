@@ -1,11 +1,12 @@
-//! A gate's *campaign*: it requests its lease, waits in the queue, and requests the lease again
-//! whenever it is lost.
+//! A gate's *campaign*: the gate requests its lease, waits in the queue, and repeats the request
+//! whenever the lease is lost.
 //!
 //! Several nodes run the same gate, and at most one of them may admit writes. The lease is an
 //! exclusive lock held by the node's default session, and the lock's fencing token becomes the
 //! gate's epoch. This file holds the state machine, which `GateState` drives:
 //!
-//! 1. `Idle`: the keeper thread requests the lock once the retry time is reached.
+//! 1. `Idle`: the node's background thread (the *keeper*) requests the lock once the retry time is
+//!    reached.
 //! 2. `Waiting`: the request waits in the lock's queue, without a timeout.
 //! 3. `Held`: the epoch is persisted, then the gate opens. Each acknowledged renewal extends the
 //!    gate's deadline. Losing the lock closes the gate and returns to `Idle`.
@@ -43,7 +44,7 @@ pub(super) enum OnGrant {
 const RETRY_DELAY_NS: u64 = 100_000_000;
 
 enum CampaignPhase {
-    /// No request is pending. The next one is due at `retry_ns` (BOOTTIME).
+    /// No request is pending. The next one is due at `retry_ns` (on `CLOCK_BOOTTIME`).
     Idle { retry_ns: u64 },
     /// The request is queued for the lock. Its ID is `None` until the submitting call returns.
     Waiting(Option<AcquireId>),
@@ -51,8 +52,8 @@ enum CampaignPhase {
     Held { lease: GateLeaseEntry, activated: bool },
 }
 
-/// Identifies a campaign; IDs are compared by pointer. Each request carries one, because the gate
-/// may already be campaigning for a different lease when the response arrives.
+/// Identifies a campaign; IDs are compared by pointer. Each request carries a campaign ID, because
+/// the gate may already be campaigning for a different lease when the response arrives.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CampaignId(Arc<()>);
 
@@ -179,8 +180,8 @@ impl GateCampaign {
         pending_id
     }
 
-    /// Forgets the grant and schedules the next request for `retry_ns` (BOOTTIME). Returns the
-    /// grant, if any, for the caller to release.
+    /// Forgets the grant and schedules the next request for `retry_ns` (on `CLOCK_BOOTTIME`).
+    /// Returns the grant, if any, for the caller to release.
     pub(super) fn take_grant(&mut self, retry_ns: u64) -> Option<(Key, Token)> {
         let token = self.held_token()?;
         self.phase = CampaignPhase::Idle { retry_ns };

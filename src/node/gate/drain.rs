@@ -1,6 +1,7 @@
 //! Drains all gates of a node before shutdown, passing each lease to the next candidate. To *drain*
-//! a gate is to stop admitting writes and wait for those in flight. A *candidate* is a node that is
-//! waiting in the queue for the lease.
+//! a gate is to stop admitting writes and wait for the writes in flight. A *candidate* is a node
+//! that is waiting in the queue for the lease, and a *campaign* is a gate's standing request for
+//! the lease.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -19,9 +20,9 @@ impl GateRegistry {
         self.iter().filter(|gate| !gate.is_managed.load(SeqCst))
     }
 
-    /// Drains the gates sequentially and releases their leases. Each gate gets an equal part of the
-    /// remaining time, so one slow write cannot hold up every lease. Returns a message for each
-    /// gate that still has in-flight writes or a lease.
+    /// Drains the gates sequentially and releases their leases. Skips the gates of replica groups.
+    /// Each gate gets an equal part of the remaining time, so one slow write cannot hold up every
+    /// lease. Returns a message for each gate that still has in-flight writes or a lease.
     ///
     /// The caller has set `NodeContext::draining`, so no gate starts a campaign meanwhile.
     pub(in crate::node) fn drain_all(

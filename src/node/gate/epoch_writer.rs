@@ -1,9 +1,9 @@
 //! Persists the epochs of new gate leases in the background.
 //!
 //! A gate opens only after its epoch is durable, so that it still rejects older epochs after a
-//! restart. Grants arrive on the Raft or client thread, which must not wait for a disk, and a
-//! failover can deliver thousands at once. So grants are queued here, and each commit stores all
-//! epochs that have accumulated.
+//! restart. Grants arrive on the Raft thread or on a client's network thread, and those threads
+//! must not wait for a disk. A failover can also deliver thousands of grants at once. Grants are
+//! therefore queued here, and each disk commit stores all queued epochs.
 
 use std::sync::{Arc, Mutex, Weak};
 

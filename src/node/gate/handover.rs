@@ -1,16 +1,17 @@
-//! Campaigns in which the host accepts or declines each grant.
+//! Campaigns in which the host accepts or declines each grant. A *campaign* is a gate's standing
+//! request for its lease.
 //!
 //! # Problem
 //! A lease does not prove that its holder has the data. A deposed primary can win the lease again
-//! after another server has served writes, and a successor can win it before it has replayed the
+//! after another server has served writes, and a successor can win the lease before replaying the
 //! log. Replica groups solve this with an election. This module serves hosts whose failover is
 //! managed elsewhere.
 //!
 //! # Algorithm
 //! Each lease has a *handover record*: a few bytes, opaque to the library, that are stored in the
 //! ledger or lock service and outlive every grant. A new grant is *pending*: the gate stays closed
-//! while the host compares the record with its own data. The host then either accepts the grant,
-//! which replaces the record and opens the gate, or declines it, which leaves the record unchanged.
+//! while the host compares the record with its own data. The host then accepts or declines the
+//! grant. Accepting replaces the record and opens the gate. Declining leaves the record unchanged.
 //!
 //! # Why it is safe
 //! - The record is stored before the gate opens, so every later holder learns of each holder that
@@ -38,10 +39,11 @@ use crate::node::convert::unexpected;
 use crate::node::delivery::check_may_block;
 use crate::node::wake::Deadline;
 
-/// Bounds the delay in noticing an interrupt or a closed gate.
+/// Interval at which a waiting caller checks whether it was interrupted or the gate was shut down.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Why the library does not hand over a lease of [`Gate::campaign`] by itself.
+/// Error text for an attempt by the library to hand over a lease that was acquired with
+/// [`Gate::campaign`].
 pub(super) const FINAL_RECORD_NEEDED: &str = "the lease has a handover record, which only its \
     host can update; start the switchover in the host";
 
@@ -110,7 +112,8 @@ impl Gate {
     pub fn accept(&self, epoch: u64, record: &[u8]) -> Result<()> {
         self.context.check()?;
         self.check_not_accepted(&lock(&self.state.campaign), epoch)?;
-        // Fail before the record names a server whose gate cannot open.
+        // Check the epoch before storing the record. Otherwise the record could describe this
+        // server even though its gate cannot open.
         self.check_epoch(epoch)?;
         if !mutant!("record-not-stored") {
             self.set_record(epoch, record)?;
@@ -194,10 +197,10 @@ impl Gate {
         Err(Error::new(Status::NotHolder, message))
     }
 
-    /// Deposes the lease's holder, unless that is this node. Use it when a failover manager has
-    /// promoted this server while the old primary is still healthy. The lease passes to the next
-    /// candidate only after the holder's gate has closed or the lease has expired. The holder
-    /// campaigns again.
+    /// Deposes the lease's holder, unless the holder is this node. Call this when a failover
+    /// manager has promoted this server while the old primary is still healthy. The lease passes to
+    /// the next candidate only after the holder's gate has closed or the lease has expired. The
+    /// deposed holder campaigns again.
     ///
     /// `record` is the result of [`Gate::record`] on which the host based its decision. The call
     /// does nothing if the record has changed, because a newer primary may then hold the lease.
@@ -208,11 +211,12 @@ impl Gate {
     pub fn preempt(&self, record: &[u8]) -> Result<()> {
         let (key, engine) = (self.handover_key()?, &self.context.engine);
         let session = &self.state.session;
-        // Compare names, not tokens: this gate may not have received its own grant yet.
+        // Identify the holder by name, not by token. This node may already hold the lock although
+        // this gate has not received the grant and its token yet.
         let holder = session.holder(key.as_bytes())?.filter(|holder| holder.node != session.name());
         let Some(token) = holder.map(|holder| holder.token) else { return Ok(()) };
-        // Read the record after the token. If it is unchanged, no newer primary has opened its gate
-        // under that token.
+        // Read the record after the token. A primary stores its record before its gate opens. So if
+        // the record is unchanged, no newer primary has opened its gate under that token.
         if self.record()? != record {
             return Ok(());
         }
@@ -227,8 +231,8 @@ impl Gate {
         }
     }
 
-    /// Returns whether only the host can hand over the lease, because it must first store the final
-    /// handover record.
+    /// Returns whether only the host can hand over the lease, because the host must first store the
+    /// final handover record.
     pub(super) fn needs_final_record(&self) -> bool {
         let slot = lock(&self.state.campaign);
         slot.as_ref()

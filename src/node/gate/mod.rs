@@ -1,7 +1,7 @@
 //! The host-facing gate API.
 //!
 //! A gate stops a deposed primary from acknowledging writes. The host obtains a permit before each
-//! write and acknowledges the write only if the gate confirms the permit afterwards. The state
+//! write. Afterwards, it acknowledges the write only if the permit's verdict is `Held`. The state
 //! machine and the hot path are in `crate::gate`. There, the `Publisher` tracks the lease and
 //! writes its deadline to the gate's *cell*, the shared memory that writers read. This module
 //! supplies the publisher with a lease from one of two sources:
@@ -112,7 +112,7 @@ impl Gate {
     }
 
     /// Makes this process the *owner* of `shared`, whose workers can then write under this gate's
-    /// lease. Drains, grace periods and the status include the workers' permits. Ownership ends
+    /// lease. Drains, `Gate::grace` and the status include the workers' permits. Ownership ends
     /// when the gate is closed or the process exits; another process can then share its own gate.
     ///
     /// # Errors
@@ -145,8 +145,8 @@ impl Gate {
         self.state.cell.enter_class(class).map_err(|reason| self.denied(reason))
     }
 
-    /// Returns the epoch under which a write would currently be admitted. This takes no permit, so
-    /// a drain does not wait for a write that follows it.
+    /// Returns the epoch under which a write would currently be admitted. This call takes no
+    /// permit, so a drain does not wait for a write that the host makes after this check.
     ///
     /// # Errors
     /// See [`Gate::enter`].
@@ -230,8 +230,8 @@ impl Gate {
 
     /// Applies a controller's heartbeat. The heartbeat echoes a *nonce*, a random number that this
     /// gate issued earlier (see [`Gate::next_nonce`]). The lease starts at the time that nonce was
-    /// issued, so a delayed heartbeat cannot lengthen it. A valid heartbeat that does not renew the
-    /// lease is not an error: the reply gives the reason.
+    /// issued, so a delayed heartbeat cannot lengthen the lease. A valid heartbeat that does not
+    /// renew the lease is not an error: the reply gives the reason.
     ///
     /// # Errors
     /// - [`Status::Fenced`] if the epoch is lower than the highest seen or belongs to another node.
@@ -263,7 +263,7 @@ impl Gate {
     }
 
     /// Watchdog ping: reports that the host is alive (see the `gate.watchdog_timeout_ms` setting).
-    /// Call it from code that stops if the host hangs, such as the main loop. Cheap and
+    /// Call it from code that would stop running if the host hung, such as the main loop. Cheap and
     /// non-blocking.
     pub fn ping_watchdog(&self) {
         self.state.ping_watchdog();
@@ -299,9 +299,9 @@ impl Gate {
         }
     }
 
-    /// Resets the gate after the node changes role. Drops the lease and invalidates all outstanding
-    /// nonces, but remembers the epochs seen. A lease acquired with [`Gate::hold`] is released once
-    /// no write is in flight.
+    /// Resets the gate after the host changes role, for example from primary to replica. Drops the
+    /// lease and invalidates all outstanding nonces, but remembers the epochs seen. A lease
+    /// acquired with [`Gate::hold`] is released once no write is in flight.
     ///
     /// # Errors
     /// The common errors; see [`super::Node`].
@@ -341,8 +341,8 @@ impl Gate {
         self.start_campaign(Key::for_host(key)?, ttl, metadata, OnGrant::Open)
     }
 
-    /// Returns the TTL for a host that specifies none: the default lock TTL, or the session's TTL
-    /// if that is shorter.
+    /// Returns the lease TTL to use if the host specifies none: the default lock TTL, or the
+    /// session's TTL if that is shorter.
     pub fn default_ttl(&self) -> Duration {
         super::LockOptions::default().ttl.min(self.state.session.state.ttl())
     }
@@ -392,9 +392,10 @@ impl Gate {
         Ok(())
     }
 
-    /// Returns the holder (possibly this node) and metadata of the lease most recently passed to
-    /// [`Gate::hold`]. Returns `None` if the lease is free or its holder is unknown, and always on
-    /// a lock service. This is a local view that may be stale: use it only to redirect clients.
+    /// Returns the holder (possibly this node) and metadata of the lease whose key was most
+    /// recently passed to [`Gate::hold`]. Returns `None` if the lease is free or its holder is
+    /// unknown, and always on a lock service. This is a local view that may be stale: use it only
+    /// to redirect clients.
     pub fn leader(&self) -> Option<Leader> {
         self.state.leader()
     }

@@ -90,7 +90,7 @@ impl GateRegistry {
         self.iter().for_each(|gate| self.close(&gate));
     }
 
-    /// Stops a gate's campaign. Its lease is released after its last write finishes.
+    /// Stops a gate's campaign. The gate's lease is released after the last write finishes.
     pub(super) fn withdraw(&self, gate: &Arc<GateState>) {
         gate.withdraw();
         self.release_when_idle(gate);
@@ -104,8 +104,8 @@ impl GateRegistry {
         }
     }
 
-    /// Releases the leases of closed and withdrawn gates whose writes have finished. Returns true
-    /// if no such lease remains.
+    /// Releases the leases of the gates in `releasing` whose writes have finished. Returns true if
+    /// no lease is still waiting to be released.
     pub(in crate::node) fn release_idle_leases(&self) -> bool {
         // Do not hold the mutex while releasing: the next holder may be in this process and close a
         // gate from its callback.
@@ -121,7 +121,8 @@ impl GateRegistry {
         self.iter().next().is_some_and(|gate| gate.belongs_to(session))
     }
 
-    /// Invalidates the leases of all gates. If `session` is given, only if it owns the gates.
+    /// Invalidates the leases of all gates. Does nothing if `session` is given and does not own the
+    /// gates.
     pub(in crate::node) fn invalidate_leases(
         &self,
         reason: DenialReason,
@@ -139,7 +140,8 @@ impl GateRegistry {
         gate.belongs_to(session).then(|| lock(&self.leases.0).keys().copied().collect())
     }
 
-    /// Returns whether any gate of this session has missed the host's watchdog ping.
+    /// Returns whether the host has failed to send a watchdog ping in time to any gate of this
+    /// session.
     pub(in crate::node) fn is_watchdog_expired(&self, session: SessionId) -> bool {
         self.belong_to(session) && self.iter().any(|gate| gate.is_watchdog_expired())
     }

@@ -3,15 +3,15 @@
 //! The *publisher* (`crate::gate::Publisher`) tracks the lease and writes its deadline to the
 //! memory that writers read. A *step* is one call into the publisher under its mutex. The
 //! *campaign* requests the lock that serves as the lease. The *keeper* is the node's background
-//! thread. *Hard fencing* stops writes that outlive the lease, by aborting the process or by
-//! letting a watchdog device reset the machine.
+//! thread, and a *round* is one iteration of its loop. *Hard fencing* stops writes that outlive the
+//! lease, by aborting the process or by letting a watchdog device reset the machine.
 //!
 //! There are two watchdogs. The host *pings* the gate to show that it is not hung (`last_ping_ns`,
 //! `watchdog_expired`). The gate *feeds* the kernel's watchdog device (`watchdog`).
 //!
-//! Lock order: `campaign`, then `publisher`. Opening the gate under a grant and releasing that
-//! grant both hold `campaign`, so a late response cannot reopen the gate after its lease was
-//! released.
+//! Lock order: `campaign`, then `publisher`. A thread holds `campaign` while it opens the gate
+//! under a grant, and while it gives up that grant. A late response therefore cannot reopen the
+//! gate after its lease was released.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -48,9 +48,10 @@ pub(in crate::node) struct GateState {
     changed: Condvar,
     waiters: AtomicU64,
     pub(super) campaign: Mutex<Option<GateCampaign>>,
-    /// Signaled when a grant becomes pending. Used with `campaign`.
+    /// Signaled when a grant becomes pending, that is, starts to wait for the host to accept or
+    /// decline it. Used with the `campaign` mutex.
     pub(super) granted: Condvar,
-    /// Numbers the updates of the handover record, so that the ledger can ignore a delayed one.
+    /// Numbers the updates of the handover record, so that the ledger can ignore a delayed update.
     pub(super) record_sequence: AtomicU64,
     /// Shared by all gates of the node.
     leases: Arc<GateLeaseIndex>,
@@ -255,7 +256,7 @@ impl GateState {
     }
 
     /// Invalidates the gate's lease before it expires. After [`DenialReason::Clock`] another node
-    /// may already hold the lock, so the gate also releases it and campaigns again.
+    /// may already hold the lock, so the gate also releases its grant and campaigns again.
     pub(in crate::node) fn invalidate_lease(&self, reason: DenialReason) {
         // Hold the mutex across the step, so that a concurrent response cannot reopen the gate.
         let mut campaign = (reason == DenialReason::Clock).then(|| lock(&self.campaign));
@@ -293,7 +294,8 @@ impl GateState {
         }
     }
 
-    /// Runs the gate's part of a keeper round. Returns the time until the next one is due, in ns.
+    /// Runs the gate's part of a keeper round. Returns the time until the gate needs the next
+    /// round, in ns.
     pub(in crate::node) fn maintain(self: &Arc<GateState>) -> u64 {
         self.check_watchdog();
         // One busy gate must not stall the keeper, which also serves all other gates.
@@ -374,8 +376,9 @@ impl GateState {
         self.context.engine.submit(&request, Box::new(completion));
     }
 
-    /// Records the lease that this gate campaigns for, and deregisters from the previous one. The
-    /// status would otherwise report an abandoned lease as a gate without a holder.
+    /// Records the lease that this gate campaigns for, and deregisters the gate from its previous
+    /// lease. Otherwise the status would keep listing the gate under the abandoned lease, with no
+    /// holder.
     pub(super) fn set_registered(&self, lease_key: Option<&Key>) {
         let previous = std::mem::replace(&mut *lock(&self.registered), lease_key.cloned());
         let Some(previous) = previous.filter(|previous| Some(previous) != lease_key) else {
@@ -522,9 +525,8 @@ impl GateState {
         self.session.state.grants.lease(token, self.context.now())
     }
 
-    /// Copies the grant's lease to the gate. Returns false only if the publisher rejects the epoch.
-    /// A lease that is lost or predates a clock anomaly is not copied, but the result is still
-    /// true.
+    /// Copies the grant's lease to the gate. Does nothing if the lease is lost or predates a clock
+    /// anomaly. Returns false if the publisher rejects the epoch, and true in all other cases.
     fn extend(&self, token: Token) -> bool {
         let Some((ttl_ns, sent)) = self.lease_of(token) else { return true };
         if sent.boottime_ns < self.clock_anomaly_ns.load(SeqCst) {
@@ -539,7 +541,8 @@ impl GateState {
         granted.is_ok()
     }
 
-    /// Cancels the queued lease request during a node drain. The campaign resumes after undrain.
+    /// Cancels the queued lease request during a node drain. The campaign resumes when the node is
+    /// no longer draining.
     pub(super) fn cancel_lease_request(&self) {
         let waiting = lock(&self.campaign).as_mut().and_then(GateCampaign::abandon_request);
         if let Some(request_id) = waiting {
@@ -547,7 +550,8 @@ impl GateState {
         }
     }
 
-    /// Opens the gate under a lease that it holds but has not yet activated.
+    /// Opens the gate under a lease that the gate already holds but has not yet used to admit
+    /// writes.
     pub(super) fn activate(&self, token: Token) -> Result<()> {
         let not_held = || {
             let message =

@@ -2,10 +2,10 @@
 //! `node::switchover` describes the protocol.
 //!
 //! Switchover commands are stored in the ledger. A process with a ledger replica learns of them
-//! from ledger events, and a client from a watch. One worker reads this node's commands and
-//! executes them sequentially. Before executing a command, the worker records its acceptance in the
-//! ledger. The ledger rejects the acceptance if the command has expired, so a holder that wakes up
-//! late does not start a stale switchover.
+//! from ledger events, and a client learns of them from a watch. One worker thread reads this
+//! node's commands and executes them sequentially. Before executing a command, the worker records
+//! its acceptance in the ledger. The ledger rejects the acceptance if the command has expired, so a
+//! holder that wakes up late does not start a stale switchover.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -94,7 +94,8 @@ impl GateRegistry {
         }
         self.switchovers.is_busy.store(false, SeqCst);
         // A command that arrived since the last check may have found `is_busy` still set, and so
-        // started no worker. Wake the keeper thread to start one.
+        // started no worker. Wake the keeper, the node's background thread, so that it starts a
+        // worker.
         if self.switchovers.is_unread.load(SeqCst) {
             context.wake.raise();
         }
@@ -141,7 +142,7 @@ impl GateRegistry {
             return Err(Error::new(Status::Timeout, "the command expired before it could start"));
         }
         let state = self.leases.gate_of(command.token);
-        let state = state.ok_or_else(|| Error::new(Status::Closed, "the gate was closed"))?;
+        let state = state.ok_or_else(|| Error::new(Status::Closed, "the gate was shut down"))?;
         let gate = Gate { context: context.clone(), registry: self.clone(), state };
         if gate.needs_final_record() {
             return Err(Error::new(Status::Unsupported, FINAL_RECORD_NEEDED));

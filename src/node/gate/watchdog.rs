@@ -1,5 +1,6 @@
-//! Linux watchdog device, which resets the machine unless it is fed in time. Any write feeds it.
-//! Writing `V` before closing disarms it (Documentation/watchdog/watchdog-api.rst).
+//! Linux watchdog device, which resets the machine unless it is fed in time. Any write feeds the
+//! device, that is, restarts its timer. Writing `V` before closing disarms the device
+//! (Documentation/watchdog/watchdog-api.rst).
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -28,7 +29,8 @@ impl Watchdog {
         Descriptor::new(if device.as_raw_fd() > 2 { device } else { device.try_clone()? })
     }
 
-    /// Called while the gate is open. Logs only the first of consecutive failures.
+    /// Restarts the device's timer. Called while the gate is open. Logs only the first of
+    /// consecutive failures.
     pub(super) fn feed(&mut self) {
         let fed = match &mut self.device {
             Some(device) => device.get().and_then(|mut device| device.write_all(b"\0")),

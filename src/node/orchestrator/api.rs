@@ -29,8 +29,8 @@ pub struct RunNow {
     pub target: String,
     /// Idempotency key: requests with the same key and target create one run. Empty for none.
     pub key: String,
-    /// Ignores the schedule's windows. Blackouts, pauses, overlap limits, budgets and locks still
-    /// apply.
+    /// Ignores the schedule's windows, the periods in which its runs may start. Blackouts (periods
+    /// in which no run may start), pauses, overlap limits, budgets and locks still apply.
     pub force: bool,
     /// Scheduled time to record as the run's tick, in Unix ms; `None` for now.
     pub tick_ms: Option<i64>,
@@ -323,9 +323,9 @@ impl Orchestrator {
         self.execute_simple(OrchOp::Unpause { schedule: id.map(str::to_owned) }, id)
     }
 
-    /// Rewinds the future watermarks of a schedule, or of all schedules if `id` is `None`. A
-    /// target's *watermark* is the time up to which its ticks have been started, buffered or
-    /// skipped.
+    /// Rewinds the watermarks that lie in the future, for one schedule or for all schedules if `id`
+    /// is `None`. A target's *watermark* is the time up to which its ticks have been started,
+    /// buffered or skipped.
     ///
     /// Use this when a clock that ran ahead has started or skipped future ticks, which leaves the
     /// schedule idle until real time catches up. After the reset, these ticks run at their
@@ -376,8 +376,9 @@ impl Orchestrator {
         Ok(fires)
     }
 
-    /// Returns a warning for each ThemisDB schedule whose run lock may expire mid-run. Always empty
-    /// on a client, which has no ledger replica.
+    /// Returns a warning for each schedule in the format of the ThemisDB database whose run lock
+    /// (the optional lock around a run) may expire mid-run. Always empty on a client, which has no
+    /// ledger replica.
     pub(super) fn short_ttl_warnings(&self) -> Vec<String> {
         let collect = |state: &OrchestratorState, _| {
             state.changed_since(0).0.filter_map(themis::short_ttl_warning).collect()

@@ -28,19 +28,22 @@ const SKEWED_REPORT_INTERVAL_MS: u64 = 10_000;
 /// State of this node's clock reporting.
 #[derive(Default)]
 pub(super) struct WallClockReport {
-    /// Session of the last confirmed report.
+    /// Session of the last confirmed report. A report is *confirmed* once this node has read it
+    /// back from its local replica of the ledger.
     confirmed_session: SessionId,
     /// Wall clock minus BOOTTIME at that report, in ms. A change reveals a clock step or drift.
     base_ms: i64,
-    /// Upper bound on how far that report's latency makes this node's clock appear behind, in ms.
+    /// A report takes time to reach the ledger, which makes the sender's clock appear behind. This
+    /// is an upper bound on that error for the last confirmed report, in ms.
     latency_ms: i64,
     /// How far this node's clock is ahead of cluster time, in ms; 0 if within `MAX_SKEW_MS`.
-    /// Deliberately overestimated, so that ticks start late rather than early.
+    /// The value is deliberately overestimated, so that ticks start late rather than early.
     ahead_ms: i64,
-    /// The uninterrupted period of the ledger clock in which that report was made; `None` while a
-    /// newer report is in flight. The ledger clock does not count the time between two periods.
-    /// Newer reports from other nodes may include that time, which would make this node's older
-    /// report appear behind. `ahead_ms` is therefore updated only while this period lasts.
+    /// The period of the ledger clock in which the last confirmed report was made; `None` while a
+    /// newer report is in flight. A *period* is a span in which the ledger clock runs without
+    /// stalling. During a stall, wall clocks advance and the ledger clock does not, so reports made
+    /// afterwards have larger offsets. Compared with those reports, this node's older report would
+    /// make its clock appear behind. `ahead_ms` is therefore updated only while this period lasts.
     period: Option<ClockPeriod>,
     /// An acknowledged report that has not been read back from the local replica yet.
     acked: Option<AckedReport>,
@@ -112,8 +115,8 @@ impl OrchestratorCore {
             {
                 let latency_ms = waited_ms as i64 + 1;
                 // The local replica may still hold a report from an earlier `ClockPeriod`, whose
-                // offset omits the uncounted time since then. Accept the stored offset only if this
-                // report could have produced it.
+                // offset is too small because the ledger clock has stalled since. Accept the stored
+                // offset only if the acknowledged report could have produced it.
                 let latest_ms = (clock.now_ms as i64).saturating_add(latency_ms);
                 if stored
                     .is_some_and(|(_, offset)| acked.wall_ms.saturating_sub(offset) <= latest_ms)
@@ -148,9 +151,9 @@ impl OrchestratorCore {
 
     /// Sends a clock report without waiting for the response.
     ///
-    /// Also called before writing a schedule. Cluster time stalls while the ledger is shut down.
-    /// Without a fresh report, the schedule would get a creation time in the past, and its fire
-    /// times since then would be due immediately.
+    /// This is also called before writing a schedule, because cluster time stalls while the ledger
+    /// is shut down. Without a fresh report, the schedule would get a creation time in the past.
+    /// All fire times between that time and now would then be due immediately.
     pub(super) fn report_time(self: &Arc<Self>) {
         let session = self.session.id();
         if !self.is_worker || session.0 == 0 {

@@ -28,7 +28,7 @@ pub enum Stop {
     Cancelled = 1,
     /// The attempt or one of its tasks exceeded its time limit.
     TimedOut = 2,
-    /// The schedule's window has closed.
+    /// The schedule's time window, the period in which its runs may execute, has closed.
     WindowClosed = 3,
     /// The attempt's lease was lost. Another attempt may already be running.
     Lost = 4,
@@ -327,7 +327,8 @@ impl TaskContext {
         &self.0.attempt.schedule.id
     }
 
-    /// Returns the target: this node's name, a topology target, or an empty string for a singleton.
+    /// Returns the run's target: this node's name, or a name from the host's target list (see
+    /// `Orchestrator::set_topology`). Empty if the schedule has no targets.
     pub fn target(&self) -> &str {
         &self.0.attempt.target
     }
@@ -370,7 +371,7 @@ impl TaskContext {
         format!("{}/{}/{}", self.schedule(), self.target(), self.tick_ms())
     }
 
-    /// Returns the parameters of the trigger, the task or the schedule, in that order of
+    /// Returns the parameters of the manual trigger, the task or the schedule, in that order of
     /// precedence.
     pub fn params(&self) -> &str {
         let (attempt, task) = (&self.0.attempt, &self.0.attempt.schedule.tasks[self.0.task]);
@@ -428,7 +429,7 @@ impl TaskContext {
     pub fn wait_stop(&self, timeout: Duration) -> bool {
         let mut remaining = timeout;
         while !remaining.is_zero() && self.stop() == Stop::No {
-            // Wake at the lease deadline and check again: a renewal may have extended it.
+            // Wake at the lease deadline and check again: a renewal may have extended the lease.
             let step = remaining.min(self.remaining());
             self.sleep(step);
             remaining = remaining.saturating_sub(step.max(Duration::from_millis(1)));
@@ -436,7 +437,8 @@ impl TaskContext {
         self.stop() != Stop::No
     }
 
-    /// Sleeps on the orchestrator's clock, which may be virtual. A stop signal wakes it early.
+    /// Sleeps on the orchestrator's clock, which may be virtual. A stop signal ends the sleep
+    /// early.
     fn sleep(&self, time: Duration) {
         match self.0.core.upgrade().and_then(|core| core.clock_advancer.get().cloned()) {
             None => drop(self.0.attempt.wait_stop(time)),
@@ -469,7 +471,8 @@ impl TaskContext {
         })
     }
 
-    /// Returns the throttle currently in effect, according to the schedule's latest definition.
+    /// Returns the throttle (duty cycle and byte rate limit) currently in effect, according to the
+    /// schedule's latest definition.
     pub fn throttle(&self) -> Throttle {
         let Ok(core) = self.core() else { return Throttle::default() };
         let latest = core.definition_of(self.schedule());

@@ -1,12 +1,14 @@
-//! The driver: dispatches scheduled work while this node holds the driver lock.
+//! The *driver* starts scheduled runs for the whole cluster. It is active on one node at a time:
+//! the node that holds the driver lock.
 //!
 //! A *tick* is a scheduled fire time. The driver's *planner* finds the ticks that are due and
 //! chooses a node for each run. The driver submits each decision as a *proposal*, which the ledger
 //! may reject. During *ramp-up*, the period just after its election, the driver limits how many
 //! runs it starts per second.
 //!
-//! Each round refreshes the planner's cache, proposes the starts that are due, and handles the
-//! responses that have arrived. Nothing in this module blocks.
+//! The driver works in *rounds*. Each round refreshes the planner's copy of the schedules, proposes
+//! the starts that are due, and handles the responses that have arrived. Nothing in this module
+//! blocks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,8 +23,8 @@ use crate::node::convert::unexpected;
 use crate::node::planner_election::{ElectedPlanner, LOCK_POLL_INTERVAL_NS, Proposal};
 use crate::orchestrator::planner::{LedgerChanges, Planner};
 
-/// If cluster time steps back by more than this many ms, the driver resets the planner. After a
-/// smaller step, it waits for the time to catch up.
+/// If cluster time (the median of the nodes' wall clocks) steps back by more than this many ms, the
+/// driver resets the planner. After a smaller step, it waits for the time to catch up.
 const MAX_BACKWARD_STEP_MS: i64 = 1_000;
 
 pub(super) struct ScheduleDriver {
@@ -36,7 +38,8 @@ pub(super) struct ScheduleDriver {
 }
 
 impl ScheduleDriver {
-    /// Returns the number of blocked starts per resource.
+    /// Returns, for each resource (such as a free worker), the number of runs that are waiting for
+    /// it in order to start.
     pub(super) fn waiting(&self) -> BTreeMap<String, usize> {
         self.planner.waiting()
     }
@@ -153,7 +156,8 @@ impl OrchestratorCore {
     pub(super) fn drive_step(self: &Arc<Self>) -> u64 {
         loop {
             let next = self.drive_round();
-            // Call the host's topology callback here, with no lock held.
+            // The host's topology callback, which lists a schedule's targets, must be called with
+            // no lock held. It is therefore started here, outside `drive_round`.
             if !self.start_target_lookups() {
                 return next;
             }
@@ -162,8 +166,8 @@ impl OrchestratorCore {
 
     fn drive_round(&self) -> u64 {
         let mut election = lock(&self.election);
-        // Check under the election mutex. Closing sets the flag before it takes the mutex to
-        // resign, so this node cannot be re-elected afterwards.
+        // Check under the election mutex. `close` sets the `closed` flag before it takes the mutex
+        // to resign, so this node cannot be re-elected afterwards.
         if self.is_closed() || !self.options.drive {
             return u64::MAX;
         }

@@ -1,8 +1,8 @@
-//! Default targets of `each_target` schedules when the host sets no topology callback: the groups
-//! in the routing table.
+//! Lists the groups in the routing table as the default targets of `each_target` schedules. The
+//! default applies if the host sets no *topology callback*, its own function for listing targets.
 //!
-//! Such a schedule starts one run per *target* at each fire time. A *group* is a set of replicas
-//! that store the same shards.
+//! An `each_target` schedule starts one run per *target* at each fire time. A *group* is a set of
+//! replicas that store the same shards.
 
 use super::host::TargetList;
 use crate::engine::Engine;

@@ -54,8 +54,8 @@ pub(super) struct TargetDirectory {
 }
 
 impl TargetDirectory {
-    /// Returns a schedule's targets for the current planning round, or `None` if a lookup must
-    /// complete first.
+    /// Returns a schedule's targets to the planner, which decides which runs to start. Returns
+    /// `None` if a lookup (a call of the topology callback) must complete first.
     pub(super) fn get(&mut self, schedule: &Schedule, now_ns: u64) -> Option<TargetList> {
         if self.cache.len() >= MAX_CACHED_SCHEDULES && !self.cache.contains_key(&schedule.id) {
             self.cache.retain(|_, cached| cached.requested_ns.is_some());
@@ -122,7 +122,7 @@ pub(super) struct TopologyStatus {
     pub(super) failure: Option<String>,
 }
 
-/// Validates the target count, and that target names are unique and of valid length.
+/// Checks the number of targets, and checks that their names are unique and of valid length.
 fn validate_targets(targets: TargetList) -> std::result::Result<TargetList, String> {
     if targets.len() > TARGETS_MAX {
         return Err(format!(

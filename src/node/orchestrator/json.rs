@@ -1,8 +1,8 @@
 //! JSON forms of options, queries, status and health, shared by all language bindings.
 //!
 //! A *tick* is a scheduled fire time, a *worker* is a node that executes runs, and the *driver* is
-//! the node elected to dispatch them. ThemisDB is a database whose maintenance orchestrator this
-//! one can replace.
+//! the node elected to dispatch them. ThemisDB is a database with its own maintenance orchestrator,
+//! which Tenure's orchestrator can replace.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -106,10 +106,12 @@ impl Orchestrator {
     /// - `metrics`: this node's metrics.
     /// - `start_lag`, `claim_latency` and `run_duration`, each with the suffixes `_p50_ms` and
     ///   `_p99_ms`: this node's quantiles, rounded up to a histogram bucket boundary.
-    /// - `waiting` (driver only): the number of blocked starts per resource (`worker`, `start`,
-    ///   `budget NAME`).
-    /// - `targets` (driver only): the last topology lookup result of each schedule.
-    /// - `warnings`: run locks whose TTL is too short for their runs.
+    /// - `waiting` (driver only): the number of runs waiting to start, by the resource that they
+    ///   wait for (`worker`, `start`, `budget NAME`).
+    /// - `targets` (driver only): for each schedule, the result of the last call of the topology
+    ///   callback, which lists the schedule's targets.
+    /// - `warnings`: the schedules whose run lock (the optional lock around a run) may expire
+    ///   before the run finishes.
     /// - `unsafe_options`: the unsafe options that are enabled.
     /// - `zone_data`: the version of the time zone database.
     ///
@@ -147,8 +149,9 @@ impl Orchestrator {
     /// `{"status": "healthy" | "degraded" | "unhealthy", "reasons": [..], "running": 0}`.
     ///
     /// The status is `unhealthy` if schedules exist but no worker is registered. It is `degraded`
-    /// if any run has ever been stuck or lost, a schedule has no eligible worker, a topology lookup
-    /// failed, a clock is skewed, a run lock TTL is too short, or an unsafe option is enabled.
+    /// if any run has ever been stuck (ignored a stop signal) or lost its lease, a schedule has no
+    /// eligible worker, a topology lookup failed, a clock is skewed, a run lock TTL is too short,
+    /// or an unsafe option is enabled.
     ///
     /// # Errors
     /// The common errors.

@@ -106,14 +106,15 @@ pub struct OrchestratorOptions {
     pub capacity: u32,
     /// Allows this node to become the driver, which dispatches work.
     pub drive: bool,
-    /// Length of the ramp-up after this node becomes the driver. During ramp-up it starts at most
-    /// [`OrchestratorOptions::ramp_starts`] runs per second per worker.
+    /// Length of the ramp-up after this node becomes the driver. During ramp-up the driver starts
+    /// at most [`OrchestratorOptions::ramp_starts`] runs per second per worker.
     #[serde(rename = "ramp_up_ms", deserialize_with = "json::milliseconds")]
     pub ramp_up: Duration,
     /// Maximum starts per second per worker during ramp-up.
     #[serde(skip)]
     pub ramp_starts: u32,
-    /// Unsafe option for hosts that migrate from ThemisDB: **a tick can run on several nodes**.
+    /// Unsafe option for hosts that migrate from the ThemisDB database's own orchestrator: **a tick
+    /// can run on several nodes**.
     ///
     /// The orchestrator keeps its own schedules and ticks in memory. Nodes coordinate only through
     /// the lock service of [`Orchestrator::set_distributed_lock`], which defaults to this session's
@@ -171,11 +172,12 @@ pub(super) struct OrchestratorCore {
     starts_in_second: Mutex<(u64, u64)>,
     /// Attempts by (run, token). An ordered map keeps simulation runs deterministic.
     runs: Mutex<BTreeMap<(u64, u64), AttemptState>>,
-    /// Attempts of this session that must not start here: those that already finished on this node,
-    /// and those assigned before this orchestrator was opened. A previous orchestrator on the same
-    /// session may have started the latter. Their leases are left to expire.
+    /// Attempts of this session that must not start here. Some have already finished on this node.
+    /// The others were assigned before this orchestrator was opened, so a previous orchestrator on
+    /// the same session may have started them. The leases of those earlier attempts are left to
+    /// expire.
     excluded_attempts: Mutex<BTreeSet<(u64, u64)>>,
-    /// Whether this orchestrator holds the session's `has_orchestrator` flag.
+    /// Whether this orchestrator has set the session's `has_orchestrator` flag and must clear it.
     claims_session: AtomicBool,
     task_results: Mutex<Vec<TaskCompletion>>,
     /// Lock service for the optional lock around each run.
@@ -276,8 +278,8 @@ impl Session {
         Ok(orchestrator)
     }
 
-    /// Opens a `lock_only` orchestrator: a private in-memory ledger, with this session's locks
-    /// around the runs.
+    /// Opens a `lock_only` orchestrator. It stores its schedules in a private in-memory ledger, and
+    /// holds one of this session's locks during each run.
     fn open_lock_only(&self, options: OrchestratorOptions, manual: bool) -> Result<Orchestrator> {
         if manual {
             return Err(Error::invalid(
@@ -610,7 +612,8 @@ impl Orchestrator {
                     OrchOp::Leave,
                     Box::new(move |_| _ = sender.send(())),
                 );
-                // Signal the runs first: without a quorum, this wait uses up the whole timeout.
+                // Signal the runs before waiting for the response to `Leave`. Without a quorum,
+                // that wait uses up the whole timeout.
                 core.stop_all(Stop::Closing);
                 let _ = receive_within(&receiver, deadline.remaining());
             }

@@ -50,7 +50,7 @@ pub(super) enum RunPhase {
     /// The handlers have been signaled to stop.
     Stopping {
         lock: Option<RunLockGuard>,
-        /// Start of the grace period, in BOOTTIME ns.
+        /// Start of the grace period, the time that handlers get to stop, in BOOTTIME ns.
         since_ns: u64,
     },
     /// The attempt has finished, and its run lock is being released.
@@ -132,8 +132,8 @@ pub(super) enum RunAction {
         /// Whether this is a retransmission.
         is_retry: bool,
     },
-    /// Remove an attempt that never started. If the ledger still assigns it to this node, the node
-    /// starts it again from `Confirming`.
+    /// Remove an attempt that never ran host code. If the ledger still assigns the attempt to this
+    /// node, the node retries it from `Confirming`.
     Discard,
     /// Remove the attempt and never start it again.
     Retire,
@@ -263,9 +263,9 @@ fn stopping(
     let grace_ns = u64::from(inputs.schedule.grace_ms) * NS_PER_MS;
     let remaining_ns = grace_ns.saturating_sub(inputs.now_ns.saturating_sub(since_ns));
     if remaining_ns > 0 {
-        // No task can start now, and a handler that stops wakes the thread. Normally, also wake up
-        // when the lease expires. A lost lease is the exception: its remaining time is 0, so
-        // waiting for that time would be a busy loop.
+        // No task can start now, and a handler that stops wakes the thread, so sleep until the
+        // grace period ends. Normally, also wake up when the lease expires. A lost lease is the
+        // exception: its remaining time is 0, so waiting for that time would be a busy loop.
         let lease_ns =
             if inputs.stop == Stop::Lost { u64::MAX } else { inputs.lease_remaining_ns.max(1) };
         return (
@@ -285,7 +285,8 @@ fn stopping(
 }
 
 /// Transition for a finished attempt. The run lock is released before the outcome is reported. A
-/// lost attempt reports nothing and drops its lock, which releases it in the background.
+/// lost attempt reports nothing. It drops its lock guard, which releases the lock in the
+/// background.
 fn finish_attempt(
     end: RunOutcome,
     lock: Option<RunLockGuard>,

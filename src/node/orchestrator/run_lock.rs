@@ -1,5 +1,5 @@
-//! Optional distributed lock around each run, compatible with ThemisDB's orchestrator. A run is
-//! skipped if another holder has its lock.
+//! Optional distributed lock around each run, compatible with the maintenance orchestrator of the
+//! ThemisDB database. A run is skipped if someone else holds the run's lock.
 //!
 //! A lock prevents concurrent runs, not repeated ones. Once a node has finished the run for a
 //! *tick* (a scheduled fire time) and released the lock, another node can acquire the lock for the
@@ -137,8 +137,8 @@ pub(super) struct RunLockGuard {
 }
 
 impl RunLockGuard {
-    /// Renews the lock at half its TTL if it is needed beyond its current expiry. Renews in the
-    /// background, or inline if `manual` is set.
+    /// Renews the lock once half its TTL has elapsed, if the run needs the lock beyond its current
+    /// expiry. Renews in the background, or inline if `manual` is set.
     pub(super) fn renew_if_due(&mut self, now_ns: u64, manual: bool) {
         let max_ttl_ns = self.locks.max_ttl_ns();
         let expiry_ns = self.renewed_ns.saturating_add(max_ttl_ns);
@@ -311,9 +311,9 @@ impl Orchestrator {
     /// Sets or removes the service that provides a lock around each run on this node. Runs in
     /// progress keep their locks.
     ///
-    /// Unless [`super::OrchestratorOptions::lock_only`] is set, ticks are still claimed in the
-    /// ledger and the lock is an additional requirement. If the lock is already held, the run is
-    /// skipped and its tick is not retried.
+    /// Unless [`super::OrchestratorOptions::lock_only`] is set, the ledger still ensures that each
+    /// tick starts only once, and the lock is an additional requirement. If the lock is already
+    /// held, the run is skipped and its tick is not retried.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if the service's capabilities are inconsistent;

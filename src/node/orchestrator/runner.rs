@@ -12,10 +12,11 @@
 //! therefore sends a renewal and waits for the acknowledgement before it runs any host code. It
 //! then renews every TTL / 3.
 //!
-//! The worker measures the lease from the time it *sent* the last acknowledged renewal, minus a
-//! margin for clock drift. The ledger measures the full TTL from that renewal's log entry. The
-//! entry is written after the renewal was sent, so the local lease expires first. Handlers then see
-//! `Stop::Lost`. A handler that keeps running is fenced by its stale token.
+//! The worker measures the lease from the time it *sent* the last acknowledged renewal, and
+//! shortens the TTL by a margin for clock drift. The ledger measures the full TTL from that
+//! renewal's log entry. The entry is written after the renewal was sent, so the local lease expires
+//! first. Handlers then see `Stop::Lost`. A handler that keeps running is fenced by its stale
+//! token.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -102,7 +103,8 @@ impl AttemptState {
         self.stages[task] = TaskStage::Running;
     }
 
-    /// Advances the task DAG. `limit_ns` is the time until the next limit expires.
+    /// Advances the dependency graph of the run's tasks. `limit_ns` is the time until the next time
+    /// limit expires.
     fn progress(&mut self, stop: Stop, limit_ns: u64, now: Moment) -> RunProgress {
         let mut ready = match advance(&self.attempt.schedule, &mut self.stages, stop != Stop::No) {
             DagDecision::Finished(ok) => return RunProgress::Finished(self.outcome(stop, ok)),
@@ -163,7 +165,8 @@ impl OrchestratorCore {
     pub(super) fn run_step(self: &Arc<Self>) -> u64 {
         self.reconcile_runs();
         self.process_task_results();
-        // Results for attempts that no longer exist are dropped, which releases their locks.
+        // Results for attempts that no longer exist are dropped. Dropping a result releases any run
+        // lock that it contains.
         let mut host_results: BTreeMap<(u64, u64), HostResult> =
             std::mem::take(&mut *lock(&self.host_results)).into_iter().collect();
         let now = self.now();
@@ -407,8 +410,8 @@ impl OrchestratorCore {
             tasks.iter().for_each(|task| running.begin_try(*task, now));
         }
         if running.phase.is_finished() {
-            // Invalidate the local lease before anyone can observe the outcome, in particular the
-            // next holder of the run lock.
+            // Invalidate the local lease before anyone can observe that the attempt has finished.
+            // In particular, this must happen before the next holder acquires the run lock.
             attempt.close();
         }
         Some((attempt, action))

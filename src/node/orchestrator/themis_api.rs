@@ -1,5 +1,6 @@
-//! Compatibility API for ThemisDB's maintenance orchestrator: schedules and jobs in its JSON
-//! format, with its validation rules.
+//! Compatibility API for the maintenance orchestrator of the ThemisDB database. It exchanges
+//! schedules and jobs in ThemisDB's JSON format, and applies ThemisDB's validation rules. A
+//! ThemisDB *job* corresponds to a run.
 
 use std::collections::HashMap;
 
@@ -23,8 +24,8 @@ const LIST_MAX: u32 = 100_000;
 pub(super) struct ChangeRateLimiter(HashMap<String, (u64, u64)>);
 
 impl ChangeRateLimiter {
-    /// Counts a change to a schedule. Fails if the current window already has `limit` changes; 0
-    /// means no limit.
+    /// Counts a change to a schedule. Fails if the current window already has `limit` changes. A
+    /// `limit` of 0 means no limit.
     fn count(&mut self, id: &str, limit: u64, now_ms: u64) -> Result<()> {
         self.0.retain(|_, (since, _)| now_ms.saturating_sub(*since) < INTERVAL_MS);
         let (_, count) = self.0.entry(id.to_owned()).or_insert((now_ms, 0));

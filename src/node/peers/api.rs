@@ -28,7 +28,8 @@ pub struct NodePeer {
     pub address: String,
     /// State: `alive`, `suspect`, `dead` or `left`.
     pub state: &'static str,
-    /// Incarnation number. Increases whenever the peer restarts or refutes a suspicion.
+    /// Incarnation number. It increases whenever the peer restarts or refutes a suspicion that it
+    /// has failed, so that newer reports override older ones.
     pub incarnation: u64,
     /// Time since this node learned of the current state, in ms.
     pub since_ms: u64,
@@ -62,7 +63,8 @@ impl FeedItem for PeerChange {
     }
 }
 
-/// The producer end of a peer feed. The feed closes when the gossip service drops it.
+/// The producer end of a *peer feed*, the queue of peer changes for one watch. The feed closes when
+/// the gossip service drops this writer.
 struct PeerFeedWriter(Arc<ChangeFeed<PeerChange>>);
 
 impl Drop for PeerFeedWriter {
@@ -159,8 +161,8 @@ impl NodePeers {
         Ok(peers)
     }
 
-    /// Returns whether this process sends requests to `peer`. If so, it probes the peer directly
-    /// instead of relying on other nodes' suspicions.
+    /// Returns whether this process sends requests to `peer`. If so, this process probes the peer
+    /// directly instead of relying on other nodes' suspicions.
     fn depends_on(&self, peer: &str) -> bool {
         lock(&self.primaries).contains(peer) || self.directory.uses_member(peer)
     }
@@ -235,7 +237,8 @@ fn gossip_disabled() -> Error {
 /// Gossip: the cluster's other participating processes and their health. Health is only a hint. A
 /// peer reported dead may still hold locks, and a peer reported alive may have lost them.
 ///
-/// Common gossip errors: [`Status::Misuse`] if gossip is disabled. See the `gossip_listen` setting.
+/// The *common gossip errors* are the common errors of `Node`, and [`Status::Misuse`] if gossip is
+/// disabled. See the `gossip_listen` setting.
 impl Node {
     fn gossip(&self) -> Result<&Arc<NodePeers>> {
         self.0.context.check()?;

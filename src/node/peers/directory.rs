@@ -1,7 +1,7 @@
-//! Mirrors the ledger's directory of gossip participants, and registers this process in it. The
-//! *directory* lists each participant's name, address and session, and holds the keys that encrypt
-//! gossip datagrams. `DirectoryFollower` keeps the local copy current; it is unrelated to Raft
-//! followers.
+//! Keeps a local copy of the ledger's directory of gossip participants, and registers this process
+//! in it. The *directory* lists each participant's name, address and session, and holds the keys
+//! that encrypt gossip datagrams. `DirectoryFollower` keeps the local copy current; it is unrelated
+//! to Raft followers.
 //!
 //! Datagrams carry the sender's directory revision, so a process that missed a notification learns
 //! from its peers that it is behind. That revision is the sum of the revisions of the participant
@@ -37,8 +37,8 @@ use crate::node::table_feed::{LockFeed, query_table};
 const READ_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Interval at which the task checks whether this process has a new session.
 const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Backoff after a registration is rejected for a limit or permission, which is unlikely to clear
-/// soon.
+/// Backoff after a registration is rejected because of a limit or a missing permission. Neither
+/// cause is likely to clear soon.
 const REJECTION_BACKOFF_US: u64 = 10_000_000;
 /// How long the local copy of the directory keeps listing a closed or expired session as departed.
 const DEPARTURE_RETENTION_US: u64 = 3_600_000_000;
@@ -96,7 +96,7 @@ impl HostList {
         Ok(departed)
     }
 
-    /// Returns the participant that the row removes or replaces.
+    /// Applies a row to this copy. Returns the participant that the row removes or replaces.
     fn apply(&mut self, row: GossipRow) -> Option<(ListedHost, Departure)> {
         let (name, session) = (row.name, row.session.0);
         let departure = match row.status {
@@ -368,7 +368,7 @@ async fn follow(follower: Weak<DirectoryFollower>, wakeup: Arc<Notify>) {
 mod tests {
     use super::*;
 
-    /// Returns one row per page.
+    /// A fake ledger that returns one row per page.
     struct PagedRows {
         floor: u64,
         rows: Vec<(u64, &'static str, u64, ParticipantStatus)>,
@@ -407,7 +407,7 @@ mod tests {
         let (closed, restarted) = ((4, "a", 1, ParticipantStatus::Closed), (5, "a", 4, listed()));
         let rows = vec![b.clone(), c, closed.clone(), restarted.clone()];
         assert_eq!(update(0, rows), [(1, Departure::Closed)]);
-        // The departure of `c` was discarded before this copy read it.
+        // The ledger compacted away the departure of `c` before this copy read it.
         let rows = vec![b, closed, restarted, (9, "d", 5, listed())];
         assert_eq!(update(8, rows), [(3, Departure::Expired)]);
         assert_eq!(list.hosts.keys().collect::<Vec<_>>(), ["a", "b", "d"]);

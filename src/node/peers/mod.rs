@@ -1,4 +1,5 @@
-//! Gossip-based failure detection between the cluster's processes. Its results are only hints.
+//! Gossip-based failure detection between the cluster's processes. Its results are advisory: a
+//! process that is reported dead may still be running and holding locks.
 
 mod api;
 mod directory;

@@ -76,7 +76,8 @@ struct PeerSubscribers {
 /// State that the service shares with its task.
 struct PeerServiceCore {
     state: Mutex<PeerServiceState>,
-    /// Locked before `state`, and held while calling subscribers so that all see the same order.
+    /// Locked before `state`, and held while calling subscribers so that all subscribers see the
+    /// changes in the same order.
     subscribers: Mutex<PeerSubscribers>,
     clock: Arc<dyn Clock>,
     refresh_directory: Box<dyn Fn() + Send + Sync>,
@@ -88,7 +89,7 @@ pub struct PeerService {
     core: Arc<PeerServiceCore>,
     /// Sends the task the names of peers to probe. Dropping the sender stops the task.
     probes: Mutex<Option<mpsc::Sender<String>>>,
-    /// Disconnects when the task exits.
+    /// This channel disconnects when the task exits.
     exited: Mutex<channel::Receiver<()>>,
 }
 

@@ -1,4 +1,8 @@
 //! Tests gossip between services that each have their own thread and UDP socket.
+//!
+//! Session IDs are written `n << 24`, because the upper 40 bits of an ID are a counter. A peer's
+//! *incarnation* is the number that orders gossip reports about it. The incarnations of session
+//! `n << 24` start at `n << 20`.
 
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
@@ -199,7 +203,7 @@ fn peers_detect_crash_departure_and_restart() {
     assert_eq!(peers[0].dropped("mac"), 0);
 }
 
-// F39.
+// F39: malformed datagrams.
 #[test]
 fn invalid_datagrams_are_counted_and_ignored() {
     let b = TestPeer::start("b", "127.0.0.1:0", 7 << 24);

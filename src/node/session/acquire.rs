@@ -35,7 +35,8 @@ pub struct AcquireId(pub u64);
 type AcquireCallback = Box<dyn FnOnce(Result<Token>) + Send>;
 
 /// Maximum number of attempts to refresh a new grant before releasing it. A grant must be returned
-/// with half its TTL left, so no attempt can succeed while responses take longer than that.
+/// with half its TTL left. If each response takes longer than half the TTL, no attempt can succeed,
+/// so the attempts must be limited.
 const REFRESH_ATTEMPTS_MAX: u32 = 5;
 
 /// Lower bound of [`Session::min_response_wait`], which covers scheduling delays on a fast network.
@@ -52,7 +53,8 @@ pub(super) struct AcquireRequest {
     pub(super) options: LockOptions,
     /// The request is for the lease of a gate.
     for_gate: bool,
-    /// Start of the grants' leases, unless the session was renewed later.
+    /// Send time of the request. The grants' leases start at this time, or at a later renewal of
+    /// the session.
     sent: Moment,
     /// Time of the original call, for latency metrics.
     started: Moment,
@@ -258,8 +260,8 @@ impl Session {
         }
     }
 
-    /// Adds a grant of the ledger session `session` to the holder's view. Returns false if the
-    /// grant was lost before the response arrived.
+    /// Adds a grant that was issued to `session` to the holder's view. Returns false if the grant
+    /// was lost before the response arrived.
     fn track(
         &self,
         session: SessionId,
@@ -365,8 +367,8 @@ impl Session {
     }
 
     /// Returns the minimum time that a blocking request waits for the ledger's response. The
-    /// caller's timeout limits the wait in the lock's queue; a timeout below the round-trip time
-    /// must not fail a request for a free lock.
+    /// caller's timeout is meant to limit only the wait in the lock's queue. Without this minimum,
+    /// a timeout below the round-trip time would fail a request even for a free lock.
     pub fn min_response_wait(&self) -> Duration {
         if self.context.engine.as_memory().is_some() {
             return Duration::ZERO;
@@ -638,7 +640,7 @@ impl Session {
         )
     }
 
-    /// Cancels a request. Returns true if it was still pending: its callback receives
+    /// Cancels a request. Returns true if the request was still pending: its callback receives
     /// [`Status::Cancelled`], and any lock granted meanwhile is released. Returns false if it has
     /// already completed: its callback has received the result or soon will.
     pub fn cancel(&self, request_id: AcquireId) -> bool {

@@ -1,4 +1,4 @@
-//! Tests of responses that arrive after their grant was lost or cancelled.
+//! Tests of responses that arrive after their grant was lost or their request was cancelled.
 #![allow(clippy::unwrap_used)]
 
 use std::cell::Cell;

@@ -31,13 +31,13 @@ impl Grant {
         self.token
     }
 
-    /// Returns the remaining time in the holder's view (see [`Session::remaining`]), or zero if the
-    /// lock is lost.
+    /// Returns the remaining time as computed from the holder's local clocks (see
+    /// [`Session::remaining`]), or zero if the lock is lost.
     pub fn remaining(&self) -> Duration {
         self.session.remaining(self.key.as_bytes(), self.token)
     }
 
-    /// Returns whether the lock is held in the holder's view.
+    /// Returns whether the lock is still held, according to the holder's local clocks.
     pub fn is_held(&self) -> bool {
         !self.remaining().is_zero()
     }

@@ -2,20 +2,21 @@
 //! them.
 //!
 //! A holder that is cut off from the ledger must stop using a lock before the ledger grants it to
-//! another session. It therefore computes each deadline from local clocks alone:
+//! another session. The holder therefore computes each deadline from local clocks alone:
 //!
 //! - A lease starts when the last acknowledged request or renewal was *sent*. The ledger starts
-//!   counting later, from the timestamp of the request's log entry, so network delay only shortens
-//!   the holder's view.
+//!   counting later, from the timestamp of the request's log entry, so network delay can only
+//!   shorten the lease in the holder's view.
 //! - The holder uses 99/101 of the TTL (`base::clock::holder_ttl`), which tolerates 1% drift of
 //!   both its own clock and the ledger's.
 //! - Elapsed time is measured on both `CLOCK_BOOTTIME` and `CLOCK_MONOTONIC_RAW`, and the larger
-//!   value counts. The first keeps running during a suspend, and NTP cannot slow the second, so
-//!   neither a suspend nor NTP can lengthen a lease.
+//!   value counts. `CLOCK_BOOTTIME` keeps running during a suspend, and NTP cannot slow
+//!   `CLOCK_MONOTONIC_RAW`, so neither a suspend nor NTP can lengthen a lease.
 //! - A grant never outlives its session, and a late session renewal never revives an expired grant.
 //!
 //! As a result, a grant expires in this view no later than in the ledger (I-03). Each loss is
-//! reported to the host exactly once, whichever side detects it first.
+//! reported to the host exactly once, whether the holder or the ledger detects it first. A grant is
+//! *at risk* once less than a third of its TTL is left.
 //!
 //! Reentrancy is also tracked here. Nested acquisitions and releases only change a local count, so
 //! the ledger sees one acquisition and one release, and retrying either is idempotent.
@@ -45,7 +46,8 @@ struct TrackedGrant {
 /// first, then this index.
 type OwnerIndex = Mutex<HashMap<(Key, u64), Token>>;
 
-/// State of a reentrant grant. Dropping it removes the grant from the index, however it ends.
+/// State of a reentrant grant. Dropping this state removes the grant from the `OwnerIndex`, no
+/// matter how the grant ends.
 struct Reentrancy {
     /// Number of unreleased acquisitions after the first.
     nested: u64,
@@ -132,7 +134,7 @@ struct QuietPeriod {
     since: Moment,
     /// Length of the period for grants with their own deadline, in ns.
     own_ns: u64,
-    /// Shortest TTL of the grants that the session's renewals extend, and of the session, in ns.
+    /// The shortest TTL among the session itself and the grants that its renewals extend, in ns.
     min_ttl_ns: u64,
 }
 
@@ -147,8 +149,8 @@ impl GrantTable {
     }
 }
 
-/// One stripe of the grant table. Cache-line aligned, so that threads acquiring different locks in
-/// the same session do not contend.
+/// One *stripe* of the grant table: a partition with its own mutex. Stripes are cache-line aligned,
+/// so that threads acquiring different locks in the same session do not contend.
 #[derive(Default)]
 #[repr(align(128))]
 struct GrantStripe(Mutex<GrantTable>);
@@ -164,8 +166,8 @@ pub(in crate::node) struct Grants {
     renewed: Mutex<Moment>,
     /// Copy of `renewed` (BOOTTIME, MONOTONIC_RAW) for lock-free readers.
     last_renewal: [AtomicU64; 2],
-    /// False only if there are no grants, which lets callers skip locking. Set with the grant's
-    /// stripe locked, and cleared with all stripes locked.
+    /// If this is false, there are no grants, and callers can skip locking. It may be true without
+    /// grants. Set with the grant's stripe locked, and cleared with all stripes locked.
     has_grants: AtomicBool,
     /// Shortest TTL of the automatically renewed grants, or 0 if there are none. Only decreases
     /// until all grants are gone. Same locking rules as `has_grants`.
@@ -266,8 +268,8 @@ impl Grants {
         self.stripe(token).grants.remove(&token).is_some()
     }
 
-    /// Removes the grant `token` only if it is for `key`. Both come from the caller, and a wrong
-    /// key must not remove the grant of another lock.
+    /// Removes the grant `token` only if it is for `key`. The host supplies both the key and the
+    /// token, and a wrong key must not remove the grant of another lock.
     pub(super) fn remove_matching(&self, key: &[u8], token: Token) {
         let mut stripe = self.stripe(token);
         if stripe.grants.get(&token).is_some_and(|grant| grant.key.as_bytes() == key) {
@@ -359,7 +361,8 @@ impl Grants {
                     g.warned = false;
                 }
             }
-            // The next keeper round must find the grants that have just been marked as expired.
+            // Force a scan, so that the next `take_alerts` finds the grants that have just been
+            // marked as expired.
             stripe.quiet = None;
         }
         if sent.boottime_ns >= renewed.boottime_ns {
@@ -370,7 +373,8 @@ impl Grants {
     }
 
     /// Returns the send time of the last acknowledged session renewal. A torn read may return the
-    /// previous value for one clock, which is safe because it only shortens the session.
+    /// previous value for one clock, which is safe because an older value only makes the session
+    /// expire earlier.
     #[inline]
     pub(super) fn last_renewal(&self) -> Moment {
         let [boottime_ns, raw_ns] = [0, 1].map(|at: usize| self.last_renewal[at].load(SeqCst));
@@ -410,7 +414,8 @@ impl Grants {
         remaining_ns >= ttl_ns.min(self.session_ttl_ns) / 100 * FRESH_PERCENT
     }
 
-    /// Returns whether the session has too little time left for any new grant to count as fresh.
+    /// Returns whether the session has too little time left to guarantee that a new grant passes
+    /// `is_fresh`.
     pub(super) fn session_needs_refresh(&self, now: Moment) -> bool {
         let renewed = *lock(&self.renewed);
         holder_ttl(self.session_ttl_ns).saturating_sub(renewed.elapsed_ns(now))
@@ -627,7 +632,7 @@ mod tests {
         Key::new(b"k").unwrap()
     }
 
-    // I-03: simulator seed 26 found this.
+    // I-03. Regression test for a bug that the simulator found with seed 26.
     #[test]
     fn session_renewal_does_not_refresh_a_grant_whose_notification_was_delayed() {
         let g = Grants::new(60 * S);

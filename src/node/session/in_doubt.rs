@@ -1,13 +1,14 @@
 //! Retries of requests whose outcome is unknown. Engines never retry a release themselves.
 //!
 //! A request is in doubt if its response was lost to a leader failure, quorum loss or disconnect.
-//! The caller sees an error and assumes that it holds nothing, but session renewals would keep any
-//! lock that the ledger still records. After each successful renewal, the session therefore cancels
-//! in-doubt acquisitions and resends in-doubt releases, until the ledger responds. A release
-//! names its token, so repeating it is idempotent.
+//! The caller sees an error and assumes that it holds nothing. However, the ledger may still record
+//! a lock, and session renewals would keep that lock alive. After each successful renewal, the
+//! session therefore cancels in-doubt acquisitions and resends in-doubt releases, until the ledger
+//! responds. A release names its token, so repeating it is idempotent.
 //!
-//! A leader may also acknowledge a release before committing it, then fail and lose it. The session
-//! therefore verifies later that the grant has ended, and otherwise releases it again.
+//! A Raft leader may also acknowledge a release before committing it. If that leader then fails,
+//! the release can be lost. The session therefore verifies later that the grant has ended, and
+//! releases the grant again if it has not.
 
 use std::sync::Arc;
 
@@ -123,7 +124,7 @@ impl SessionState {
         let mut due = std::mem::replace(&mut releases.aged, recent);
         releases.due_ns = now.boottime_ns + CONFIRM_AFTER_NS;
         drop(releases);
-        // Grants of an earlier ledger session ended with that session.
+        // If the session has been reopened under a new ID, the old ID's grants have already ended.
         due.retain(|grant| grant.session == self.id());
         for page in due.chunks(GRANTS_PER_QUERY) {
             let (state, grants) = (self.clone(), page.to_vec());

@@ -1,4 +1,7 @@
-//! Further session methods: revocation, queries, metadata, elections and takeover.
+//! Methods of `Session` for revocation, queries, metadata, elections and takeover.
+//!
+//! The *holder's view* of a grant is the deadline that this process computes from its local clocks.
+//! The "common errors" are listed on `Node`.
 
 use crate::engine::LedgerReader;
 use std::time::Duration;
@@ -14,8 +17,8 @@ use crate::node::watch::Watch;
 
 impl Session {
     /// Requests that the holder of `token`, or every holder if `None`, release the lock. Each
-    /// receives [`crate::node::Event::RevokeRequested`] with this session's name and `reason` (at
-    /// most 256 bytes). Returns the number of holders notified.
+    /// holder receives [`crate::node::Event::RevokeRequested`] with this session's name and
+    /// `reason` (at most 256 bytes). Returns the number of holders notified.
     ///
     /// With `force_after`, grants still held after that time on the ledger clock are revoked. The
     /// lock then remains unavailable for the grant's lock-delay. A later request can shorten this
@@ -66,8 +69,9 @@ impl Session {
         ))
     }
 
-    /// Reads a lock's holder from the local ledger replica, or on a client from the connected
-    /// member's. No other node is contacted, so the result may be stale; it includes its age.
+    /// Reads a lock's holder from the local ledger replica, or on a client from the replica of the
+    /// connected member. No other node is contacted, so the result may be stale. The result
+    /// includes the age of its data.
     ///
     /// # Errors
     /// The common errors; see [`crate::node::Node`].
@@ -115,8 +119,8 @@ impl Session {
     }
 
     /// Returns the secret that proves ownership of this session. A successor process needs it for
-    /// [`crate::node::Node::take_over`], so store it where only that process can read it. The
-    /// secret changes whenever a lost session is reopened.
+    /// [`crate::node::Node::take_over`], so store the secret where only that process can read it.
+    /// The secret changes whenever a lost session is reopened.
     ///
     /// # Errors
     /// The common errors; see [`crate::node::Node`].
@@ -171,7 +175,7 @@ impl Session {
         if let Some(reason) = self.state.loss_reason(token) {
             return Some(reason);
         }
-        // The grant may have expired since the keeper thread's last round.
+        // The grant may have expired since the node's background thread last checked for losses.
         let remaining_ns = self.state.grants.remaining_ns(token, self.context.now());
         (remaining_ns == Some(0)).then_some(LossReason::Expired)
     }

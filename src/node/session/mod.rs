@@ -1,7 +1,7 @@
 //! Sessions: the identities under which a host holds locks.
 //!
 //! The *holder's view* of a grant is the deadline that this process computes from its local clocks.
-//! It passes no later than the grant expires in the ledger (see `grants`).
+//! That deadline is never later than the grant's expiry in the ledger (see `grants`).
 
 mod acquire;
 mod election;
@@ -82,8 +82,8 @@ impl Session {
         self.wait_until_open()
     }
 
-    /// Waits up to `timeout` for the session to open. In a cluster this requires a quorum. Other
-    /// sessions are open immediately.
+    /// Waits up to `timeout` for the session to open. In a cluster this requires a quorum. Outside
+    /// a cluster, a session is open immediately.
     ///
     /// # Errors
     /// - [`Status::Timeout`]: the message lists the unreachable members.
@@ -171,7 +171,7 @@ impl Session {
         }
     }
 
-    /// Release path for durable, cluster and lock service engines.
+    /// Releases a lock on any node that is not in-memory.
     fn release_slow(&self, session: SessionId, key: Key, token: Token) -> Result<()> {
         if !self.context.engine.outcome_may_be_unknown() {
             let op = Op::Release { key: key.clone(), token };
@@ -183,8 +183,8 @@ impl Session {
         self.finish_release(&key, token, receive(&receiver).and_then(|result| result))
     }
 
-    /// Returns true if the release needs no request: it undoes a nested acquisition, or it concerns
-    /// a gate's lease, which the gate releases once it has drained.
+    /// Returns true if the release needs no request: either it undoes a nested acquisition, or the
+    /// grant is a gate's lease. A gate releases its own lease after it has drained.
     #[inline]
     fn release_locally(&self, key: &[u8], token: Token) -> bool {
         self.state.grants.release_nested(key, token) || self.state.release_through_gate(token)
@@ -223,16 +223,16 @@ impl Session {
         match &result {
             Ok(Outcome::NoSuccessor) => return Ok(false),
             // The outcome is unknown, so the caller must assume that it has lost the lock. Release
-            // it, or session renewals would keep it held if the transfer failed.
+            // the lock: if the transfer failed, session renewals would otherwise keep it held.
             Err(error) if in_doubt(error) => self.state.release_lost(key.clone(), token),
             Ok(_) | Err(_) => {}
         }
         self.finish_release(&key, token, result).map(|()| true)
     }
 
-    /// Releases a lock in the background, for use in destructors. Never blocks or fails. If the
-    /// release is lost to a leader failure or quorum loss, it is retried until it gets a response
-    /// or the session ends.
+    /// Releases a lock in the background, for use in destructors. Never blocks or fails. If a
+    /// leader failure or quorum loss interrupts the request, the request is retried until the
+    /// ledger responds or the session ends.
     pub fn release_later(&self, key: &[u8], token: Token) {
         if self.release_locally(key, token) {
             return;
@@ -243,8 +243,8 @@ impl Session {
         }
     }
 
-    /// Rejects a gate lease TTL that this session cannot provide, because a lease expires with its
-    /// session. A lock service has no sessions, so no such bound applies to it.
+    /// Rejects a gate's lease TTL if it exceeds the session TTL, because a lease expires with its
+    /// session. An external lock service has no sessions, so this limit does not apply there.
     pub(in crate::node) fn check_lease_ttl(&self, argument: &str, ttl: Duration) -> Result<()> {
         let max = self.state.ttl();
         if ttl <= max || self.context.engine.has_per_grant_deadlines() {
@@ -257,7 +257,8 @@ impl Session {
     }
 
     /// Extends a grant to `ttl` from now, and returns its remaining time in the holder's view. An
-    /// automatically renewed grant keeps its original TTL; the call confirms that it is still held.
+    /// automatically renewed grant keeps its original TTL; the call only confirms that the grant is
+    /// still held.
     ///
     /// # Errors
     /// [`Status::NotHolder`] if the grant is no longer held.
@@ -369,10 +370,10 @@ impl Session {
     /// Returns a grant's remaining time in the holder's view. Returns zero if the grant is lost or
     /// its state cannot be determined.
     ///
-    /// For grants that the session tracks, including lost ones, this reads only the local clocks.
-    /// The session tracks all automatically renewed grants, and in a cluster also manually renewed
-    /// ones. For other grants this queries the ledger, then subtracts the clock drift margin and
-    /// the query's latency.
+    /// The session keeps a local deadline for every automatically renewed grant, and in a cluster
+    /// also for every manually renewed grant. For those grants, even after a loss, the call reads
+    /// only the local clocks. For other grants, the call queries the ledger, then subtracts the
+    /// clock drift margin and the query's latency.
     pub fn remaining(&self, key: &[u8], token: Token) -> Duration {
         if self.check().is_err() || self.state.grants.is_for_another_key(key, token) {
             return Duration::ZERO;
@@ -442,7 +443,8 @@ impl Session {
         }
     }
 
-    /// Poisons the session's node. See [`super::Node::poison`].
+    /// Poisons the session's node, so that it rejects all further calls. See
+    /// [`super::Node::poison`].
     pub fn poison_node(&self, reason: &str) {
         self.state.notify(|node| node.poison_node(reason));
     }

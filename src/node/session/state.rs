@@ -86,8 +86,8 @@ pub(in crate::node) trait SessionObserver: Send + Sync {
     fn release_gate_lease(&self, token: Token);
     /// Returns the tokens of the session's gate leases, or `None` if it has no gate.
     fn gate_lease_tokens(&self, id: SessionId) -> Option<HashSet<Token>>;
-    /// Returns whether any of the session's gates has missed the host's watchdog ping. If so, the
-    /// session is not renewed.
+    /// Returns whether any of the session's gates has not received its watchdog ping (the host's
+    /// periodic sign of life) in time. If so, the session is not renewed.
     fn is_watchdog_expired(&self, id: SessionId) -> bool;
     /// Poisons the node because the host can no longer trust its own state.
     fn poison_node(&self, reason: &str);
@@ -231,7 +231,7 @@ impl SessionState {
     }
 
     /// If the grant is a gate's lease, delegates the release to the gate and returns true. A direct
-    /// release would let a successor open its gate while this one is still open.
+    /// release would let a successor open its own gate while the local gate is still open.
     #[inline]
     pub(super) fn release_through_gate(&self, token: Token) -> bool {
         let is_gate_lease = self.is_gate_lease(token);
@@ -331,7 +331,8 @@ impl SessionState {
         self.wake_keeper();
     }
 
-    /// Schedules an immediate keeper visit, because the session's renewal schedule has changed.
+    /// Makes the keeper process this session immediately, because the session's renewal schedule
+    /// has changed.
     pub(in crate::node) fn wake_keeper(&self) {
         lock(&self.context.urgent_sessions).insert(self.serial);
         self.context.wake.raise();
@@ -357,19 +358,19 @@ impl SessionState {
         self.identity().inherited.is_some()
     }
 
-    /// Returns whether the grant `token` was inherited and is not yet tracked.
+    /// Returns whether the grant `token` was inherited in a takeover and is not yet in `grants`.
     pub(super) fn is_inherited(&self, token: Token) -> bool {
         self.identity().inherited.is_some_and(|max_token| token <= max_token)
             && self.grants.ttl_ns(token).is_none()
     }
 
-    /// Returns the inherited locks and starts tracking those that are renewed automatically. Later
+    /// Returns the inherited locks, and adds the automatically renewed ones to `grants`. Later
     /// calls return an empty list.
     pub(super) fn take_inherited(&self) -> Result<Vec<(Key, Token)>> {
         let Some(max_token) = self.identity().inherited else { return Ok(Vec::new()) };
         let held = self.context.engine.held_by(self.id())?;
         // Clear `inherited` only after the query succeeds, so that a failed call can be retried. Of
-        // several concurrent callers, only the one that clears it receives the locks.
+        // several concurrent callers, only the caller that clears the field receives the locks.
         if self.identity().inherited.take().is_none() {
             return Ok(Vec::new());
         }
@@ -479,8 +480,8 @@ impl SessionState {
         self.wake_keeper();
     }
 
-    /// Records why the session cannot be opened, and logs it once per outage. This is the
-    /// operator's only clue as to why a campaigning gate stays closed.
+    /// Records why the session cannot be opened, and logs the reason once per outage. That log line
+    /// is the operator's only clue as to why a campaigning gate stays closed.
     fn record_open_failure(&self, error: Error) {
         let now = self.context.now().boottime_ns;
         let mut open_failure = lock(&self.open_failure);
@@ -544,8 +545,8 @@ impl SessionState {
         self.id.store(id.0, SeqCst);
         self.notify(|node| node.session_opened(self));
         if self.closed.load(SeqCst) {
-            // The host closed the session while the request was in flight, before it had an ID to
-            // close in the ledger.
+            // The host closed the session while the open request was in flight. There was no ID to
+            // close at that time, so close the ledger session now.
             self.notify(|node| node.session_ended(id));
             self.context.engine.submit_op(id, Op::CloseSession, Box::new(|_| {}));
         }
@@ -587,7 +588,8 @@ impl SessionState {
 
     /// Handles the termination of ledger session `id`, which loses all its grants.
     pub(in crate::node) fn handle_termination(&self, id: SessionId, reason: LossReason) {
-        // Both a ledger event and a rejected renewal can report this. Handle it only once.
+        // Both a ledger event and a rejected renewal can report the termination. Handle it only
+        // once.
         if self.id.compare_exchange(id.0, 0, SeqCst, SeqCst).is_err() {
             return;
         }
@@ -603,8 +605,8 @@ impl SessionState {
         }
     }
 
-    /// Cancels all pending requests at node shutdown. Each fails with [`Status::Closed`], even if
-    /// the ledger has granted it meanwhile.
+    /// Cancels all pending requests at node shutdown. Each request fails with [`Status::Closed`],
+    /// even if the ledger has granted the lock meanwhile.
     pub(in crate::node) fn cancel_all(&self) {
         self.pending().values_mut().for_each(|p| p.cancelled = Some(Status::Closed));
     }
@@ -639,8 +641,9 @@ impl SessionState {
         true
     }
 
-    /// Runs the session's part of a keeper round: reports grants that have expired or soon will,
-    /// and sends a renewal if one is due. Returns the time until the next round is due, in ns.
+    /// Runs the session's part of a *round*, one iteration of the keeper's loop: reports grants
+    /// that have expired or soon will, and sends a renewal if one is due. Returns the time until
+    /// the next round is due, in ns.
     pub(in crate::node) fn maintain(self: &Arc<SessionState>, now: Moment) -> u64 {
         if self.closed.load(SeqCst) {
             return u64::MAX;
@@ -662,8 +665,8 @@ impl SessionState {
                     self.log_loss(index, &key, token, reason);
                     self.record_loss(id, key.clone(), token, reason);
                     if session_renews || self.context.engine.has_per_grant_deadlines() {
-                        // The grant may still be alive in the ledger, where further renewals would
-                        // keep it indefinitely although the host no longer uses it.
+                        // The host no longer uses the grant, but the ledger may still record it.
+                        // Release the grant, or further renewals would keep it alive forever.
                         self.release_lost(key, token);
                     }
                 }

@@ -6,14 +6,15 @@
 //! one and optionally transfers the locks to the new session. These are its *inherited* locks.
 //!
 //! The old process may still be running, so transferred locks get new, higher fencing tokens. Gate
-//! leases remain unavailable for one TTL, unless the old process is known to have exited and has
-//! shared no gate with other processes.
+//! leases normally remain unavailable for one TTL, because the old gates may still be open. This
+//! wait is skipped if the old process is known to have exited and did not share a gate with other
+//! processes.
 //!
 //! The host can collect inherited locks with `Session::inherited`, or simply request them again.
-//! Such a request would wait forever behind the session's own grant. This module therefore queues
-//! the request and hands an exclusive lock over to it under a new token, so no other waiter can
-//! acquire the lock in between. Non-exclusive locks, and locks in a multi-key request, are released
-//! and acquired normally.
+//! Such a request would wait forever behind the session's own grant. For an exclusive lock, this
+//! module therefore queues the request, and then hands the lock over to that request under a new
+//! token. No other waiter can acquire the lock in between. Non-exclusive locks, and locks in a
+//! multi-key request, are released and acquired normally.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc;
@@ -58,8 +59,8 @@ impl Session {
         self.receive_token(request, &key, &receiver)
     }
 
-    /// Sends a request that may include inherited locks. A non-waiting probe first determines
-    /// whether an inherited grant is blocking it.
+    /// Sends a request that may include inherited locks. The first attempt does not wait, so that
+    /// its response shows whether an inherited grant blocks the request.
     pub(super) fn send_with_inherited_locks(
         &self,
         keys: Vec<Key>,

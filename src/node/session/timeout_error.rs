@@ -13,7 +13,8 @@ const HOLDER_LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
 impl Session {
     /// Builds the [`Status::Timeout`] error for a lock request. The error names the first
     /// unavailable lock and its holder, and carries the holder's token. If `may_wait` is set, a
-    /// client queries its member for up to 100 ms. Otherwise a client omits the holder.
+    /// client node spends up to 100 ms querying the connected member for the holder. Otherwise a
+    /// client node omits the holder.
     #[cold]
     pub fn timeout_error(&self, keys: &[Key], may_wait: bool) -> Error {
         let deadline =

@@ -4,10 +4,11 @@
 //! primary roles. A *group* is a set of replicas that store the same shards.
 //!
 //! Every node publishes its load as the metadata of a lock that it holds. The nodes also compete
-//! for the rebalancer lock, whose holder reads the loads, plans, and proposes the resulting
-//! commands. Each command carries the lock's token and the table revision that the plan was based
-//! on. The ledger therefore rejects commands from a deposed rebalancer, and commands whose rows
-//! have changed since.
+//! for the rebalancer lock. Its holder reads the loads, makes a plan, and submits the plan's
+//! commands to the ledger. Each command carries the token of the rebalancer lock, and the revision
+//! of the routing table that the plan was based on. The ledger can therefore reject a command if
+//! its sender has lost the lock, or if the table rows that it affects have changed since that
+//! revision.
 //!
 //! The work runs as tasks on the shard worker pool, because calls to the ledger may block.
 
@@ -31,8 +32,8 @@ use crate::node::session::Session;
 use crate::node::wake::WakeSignal;
 use crate::shards::{BalancePlan, Balancer, GroupPrimary, LoadReport, NodeLoad};
 
-/// Debounce delay between a topology change and the next plan. Also the interval at which the other
-/// nodes try to become the rebalancer.
+/// Debounce delay between a change to the nodes, groups or settings and the next plan. Also the
+/// interval at which the other nodes try to become the rebalancer.
 const DEBOUNCE_US: u64 = 2_000_000;
 /// Minimum delay between the end of a task and the next plan.
 const MIN_PLAN_INTERVAL_US: u64 = 200_000;
@@ -79,8 +80,9 @@ struct PlannedState {
 }
 
 impl PlannedState {
-    /// Returns whether a new plan is needed before the regular interval: the settings or a node
-    /// changed, a group was created, or a replica migration finished while repairs were pending.
+    /// Returns whether a new plan is needed before the regular interval. That is the case if the
+    /// settings or a node changed, a group was created, or a replica migration finished while other
+    /// replicas needed replacing.
     fn is_outdated(&self, table: &RouteTable) -> bool {
         let is_finished_since = |finished: &FinishedMigration| {
             finished.row.rev > self.rev
@@ -93,8 +95,8 @@ impl PlannedState {
     }
 }
 
-/// Guard that allows only one task at a time. Dropping it allows the next task to start, even if
-/// the guarded task never ran.
+/// Guard that allows only one task at a time. Dropping the guard allows the next task to start,
+/// even if the guarded task never ran.
 pub(super) struct BalanceTask(Arc<ShardsCore>);
 
 impl Drop for BalanceTask {
@@ -142,7 +144,8 @@ impl BalanceRunner {
         *lock(&self.load) = load;
     }
 
-    /// Returns a task if one is due, and the time at which to call again, in microseconds.
+    /// Returns a task if one is due, and the monotonic time at which to call again, in
+    /// microseconds.
     pub(super) fn next_task(
         core: &Arc<ShardsCore>,
         table: &RouteTable,
@@ -251,8 +254,8 @@ impl BalanceRunner {
         Ok(())
     }
 
-    /// Returns a copy of the rebalancer, or a fresh one without load history if this node is not
-    /// elected.
+    /// Returns a copy of the rebalancer's state. If this node is not the rebalancer, returns a new
+    /// state that has no load history.
     fn balancer(&self, core: &ShardsCore) -> Balancer {
         let election = lock(&self.election);
         let elected = election.planner().and_then(|planner| planner.balancer.clone());

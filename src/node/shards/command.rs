@@ -14,8 +14,8 @@ pub enum ShardCommand {
     Change {
         /// The change.
         change: RouteCommand,
-        /// Makes the command conditional. It fails if a group, node or migration that it refers to
-        /// has changed since this revision of the routing table.
+        /// Makes the command conditional. The command fails if one of its groups, nodes or
+        /// migrations has changed since this revision of the routing table.
         revision: Option<u64>,
     },
     /// Runs the rebalancer once.
@@ -133,7 +133,8 @@ impl ShardCommand {
     }
 }
 
-/// Returns the command that an object selects, after checking that all its fields belong to it.
+/// Returns the command that an object selects, after checking that the command accepts every field
+/// of the object.
 fn command_name(object: &JsonObject) -> Result<&'static str> {
     let mut fields = object.keys().map(String::as_str);
     let Some((name, arguments)) = COMMANDS.into_iter().find(|(name, _)| object.contains_key(*name))
@@ -151,7 +152,7 @@ fn command_name(object: &JsonObject) -> Result<&'static str> {
     Ok(name)
 }
 
-/// Returns a field of an object. It may be absent if `T` is an `Option`.
+/// Returns a field of an object. The field may be absent if `T` is an `Option`.
 fn field<T: DeserializeOwned>(object: &JsonObject, name: &str) -> Result<T> {
     match object.get(name) {
         Some(value) => T::deserialize(value).map_err(|cause| Error::invalid(name, cause)),

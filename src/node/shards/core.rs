@@ -1,9 +1,15 @@
 //! The I/O layer around [`ShardDriver`]: keeps the node's copy of the routing table current, polls
-//! the driver, and publishes what the host's writers read.
+//! the driver, and publishes the routing entries (each shard's gate and state) that the host's
+//! writers read.
 //!
 //! The *driver* is a state machine without I/O that decides what this node does for failover and
-//! migration. One thread, `tenure-shards`, runs [`ShardsCore::round`]. `execute` runs the driver's
-//! commands; those that may block run on the `tenure-replica` worker pool.
+//! migration. One thread, `tenure-shards`, calls [`ShardsCore::round`] in a loop; each call is a
+//! *round*. The `execute` module runs the driver's commands. Commands that may block run on the
+//! `tenure-replica` worker pool.
+//!
+//! A *group lock* is the lock that a replica group's primary holds as its lease. A *feed* is a
+//! ledger watch that is reopened when it fails. *Hints* are gossip reports of unreachable primaries
+//! and of newer table revisions.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -65,8 +71,9 @@ pub(super) struct ShardsState {
     pub(super) synced: bool,
     /// True if the table may have changed since the last read.
     stale: bool,
-    /// True until the holders of the group locks have been read while their watch was open. A new
-    /// watch does not report earlier releases, and a stale holder would prevent an election.
+    /// True if the holders of the group locks must be read again. A newly opened watch does not
+    /// report earlier releases, so the holders must be read after the watch has opened. Otherwise
+    /// this node could keep a former holder on record, which would prevent an election.
     stale_holders: bool,
     /// Time of the last read of the table.
     last_read_us: u64,
@@ -74,7 +81,7 @@ pub(super) struct ShardsState {
     gained_us: BTreeMap<u32, u64>,
     /// Time of the last full read of the table.
     last_full_read_us: u64,
-    /// The rejection of this node's registration that was logged last.
+    /// The last logged reason why the ledger rejected this node's registration.
     logged_rejection: Option<RouteRejection>,
     /// Error from the last read of the table, if it failed.
     read_error: Option<Error>,
@@ -87,7 +94,7 @@ impl ShardsState {
     }
 
     /// Returns when this node last saw a group gain shards. A full read of the table counts as a
-    /// gain for every group, because it does not show what changed.
+    /// gain for every group, because a full read does not show what changed.
     pub(super) fn gained_us(&self, group: u32) -> u64 {
         self.gained_us.get(&group).copied().unwrap_or(0).max(self.last_full_read_us)
     }
@@ -250,7 +257,7 @@ impl ShardsCore {
         self.wait_until(timeout, |state| done(state))
     }
 
-    /// Waits up to `timeout` for `done` to return `Some`. It is called after each round.
+    /// Waits up to `timeout` for `done` to return `Some`. `done` is called after each round.
     ///
     /// # Errors
     /// The common errors.
@@ -341,7 +348,8 @@ impl ShardsCore {
         next_us
     }
 
-    /// Emits [`Event::RoutingChanged`] if a held request may now be served or redirected.
+    /// Emits [`Event::RoutingChanged`] if the routing has changed, so that the host can retry the
+    /// client requests that it has put on hold.
     fn announce_routing(&self) {
         let mut state = lock(&self.state);
         let mut hasher = DefaultHasher::new();
@@ -454,8 +462,9 @@ impl ShardsCore {
         Ok(())
     }
 
-    /// Publishes the routing entries, polls the driver and publishes what writes must wait for.
-    /// Returns the driver's commands and its next wake-up time.
+    /// Publishes the routing entries and polls the driver. Then publishes each group's
+    /// acknowledgement set: the replicas that must confirm a write. Returns the driver's commands
+    /// and its next wake-up time.
     fn poll(&self, now_us: u64) -> (Vec<DriverCommand>, u64) {
         let inputs = std::mem::take(&mut *lock(&self.inputs));
         let mut guard = lock(&self.state);
@@ -481,8 +490,8 @@ impl ShardsCore {
         let only_group = self.host.as_ref().map_or("", HostKind::only_group);
         state.gates.publish(state.driver.table(), self.session.name(), only_group);
         let polled = state.driver.poll(now_us, &|group, id| self.writes.confirmed(group, id));
-        // Publish before any command runs. A command may read the position, and every write beyond
-        // that position must wait for the new acknowledgement set.
+        // Publish the acknowledgement sets before any command runs. A command may read the
+        // primary's log position, and every write beyond that position must wait for the new set.
         let completed = self.writes.update(&state.gates, &state.driver, now_us);
         drop(guard);
         if !completed.is_empty()

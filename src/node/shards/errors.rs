@@ -29,7 +29,8 @@ fn named_nodes(command: &RouteCommand) -> Vec<&str> {
     }
 }
 
-/// Lists the command's nodes that have no row in the table, or all its nodes if each has a row.
+/// Lists the nodes that the command names and the routing table lacks. If no node is missing, lists
+/// all the nodes that the command names.
 fn missing_nodes(command: &RouteCommand, table: &RouteTable) -> String {
     let named = named_nodes(command);
     let mut missing = named.clone();
@@ -119,8 +120,8 @@ pub(super) fn rejection_error(
         RouteRejection::NotActive => error(
             Status::Unsafe,
             format!(
-                "{node} is down, draining, evacuated or being decommissioned; restore it, or \
-                 choose another node"
+                "{node} is down, draining, evacuated or being decommissioned; restore it to \
+                 service, or choose another node"
             ),
         ),
         RouteRejection::NodeFull => error(

@@ -17,19 +17,20 @@ use crate::node::gate::{Gate, GateRegistry};
 use crate::node::table_feed::read_progress;
 use crate::shards::{CallId, CallResult, DriverCommand, HostCall, MigrationEvent, MigrationNotice};
 
-/// Number of threads that are started at a time for queued `position` calls.
+/// Number of threads that are started at a time for queued calls of the host's `position` callback.
 const POSITION_THREADS: usize = 4;
 /// More threads are started if the queue has not moved for this long.
 const POSITION_STALL_US: u64 = 5_000;
 
 /// The `position` calls that are waiting for a thread. A node with a thousand groups issues a
-/// thousand of them at once. They are normally quick, so a few threads work through the queue.
+/// thousand calls at once. The calls are normally quick, so a few threads work through the queue.
 #[derive(Default)]
 pub(super) struct PositionQueue {
     calls: VecDeque<(CallId, HostCall)>,
     /// Number of calls added since threads were last started.
     added: usize,
-    /// The first call in the queue when it was last checked, and since when it has been first.
+    /// The call that was at the head of the queue at the last check, and the time in microseconds
+    /// since which that call has been waiting there.
     head: Option<(CallId, u64)>,
 }
 
@@ -57,8 +58,8 @@ impl ShardsCore {
                     Err(error) => self.complete(call, Err(error)),
                 },
                 DriverCommand::Drain { call, group, timeout_ms } => {
-                    // Start the drain on this thread, so that it is ordered with the other changes
-                    // to the gate.
+                    // Start the drain on this thread, so that the drain is ordered with the other
+                    // changes to the gate.
                     let gate =
                         self.open_gate(&group).and_then(|gate| gate.begin_drain().map(|()| gate));
                     let timeout = Duration::from_millis(timeout_ms);

@@ -1,5 +1,9 @@
 //! [`GroupGates`]: the gates of a node's groups, and the lock-free routing entries that lead
-//! writers to them.
+//! writers to those gates.
+//!
+//! A *routing entry* is one atomic word per shard, which holds the shard's state and the index of
+//! its gate. The *publisher* writes these entries. The *driver* is the state machine that decides
+//! what this node does for failover and migration.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +25,7 @@ pub(super) struct GroupGates {
     publisher: Option<RoutePublisher>,
     gates: BTreeMap<String, GroupGate>,
     /// Gate indexes that became free when this node's replica of a group was removed. No routing
-    /// entry refers to them, so they can be reused.
+    /// entry refers to these indexes, so they can be reused.
     free_indexes: Vec<u32>,
     /// Table revision at which the routing entries were last published; `None` if a gate has been
     /// added since.
@@ -89,7 +93,8 @@ impl GroupGates {
     }
 
     /// Publishes every shard's routing entry. Then closes the gates of groups that no longer have a
-    /// replica on the node `name`, except that of `only_group`, which the host refers to directly.
+    /// replica on the node `name`. The gate of `only_group` is kept, because a single-group host
+    /// holds a direct reference to that gate.
     pub(super) fn publish(&mut self, table: &RouteTable, name: &str, only_group: &str) {
         if self.published_rev.replace(table.rev) == Some(table.rev) {
             return;

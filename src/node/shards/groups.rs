@@ -24,7 +24,7 @@ use crate::shards::{explain, explain_group};
 pub struct ReplicaStatus {
     /// Name of the node.
     pub node: String,
-    /// Address at which the host's clients reach it.
+    /// Address at which the host's clients reach the node.
     pub address: String,
     /// `primary`, `in sync`, `syncing` (has not completed its first synchronization), `unproven`,
     /// `learner`, `down`, or `unknown` if its position is not known.
@@ -42,12 +42,13 @@ pub struct ReplicaStatus {
     pub data: &'static str,
     /// The end of the replica's log; `None` unless `data` is `known`.
     pub position: Option<LogPosition>,
-    /// How long it has been behind the primary, in ms; `None` if unknown.
+    /// How long the replica has been behind the primary, in ms; `None` if unknown.
     pub lag_ms: Option<u64>,
     /// The primary's offset minus the replica's; `None` if either is unknown or their epochs
     /// differ.
     pub lag_offset: Option<u64>,
-    /// The last error of each of the node's callbacks, if it concerns this group or no group.
+    /// The last error of each of the node's callbacks, if the error concerns this group or the node
+    /// as a whole.
     pub errors: Vec<CallbackError>,
 }
 
@@ -57,12 +58,12 @@ pub struct ReplicaStatus {
 pub struct GroupStatus {
     /// Name of the group.
     pub name: String,
-    /// When a write is acknowledged.
+    /// The replication mode, which determines when a write is acknowledged.
     pub mode: ReplicationMode,
     /// The primary, if one has been promoted and holds the lease. [`Shards::groups`] also omits a
     /// primary that gossip reports as unreachable.
     pub primary: Option<String>,
-    /// Its epoch.
+    /// The primary's epoch.
     pub epoch: Option<u64>,
     /// No replica behind this position is elected automatically.
     pub floor: Option<LogPosition>,
@@ -89,7 +90,8 @@ pub struct GroupStatus {
 }
 
 impl GroupStatus {
-    /// Builds a group's status. `has_primary` is whether its promoted primary holds the lease.
+    /// Builds a group's status. `has_primary` is true if the group's promoted primary holds the
+    /// lease.
     pub(in crate::node) fn new(
         table: &RouteTable,
         group: &GroupRow,
@@ -259,8 +261,8 @@ impl Shards {
         self.0.core.groups(|_| true)
     }
 
-    /// Explains what blocks the group or node `name` and the migration `id`. Covers all subjects if
-    /// `name` is empty and `id` is 0.
+    /// Explains what blocks the group or node `name` and the migration `id`. Covers all groups,
+    /// nodes and migrations if `name` is empty and `id` is 0.
     ///
     /// # Errors
     /// The common errors.
@@ -282,7 +284,8 @@ impl Shards {
         })
     }
 
-    /// Returns `to`, or else a replica that can take over from the group's primary.
+    /// Returns `to` if it is set, and otherwise a replica that can take over from the group's
+    /// primary.
     fn successor(&self, group: &str, to: Option<&str>) -> Result<String> {
         self.0.core.with_state(|state| {
             let table = state.view().table;
@@ -316,7 +319,7 @@ impl Shards {
         self.wait_for_successor(group, node, 0, timeout)
     }
 
-    /// Like [`Shards::switchover`], but called on the primary itself, so that it needs no `admin`
+    /// Like [`Shards::switchover`], but must be called on the primary itself, and needs no `admin`
     /// permission.
     ///
     /// # Errors

@@ -1,5 +1,5 @@
-//! Uses gossip to hide unreachable primaries from routing lookups until failover completes. This is
-//! only a hint: the ledger alone decides which node is primary.
+//! Uses gossip to *mask* (hide) unreachable primaries from routing lookups until failover
+//! completes. This is only a hint: the ledger alone decides which node is primary.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ struct LatestEpoch {
     since_ms: u64,
 }
 
-/// Masks primaries that gossip finds unreachable. Without gossip, nothing is masked.
+/// Masks the primaries that gossip reports as unreachable. Without gossip, nothing is masked.
 pub(super) struct PrimaryHints {
     peers: Option<Arc<NodePeers>>,
     /// Maximum time for which a primary is masked: twice the lease TTL. A node that is still
@@ -53,8 +53,9 @@ impl PrimaryHints {
         self.epochs = epochs;
     }
 
-    /// Returns whether a primary is masked as unreachable. An outage that started before its latest
-    /// election is ignored, because winning the election proved that the node was alive.
+    /// Returns whether a primary is masked as unreachable. An outage is ignored if it started
+    /// before the node's latest election, because winning the election proved that the node was
+    /// alive.
     pub(super) fn masks(&self, node: &str) -> bool {
         let Some(peers) = &self.peers else { return false };
         let elected_ms = self.epochs.get(node).map_or(0, |latest| latest.since_ms);

@@ -1,5 +1,9 @@
 //! Gossip tests with real nodes in one process: hints about primaries, a lying peer, and lost
 //! notifications.
+//!
+//! A primary is *masked* while routing lookups hide it because gossip reports it as unreachable. A
+//! *claim* is a gossip update about a peer's state. A peer refutes a false claim by raising its
+//! *incarnation*, the version number of its state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::UdpSocket;
@@ -73,8 +77,8 @@ impl ShardHost for IdleHost {
     }
 }
 
-/// A cluster of one member, `m`, and two clients: `s` is the primary of the only group, and `r`
-/// looks the primary up. All three gossip.
+/// A cluster of one member, `m`, and two clients: `s` is the primary of the only group, and `r` is
+/// a router that looks the primary up. All three gossip.
 struct SmallCluster {
     nodes: BTreeMap<&'static str, Node>,
     /// The `Shards` handles of `s` and `r`.
@@ -205,6 +209,8 @@ impl MaliciousPeer {
 
     /// Sends `to` a claim that `peer` is in `state` and that the table revision is `u64::MAX`.
     fn claim(&mut self, to: &str, peer: (&str, u64), state: PeerState) {
+        // A session's incarnations start at its counter (the upper 40 bits of its ID) times 2^20.
+        // Add 1,000 to exceed any incarnation that the node has really used.
         let incarnation = ((self.session.0 >> 24) << 20) + 1_000;
         let message = sample_update(("liar", incarnation), u64::MAX, peer, state);
         let datagram = self.sealer.seal(to, &message).unwrap();
@@ -251,7 +257,7 @@ fn unreachable_primary_is_masked_until_reelected() {
     assert_eq!(after, before);
 }
 
-// I-29, F42.
+// Covers invariant I-29 (docs/internals/testing.md) and failure F42 (docs/internals/evidence.md).
 #[test]
 fn false_gossip_does_not_change_the_ledger() {
     let cluster = SmallCluster::new(7_203, FAST_GOSSIP);

@@ -1,4 +1,4 @@
-//! The callbacks that a host database implements, and validation of its options.
+//! The callbacks that a host database implements, and validation of `ShardOptions`.
 //!
 //! A *group* is a primary and its replicas. A *migration* copies shards from a source group to a
 //! target group, and its *cutover* transfers their ownership.
@@ -23,10 +23,10 @@ use crate::shards::{
 /// For one group, `follow` and `promote` never overlap. `position` may run concurrently with any
 /// callback. Callbacks must be idempotent, because they are retried.
 ///
-/// Any callback may return [`Status::Again`] to mean "not ready yet". It is then called again after
-/// 0.5 to 50 ms, and the call fails if it is still not ready after `callback_timeout_ms`. Any other
-/// error is logged and shown in the status, and the call is retried after a backoff unless its
-/// documentation says otherwise.
+/// Any callback may return [`Status::Again`] to mean "not ready yet". The callback is then called
+/// again after 0.5 to 50 ms. The call fails if the host is still not ready after
+/// `callback_timeout_ms`. Any other error is logged and shown in the status. The call is then
+/// retried after a backoff, unless the callback's documentation says otherwise.
 ///
 /// A callback that has not returned within `callback_timeout_ms` is also logged and shown as an
 /// error, but is not retried until it returns. A late result of `position`, `promote`,
@@ -38,9 +38,9 @@ pub trait ReplicaHost: Send + Sync {
     /// clients cannot delete it, and replicate it with the log.
     ///
     /// The position must cover every write that this node has acknowledged to a client or confirmed
-    /// to the primary. In a durable group, it must cover only what has been persisted. This
-    /// callback must be cheap: it is called four times a second by default, and much more often
-    /// during a switchover.
+    /// to the primary. In a durable group, the position must cover only what has been persisted.
+    /// This callback must be cheap: it is called four times a second by default, and much more
+    /// often during a switchover.
     ///
     /// On a [`ShardHost`] that belongs to no group, `group` is empty. In that case, return
     /// [`ReplicaPosition::Empty`] only if a group may overwrite the host's data.
@@ -51,10 +51,12 @@ pub trait ReplicaHost: Send + Sync {
     fn position(&self, group: &str) -> Result<ReplicaPosition>;
 
     /// Starts replicating from `primary`, and discards the local records that the primary does not
-    /// have. It need not wait for the connection to be established. `epoch` is the primary's epoch.
+    /// have. The callback need not wait for the connection to be established. `epoch` is the
+    /// primary's epoch.
     ///
     /// If `primary` is `None`, the host *detaches*: it stops accepting and serving log records.
-    /// Once it has detached, its position must not change, and it must not confirm any record.
+    /// Once the host has detached, its position must not change, and it must not confirm any
+    /// record.
     ///
     /// # Errors
     /// Any error. The replica takes no part in an election until it has detached.
@@ -66,14 +68,15 @@ pub trait ReplicaHost: Send + Sync {
     /// replicas: they start following only after this callback has succeeded.
     ///
     /// # Errors
-    /// After any error but [`Status::Again`], this node steps down and another can be elected.
+    /// After any error but [`Status::Again`], this node steps down and another replica can be
+    /// elected.
     fn promote(&self, group: &str, epoch: u64) -> Result<()>;
 }
 
 /// A database that can also migrate shards between groups. The rules of [`ReplicaHost`] apply.
 ///
-/// The calls for one migration never overlap, but they may run concurrently with any others.
-/// Repeated errors of `copy_begin` or `copy_poll` abort the migration.
+/// The calls for one migration never overlap, but they may run concurrently with any other
+/// callback. Repeated errors of `copy_begin` or `copy_poll` abort the migration.
 pub trait ShardHost: ReplicaHost {
     /// Starts or resumes copying shards to the target: first the existing data, then new writes.
     /// The copy must replace any data that the target already has for these shards.
@@ -113,7 +116,8 @@ pub trait ShardHost: ReplicaHost {
     /// Defined by the host.
     fn drop_shards(&self, group: &str, shards: &[ShardRange]) -> Result<()>;
 
-    /// Deletes all data of a group that no longer has a replica on this node. The host is detached.
+    /// Deletes all data of a group that no longer has a replica on this node. The host has already
+    /// detached from that group.
     ///
     /// # Errors
     /// Defined by the host.

@@ -89,7 +89,7 @@ impl std::fmt::Debug for Shards {
 
 impl Node {
     /// Opens the node's shards. With a host, the node stores replicas once [`Shards::start`] has
-    /// been called. Without one, it can only read the routing table and execute commands.
+    /// been called. Without a host, the node can only read the routing table and execute commands.
     ///
     /// # Errors
     /// [`Status::Misuse`] if the node already has a host or runs on a lock service;
@@ -139,8 +139,8 @@ impl Node {
     }
 }
 
-/// Main loop of the `tenure-shards` thread. Holds a strong reference to the core only during a
-/// round.
+/// Main loop of the `tenure-shards` thread. It holds a strong reference to the shared state,
+/// `ShardsCore`, only during a round.
 fn run_loop(core: &Weak<ShardsCore>, wake: &WakeSignal) {
     loop {
         let (next, elapsed) = {
@@ -195,7 +195,8 @@ impl Shards {
     /// # Errors
     /// [`Status::InvalidArgument`] for an invalid command; [`Status::Unsafe`] if the command would
     /// endanger a group, with the reasons; [`Status::Busy`], naming a conflicting migration;
-    /// [`Status::Conflict`] if a row has changed since the command's `revision`.
+    /// [`Status::Conflict`] if an affected row of the routing table has changed since the command's
+    /// `revision`.
     pub fn execute(&self, command: ShardCommand) -> Result<u64> {
         check_may_block()?;
         let core = &self.0.core;
@@ -242,7 +243,8 @@ impl Shards {
         }
     }
 
-    /// Performs a dry run of a command. Without one, returns what the rebalancer would do now.
+    /// Performs a dry run of a command. If `command` is `None`, returns what the rebalancer would
+    /// do now.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if the command names a node or group that does not exist, and
@@ -278,8 +280,8 @@ impl Shards {
     ///
     /// # Errors
     /// [`Status::Cancelled`] with the reason if the migration was aborted; [`Status::Timeout`] with
-    /// its current step; [`Status::InvalidArgument`] if it is neither in progress nor in the recent
-    /// history.
+    /// its current step; [`Status::InvalidArgument`] if the migration is neither in progress nor in
+    /// the recent history.
     pub fn wait(&self, id: u64, timeout: Duration) -> Result<()> {
         check_may_block()?;
         if id == 0 {
@@ -289,7 +291,8 @@ impl Shards {
             let table = state.view().table;
             let finished = table.history.iter().find(|finished| finished.row.id == id);
             let is_unknown = !table.migrations.contains_key(&id) && table.last_migration_id() >= id;
-            // The group accepts the next change of its replicas only after this.
+            // Also wait until the group's membership change is complete. Until then, the group
+            // would reject the caller's next replica migration.
             let is_changing = |group: u32| {
                 table.groups.get(&group).is_some_and(|group| !group.previous_members.is_empty())
             };
@@ -360,8 +363,8 @@ impl Shards {
         Ok(result.to_string())
     }
 
-    /// Returns a group's gate, for internal writes that do not belong to a shard that the group
-    /// owns, such as deleting data.
+    /// Returns a group's gate, for internal writes outside the shards that the group owns, such as
+    /// deleting the data of a migrated shard.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if this node has no replica of the group; [`Status::Forked`].
@@ -372,9 +375,10 @@ impl Shards {
 
     /// Closes the shards gracefully within `timeout`. Idempotent.
     ///
-    /// Each primary on this node switches over to a replica that has caught up. If there is none,
-    /// it records its final position, so that no replica is elected without its last writes, and
-    /// releases its lease. Keep serving replicas until this returns. No callback starts afterwards.
+    /// Each primary on this node switches over to a replica that has caught up. If no replica has
+    /// caught up, the primary records its final position and then releases its lease. The recorded
+    /// position prevents the election of a replica that lacks the last writes. Keep serving
+    /// replicas until this call returns. No callback starts afterwards.
     ///
     /// # Errors
     /// [`Status::WouldDeadlock`] inside an event callback.

@@ -2,8 +2,9 @@
 //! read-index requests and responses over its own replication connections.
 //!
 //! A *read index* is the position in the primary's replication log (not a Raft index) that a
-//! replica must apply before it serves a read. A *closed timestamp* is a time such that all writes
-//! that started before it have finished. A *group* is a set of replicas that store the same shards.
+//! replica must apply before it serves a read. A *closed timestamp* is a time T such that all
+//! writes that started before T have finished. A *group* is a set of replicas that store the same
+//! shards.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,7 +37,7 @@ struct ReadIndexRequest {
 struct GroupReadIndex {
     group: u32,
     position: LogPosition,
-    /// Closed timestamp: all writes that started before it have finished. Unix ms; 0 if none.
+    /// The closed timestamp, in Unix ms; 0 if there is none.
     closed_ms: u64,
 }
 
@@ -82,9 +83,10 @@ impl Shards {
     }
 
     /// Decides whether this replica may serve a read of a shard. `applied` is the position up to
-    /// which it has applied the primary's log. A replica that is not in sync forwards every read.
+    /// which the replica has applied the primary's log. A replica that is not in sync forwards
+    /// every read.
     ///
-    /// Take the read's snapshot before this call, or call it again after the read. Otherwise the
+    /// Take the read's snapshot before this call, or repeat this call after the read. Otherwise the
     /// shard could migrate away and be deleted in between.
     ///
     /// # Errors
@@ -167,10 +169,11 @@ impl Shards {
                 states.push(GroupReadIndex { group, position, closed_ms });
             }
         }
-        // Read the table revision after the log positions. If a shard migrated away before its
-        // position was read, this revision includes the migration's write fence. The replica uses
-        // the response only once its own table has reached the revision, so it cannot serve that
-        // shard from stale data.
+        // Read the table revision after the log positions. Suppose that a shard migrated away
+        // before the group's position was read. The revision then includes the migration's *write
+        // fence*, the table change that paused writes to the shard. The replica uses the response
+        // only once its own table has reached that revision. By then the replica knows of the
+        // fence, and forwards reads of the shard instead of serving stale data.
         let rev = core.with_state(|state| state.view().table.rev)?;
         codec::encode(EnvelopeKind::ShardReads, &ReadIndexResponse { sent_us, rev, groups: states })
     }
@@ -192,8 +195,8 @@ impl Shards {
     }
 
     /// Returns a group's closed timestamp, for hosts with multi-version storage: all writes that
-    /// started before it have finished. It is in Unix ms on the primary's clock; 0 if none is
-    /// known.
+    /// started before that time have finished. The timestamp is in Unix ms on the primary's clock,
+    /// or 0 if it is unknown.
     ///
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`] if the group does not exist.

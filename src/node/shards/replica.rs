@@ -57,8 +57,8 @@ impl Replica {
         &self.group
     }
 
-    /// Returns the group's gate, which admits writes only while this node is the primary. It stays
-    /// valid for the lifetime of the process.
+    /// Returns the group's gate, which admits writes only while this node is the primary. The
+    /// reference stays valid for the lifetime of the process.
     pub fn gate(&self) -> GateRef {
         self.gate
     }
@@ -85,8 +85,8 @@ impl Replica {
     }
 
     /// Returns the group's primary, which may be this node; `None` if no reachable primary is
-    /// known. The result comes from a local copy of the routing table that may be stale, so use it
-    /// only to redirect clients. Never blocks.
+    /// known. The result comes from a local copy of the routing table that may be stale, so use the
+    /// result only to redirect clients. Never blocks.
     pub fn primary(&self) -> Option<ShardLocation> {
         let core = &self.shards.0.core;
         core.session.context.check().ok()?;

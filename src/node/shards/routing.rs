@@ -1,5 +1,5 @@
-//! Routing queries. They read the node's local copy of the table, and never wait for the ledger
-//! once that copy has been loaded.
+//! Routing queries. They read the node's local copy of the routing table, and never wait for the
+//! ledger once that copy has been loaded.
 
 use std::collections::BTreeMap;
 
@@ -39,12 +39,12 @@ pub enum Redirect {
 pub struct RouteReplica {
     /// Name of the node.
     pub node: String,
-    /// Address at which the host's clients reach it.
+    /// Address at which the host's clients reach the node.
     pub address: String,
     /// True if the replica may serve reads: it is in sync, and has caught up since its last
     /// restart, resynchronization or rollback.
     pub in_sync: bool,
-    /// True if it has a session and gossip does not report it as unreachable.
+    /// True if the node has a session and gossip does not report the node as unreachable.
     pub is_reachable: bool,
 }
 
@@ -85,7 +85,8 @@ impl TableView<'_> {
     /// Returns a group's primary.
     ///
     /// # Errors
-    /// [`Status::Unavailable`] if it has none, or gossip finds it unreachable.
+    /// [`Status::Unavailable`] if the group has no primary, or gossip reports the primary as
+    /// unreachable.
     pub(super) fn locate_group(&self, group: &str) -> Result<ShardLocation> {
         let unavailable = |message: String| Error::new(Status::Unavailable, message);
         let primary = self.primaries.get(group);
@@ -146,7 +147,8 @@ impl Shards {
     /// never sends a client back and forth between two nodes.
     ///
     /// To avoid missing a change, read [`Shards::routing_version`] before attempting the request.
-    /// If the request is rejected, hold it only if the version is still the same.
+    /// If the request is rejected, hold it only if the version is still the same. Otherwise retry
+    /// it immediately.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if the shard does not exist; [`Status::Unavailable`] if it is
@@ -162,8 +164,9 @@ impl Shards {
         let owner = view.owner(shard)?;
         let is_local =
             |group: u32| view.table.groups.get(&group).is_some_and(|g| g.replica(name).is_some());
-        // During a fence, the source may already have seen the cutover and would redirect the
-        // client back here.
+        // In the `Fence` step, a migration pauses writes just before its cutover. This node's table
+        // may lag: the source group may already have seen the cutover, and would then redirect the
+        // client back here. So hold the request instead.
         let migration = view.table.shard_migration(&[ShardRange { first: shard, last: shard }]);
         let is_cutting_over = migration.is_some_and(|row| {
             row.step == MigrationStep::Fence && (is_local(row.group()) || is_local(row.target()))

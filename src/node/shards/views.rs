@@ -1,4 +1,4 @@
-//! Views of the routing table: shard ranges, nodes and migrations.
+//! Read-only status views of the routing table: shard ranges, nodes and migrations.
 //!
 //! The C and Python APIs return these views as JSON, so the field names are public API.
 
@@ -45,29 +45,29 @@ pub struct HostStatus {
     pub name: String,
     /// Table revision at which the node last changed.
     pub rev: u64,
-    /// Address at which the host's clients reach it.
+    /// Address at which the host's clients reach the node.
     pub address: String,
-    /// Whether it is in service, evacuated or decommissioned.
+    /// Whether the node is in service, evacuated or decommissioned.
     pub state: NodeState,
     /// True if the node has a session.
     pub alive: bool,
-    /// Its relative capacity; an ordinary node has 1000.
+    /// The node's relative capacity; an ordinary node has 1000.
     pub weight: u32,
-    /// Maximum number of groups in which it stores a replica.
+    /// Maximum number of groups in which the node stores a replica.
     pub max_groups: u32,
-    /// Its labels, such as its zone.
+    /// The node's labels, such as its zone.
     pub labels: BTreeMap<String, String>,
-    /// The groups in which it has a replica.
+    /// The groups in which the node has a replica.
     pub groups: Vec<String>,
-    /// The groups in which it is the primary.
+    /// The groups in which the node is the primary.
     pub primary_of: Vec<String>,
-    /// The former groups whose data it has yet to delete.
+    /// The groups that the node has left, but whose data it has not deleted yet.
     pub dropping: Vec<String>,
-    /// True if it has data that belongs to no group.
+    /// True if the node has data that belongs to no group.
     pub has_data: bool,
-    /// True while its process is draining or closing.
+    /// True while the node's process is draining or closing.
     pub draining: bool,
-    /// The last error of each of its callbacks.
+    /// The last error of each of the host's callbacks on this node.
     pub errors: Vec<CallbackError>,
     /// Random ID of the registered process. It changes when the server restarts.
     pub process: u64,
@@ -95,7 +95,7 @@ pub struct MigrationStatus {
     pub pause_us: u64,
     /// When the migration started, in ms on the ledger clock.
     pub started_ms: u64,
-    /// When it last made progress, in ms on the ledger clock.
+    /// When the migration last made progress, in ms on the ledger clock.
     pub progress_ms: u64,
     /// Explanation for operators; empty if there is none.
     pub note: String,

@@ -1,4 +1,8 @@
 //! Writes that wait for replicas, and the permits for writes that are not routed by shard.
+//!
+//! Each group has a *tracker*, which holds writes until enough replicas have confirmed them. The
+//! *driver* is the state machine that decides what this node does for failover and migration. A
+//! *batch* is a unit of the data that a migration copies to its target group.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, mpsc};
@@ -17,7 +21,8 @@ use crate::shards::{AckRule, AckTracker, ImportTicket, ShardDriver, WriteKind};
 /// thread that finishes the write, on the thread that calls `confirmed`, or on a library thread.
 pub type WriteCallback = Box<dyn FnOnce(Verdict) + Send>;
 
-/// A write's callback with its verdict. Dropping it runs the callback, so no code path can skip it.
+/// A write's callback with its verdict. Dropping this value runs the callback, so no code path can
+/// skip the callback.
 pub(super) struct WriteCompletion {
     done: Option<WriteCallback>,
     verdict: Verdict,
@@ -45,7 +50,8 @@ fn complete(((permit, mut completion), is_replicated): (WaitingWrite, bool)) -> 
 #[derive(Default)]
 struct TrackerIndex {
     by_group: BTreeMap<String, (GateRef, SharedTracker)>,
-    /// The same trackers, keyed by the address of the gate's cell.
+    /// The same trackers, keyed by the address of the gate's cell (the state that its permits refer
+    /// to).
     by_gate: HashMap<usize, SharedTracker>,
     is_closed: bool,
 }
@@ -72,8 +78,8 @@ impl PendingWrites {
         lock(&tracker).confirmed(replica)
     }
 
-    /// Publishes the driver's [`AckRule`] for every group. Returns the writes that complete as a
-    /// result.
+    /// Publishes the driver's [`AckRule`] (what a write must wait for) for every group. Returns the
+    /// writes that complete as a result.
     pub(super) fn update(
         &self,
         gates: &GroupGates,
@@ -124,11 +130,12 @@ impl ShardsCore {
         let epoch = Token(permit.epoch());
         let gate = permit.gate().map_or(0, |gate| gate.as_ptr().addr());
         let write = (permit, WriteCompletion { done: Some(done), verdict: Verdict::Uncertain });
-        // In a forked child, another thread may have held the locks during the fork.
+        // In a forked child, another thread may have held the trackers' mutexes during the fork.
         let is_usable = !self.session.context.is_forked();
         let tracker = is_usable.then(|| self.writes.tracker(|index| index.by_gate.get(&gate)));
         let completed = match tracker.flatten() {
-            // An empty batch, or a write that an unsafe gate mode has admitted without a lease.
+            // A permit without an epoch does not wait for replicas. It belongs to an empty write
+            // batch, or to a write that an unsafe gate mode has admitted without a lease.
             _ if epoch.0 == 0 => Some((write, true)),
             Some(tracker) => {
                 let timeout_us = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
@@ -162,7 +169,7 @@ pub struct CopyPermit {
     exclusion: ImportExclusion,
 }
 
-/// Keeps other batches and deletions away from a batch's shards until it is dropped.
+/// While this guard exists, it blocks other batches and deletions for one batch's shards.
 struct ImportExclusion {
     core: Arc<ShardsCore>,
     ticket: Option<ImportTicket>,
@@ -210,7 +217,7 @@ impl Shards {
     /// Records, on the primary of a `sync` group, that a replica holds the log up to `position`.
     /// `replica_id` is the ID that the replica received in [`super::Upstream`].
     ///
-    /// Call this for every acknowledgement from a replica. Also call it once when a replica has
+    /// Call this for every confirmation from a replica. Also call it once when a replica has
     /// connected and its log has been verified to be a prefix of the primary's log. The call runs
     /// the callbacks of the writes that it completes. A position in another epoch completes no
     /// writes.
@@ -249,7 +256,7 @@ impl Shards {
     }
 
     /// Requests a permit for a client write to all shards of a group, such as `FLUSHALL`. Unlike a
-    /// routed write, this takes a mutex.
+    /// permit request for one shard, this call takes a mutex.
     ///
     /// # Errors
     /// [`RouteDenial::Migrating`] if a shard migration from or to the group has not cut over yet;

@@ -37,7 +37,7 @@ export function alerts(items, now) {
       }</h2><p>${item.text}</p></div>${item.fix ? command(item.fix) : nothing}</li>`)}</ul>`;
 }
 
-/** Counts the healthy members. Without a leader, only their reachability is known. */
+/** Counts the healthy members. Without a leader, only the reachable members can be counted. */
 function tally(members) {
   const of = (name, rows = members) => rows.filter((m) => m.state === name).length;
   const responding = members.filter((m) => m.rtt_us != null).length;

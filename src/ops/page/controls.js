@@ -36,7 +36,7 @@ export function matches(...texts) {
   return texts.some((text) => String(text ?? "").toLowerCase().includes(wanted));
 }
 
-/** Expands or collapses a row, unless the click selected text in it. */
+/** Expands or collapses a row, unless the user is selecting text in the row. */
 export function toggle(event, id) {
   const selection = getSelection();
   if (!selection.isCollapsed && selection.containsNode(event.currentTarget, true)) return;

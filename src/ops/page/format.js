@@ -40,7 +40,7 @@ export function clock(ms, now) {
   return new Date(ms).toLocaleString("en-GB", { hour: "2-digit", minute: "2-digit", ...detail });
 }
 
-/** Quotes a shell argument. Names are untrusted, and must not inject into a pasted command. */
+/** Quotes a shell argument. Names are untrusted, and must not inject code into a pasted command. */
 export function quoted(name) {
   if (/^[\w@%+=:,./-]+$/.test(name)) return name;
   if (!/[\p{Cc}\p{Cf}]/u.test(name)) return `'${name.replaceAll("'", `'\\''`)}'`;

@@ -23,6 +23,7 @@ export const shape = (level, size = 14) => svg`<svg class="shape ${known(level)}
 export const state = (level, word) =>
   html`<span class="state ${known(level)}">${shape(level)}<span>${word}</span></span>`;
 
+/** Width of the lease bar, in px. */
 const LEASE = 92;
 
 /** Bar for the remaining lease time. `expiredLabel` is the label of an expired lease. */

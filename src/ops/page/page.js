@@ -1,4 +1,4 @@
-/** Read-only status page. Polls the server while visible, and ages leases between polls. */
+/** Read-only status page. Polls the server while visible, and counts leases down between polls. */
 
 import { html, nothing, render, svg } from "./lit-html/lit-html.js";
 import { list } from "./card.js";

@@ -53,6 +53,7 @@ export function schedules(all, now) {
 }
 
 const STEPS = ["Plan", "Add learner", "Copy", "Promote", "Fence source", "Cut over", "Clean up"];
+/** Index in `STEPS` of the cutover, after which a migration cannot be aborted. */
 const POINT_OF_NO_RETURN = 5;
 
 const step = (migration, name, i) => {

@@ -39,8 +39,9 @@ pub(super) struct EtcdClient {
     preferred: Arc<AtomicUsize>,
 }
 
-/// On drop, stops preferring the member `index`. A caller whose timeout is shorter than
-/// [`HEDGE_DELAY`] would otherwise send every retry to the same unreachable member.
+/// If a request fails or is cancelled, this guard makes the client prefer the member after `index`.
+/// A caller whose timeout is shorter than [`HEDGE_DELAY`] never reaches a second attempt. Without
+/// the guard, that caller would send every retry to the same unreachable member.
 struct RotateOnDrop<'a> {
     client: &'a EtcdClient,
     index: usize,
@@ -55,7 +56,7 @@ impl Drop for RotateOnDrop<'_> {
 
 impl EtcdClient {
     /// Creates a client that connects on first use, and reconnects after a failure. Must be called
-    /// inside the runtime.
+    /// inside the Tokio runtime.
     pub(super) fn new(endpoints: &[Endpoint]) -> EtcdClient {
         let members = endpoints.iter().map(|endpoint| {
             let url = endpoint.uri().to_string();
@@ -89,8 +90,9 @@ impl EtcdClient {
             let response = attempt(self.members[index].1.clone());
             in_flight.push(async move { (index, response.await) });
             started += 1;
-            // Hedging continues after the first round, because etcd does not resend a write that a
-            // member forwarded to a leader that has since failed.
+            // Hedging continues after every member has been tried. A member forwards a write to the
+            // leader, and does not resend it if that leader fails. Only a new attempt can then
+            // succeed.
             let mut timer = std::pin::pin!(tokio::time::sleep(delay));
             loop {
                 let (index, result) = tokio::select! {
@@ -117,7 +119,8 @@ impl EtcdClient {
                 if !failures.contains(&failure) {
                     failures.push(failure);
                 }
-                // A status without a source comes from etcd itself, for example "leader changed".
+                // A status without a source error comes from etcd itself, not from the transport.
+                // An example is "leader changed". The cluster may recover soon, so keep trying.
                 is_recovering |= status.code() == Code::Unavailable && status.source().is_none();
                 if started < count {
                     break;

@@ -6,17 +6,17 @@
 //! Each waiter watches only its predecessor, which gives FIFO order without a thundering herd. This
 //! is the algorithm of the mutex in etcd's `clientv3/concurrency` package.
 //!
-//! Each renewal sends one keep-alive, and none are sent in the background for a held lock. The
+//! Each renewal sends one keep-alive. A held lock gets no other keep-alives in the background. The
 //! holder therefore knows the send time from which to count its TTL.
 //!
-//! The value of a key is the node's name. Preemption appends [`PREEMPTED`] to the holder's value.
-//! A renewal reads the key first, and sends no keep-alive if it finds that suffix, so the lease
-//! expires even if the holder keeps trying. The handover record is the key
-//! `{prefix}{name}@handover`, which has no lease.
+//! The value of a key is the node's name. *Preemption* stops a holder from renewing its grant: it
+//! appends [`PREEMPTED`] to the value of the holder's key. A renewal reads the key first, and sends
+//! no keep-alive if it finds that suffix. The lease therefore expires even if the holder keeps
+//! trying. The handover record is the key `{prefix}{name}@handover`, which has no lease.
 //!
 //! No state is kept between calls: each call reads the holder's key from etcd. A request with an
-//! unknown outcome thus cannot leave this process with a wrong view. Every write is conditional,
-//! so that a delayed duplicate (see [`super::client`]) cannot undo a later write.
+//! unknown outcome thus cannot leave this process with stale state. Every write is conditional, so
+//! that a delayed duplicate (see [`super::client`]) cannot undo a later write.
 
 use std::time::Duration;
 
@@ -50,8 +50,9 @@ pub(super) struct EtcdLock {
     record_key: String,
 }
 
-/// The lease of a key that has not been reported as a grant. Dropping it revokes the lease, so
-/// that a call that fails or times out does not block the queue for a whole TTL.
+/// The etcd lease of a queued key, until the caller receives the key as a grant. Dropping this
+/// value revokes the lease, so that a call that fails or times out does not block the queue for a
+/// whole TTL.
 struct QueueLease {
     /// `None` once the lease must not be revoked on drop.
     client: Option<EtcdClient>,
@@ -190,7 +191,8 @@ impl EtcdLock {
             }
             tokio::select! {
                 is_first = self.wait_until_first(&lease, &own_key) => {
-                    // Otherwise the lease expired during the wait, and the waiter queues again.
+                    // If `is_first` is false, the lease expired during the wait, and the waiter
+                    // queues again.
                     if is_first? {
                         return Ok(lease.into_grant(&own_key));
                     }
@@ -219,7 +221,8 @@ impl EtcdLock {
             let revision = response.header.as_ref().map_or(0, |header| header.revision);
             let Some(predecessor) = response.into_keys().next() else { return Ok(true) };
             // A watch on a partitioned member reports nothing, so each watch lasts only until the
-            // next keep-alive. It starts right after the read, so that no deletion is missed.
+            // next keep-alive. The watch starts at the first revision after the read, so that no
+            // deletion is missed.
             let _ = timeout(lease.ttl / 3, self.watch(predecessor.key, revision + 1)).await;
             if self.client.send(LeaseKeepAliveRequest { id: lease.id }).await?.ttl <= 0 {
                 return Ok(false);
@@ -249,7 +252,8 @@ impl EtcdLock {
                 return Ok(true);
             }
             // The TTL of an etcd lease is fixed, so the key moves to a new lease. Neither lease is
-            // revoked: if the outcome is unknown, either one may hold the key. The other expires.
+            // revoked: if the outcome is unknown, the key may be attached to either lease. The
+            // unused lease expires.
             let lease = self.client.send(LeaseGrantRequest { ttl: seconds(ttl) }).await?.id;
             let put = PutRequest { lease, ..PutRequest::new(key.key.clone(), key.value.clone()) };
             let txn = TxnRequest::when(Compare::unmodified(&key), [RequestOp::set(put)]);
@@ -264,8 +268,9 @@ impl EtcdLock {
     async fn keep_alive(&self, token: u64) -> Result<Option<(KeyValue, i64)>> {
         // Both requests go to the same member. A keep-alive does not pass through Raft, so a
         // deposed leader can acknowledge it without effect. The linearizable read proves that the
-        // member knew the current leader after the call began, and any later leader restarts the
-        // TTL of every lease.
+        // member knew the current leader after this call began. If the leader changes after the
+        // read, the new leader restarts the TTL of every lease. In both cases, the lease lasts for
+        // a full TTL from the start of this call.
         let attempt = |channel: Channel| async move {
             let read = self.first_key(rpc::SORT_ASCEND);
             let holder = rpc::unary(channel.clone(), read).await?.kvs.pop();
@@ -281,7 +286,8 @@ impl EtcdLock {
     pub(super) async fn release(self, token: u64) -> Result<bool> {
         let Some(key) = self.own_grant(token).await? else { return Ok(false) };
         let exists = Compare::created_at(key.key.clone(), key.create_revision);
-        // The condition is false if a duplicate deleted the key, so the read decides the result.
+        // A duplicate of this transaction may delete the key first, which makes the condition
+        // false. The result therefore depends only on the read above.
         self.client.send(TxnRequest::when(exists, [RequestOp::delete(key.key)])).await?;
         tokio::spawn(revoke(self.client, key.lease));
         Ok(true)

@@ -1,7 +1,8 @@
 //! A [`LockService`] backed by an existing etcd cluster.
 //!
 //! [`lock`] implements the protocol, [`client`] fails over between etcd's members, and [`rpc`]
-//! declares the gRPC messages. This module runs them on a private thread for blocking callers.
+//! declares the gRPC messages. This module runs that async code on a private thread, and offers a
+//! blocking API.
 
 mod client;
 mod lock;

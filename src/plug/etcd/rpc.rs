@@ -281,7 +281,8 @@ pub struct LeaseKeepAliveRequest {
     pub id: i64,
 }
 
-// The method is bidirectional, but a stream of one request is identical to a unary call.
+// The gRPC method is a bidirectional stream, but a stream of one request is identical to a unary
+// call on the wire.
 impl UnaryRequest for LeaseKeepAliveRequest {
     const PATH: &'static str = "/etcdserverpb.Lease/LeaseKeepAlive";
     type Response = LeaseResponse;

@@ -1,5 +1,8 @@
 //! Model of a catalog host: it keeps a session alive, applies catalog changes, reports its progress
 //! to the ledger and runs transactions.
+//!
+//! A *batch* is a list of schema changes that commit together. A *family* is a root object with its
+//! children, which share one version.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -144,7 +147,8 @@ impl CatalogSim {
         self.count("reset");
     }
 
-    /// Applies a random prefix of the batches. Each is applied atomically with its position.
+    /// Applies a random prefix of the batches. Each batch updates the host's definitions and its
+    /// schema version atomically.
     fn apply_batches(&mut self, pid: HostPid, records: &[Arc<CatalogRecord>]) {
         let max_batches = self.random_between(0, 4) as usize;
         for record in records.iter().take(max_batches) {

@@ -1,12 +1,18 @@
 //! Invariants of groups and shards.
 //!
-//! After every event: each shard has at most one server that accepts writes, that server has every
-//! acknowledged write, and so do the proven in-sync replicas of a `sync` group. At every promotion:
-//! the new primary lacks only the writes that the group's mode and the ledger's event allow.
+//! After every simulation event, each shard has at most one server that accepts writes. That server
+//! has every acknowledged write. In a `sync` group, the proven in-sync replicas have those writes
+//! too.
 //!
-//! The guarantees assume that a member that confirmed a write keeps it. The loss of a write is
-//! therefore excused if a copy of it was destroyed and no member has one left. In `sync` mode, only
-//! in-sync members count.
+//! For every promotion, the ledger records a history event that states the maximum loss. The new
+//! primary may lack only the writes that this event and the group's mode allow it to lose.
+//!
+//! A write is *required* if the shard's primary must have it. A shard is *fenced* while a migration
+//! pauses writes to it. A *clone* is a copy of a machine that runs under the same node name.
+//!
+//! The guarantees assume that a replica keeps every write that it has confirmed. The checker
+//! therefore accepts the loss of a write if a fault destroyed a copy of the write and no replica
+//! still has the write. In `sync` mode, only in-sync replicas count.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,10 +32,10 @@ struct ShardWrite {
     shard: usize,
     epoch: Token,
     acknowledged_us: Option<u64>,
-    /// True if no failover may lose it: it was acknowledged in `sync` mode, confirmed on a
-    /// majority, or migrated.
+    /// True if no failover may lose the write, because it was acknowledged in `sync` mode,
+    /// confirmed on a majority, or migrated.
     is_guaranteed: bool,
-    /// True if a copy of it was destroyed.
+    /// True if a replica's copy of the write was destroyed.
     is_damaged: bool,
 }
 
@@ -44,7 +50,7 @@ impl ShardWrite {
 pub struct Checks {
     /// The writes to each shard, in the order in which they were applied.
     writes: Tree<ShardWrite>,
-    /// Each shard's last write that its primary must have.
+    /// For each shard, the last write that the shard's primary must have.
     required: ShardData,
     /// Time of each shard's latest acknowledgement.
     pub last_ack_us: [u64; SHARDS as usize],
@@ -52,16 +58,16 @@ pub struct Checks {
     pub max_ack_gap_us: [u64; SHARDS as usize],
     /// Number of acknowledgements.
     pub ack_count: u64,
-    /// Number of acknowledged writes that were lost within the guarantees.
+    /// Number of acknowledged writes that were lost in a way that the guarantees permit.
     pub lost_count: u64,
     /// Fences that the source's primary has applied, by migration ID and attempt.
     pub applied_fences: BTreeSet<(u64, u32)>,
-    /// The data with which each epoch started. The winner may have lost it again by the time the
-    /// ledger records its promotion.
+    /// The new primary's data at the start of each epoch. It is saved here because the primary may
+    /// lose that data before the ledger records the promotion.
     pub initial_data: BTreeMap<Token, ShardData>,
     /// The epochs whose promotion the ledger has recorded.
     pub promotions: BTreeSet<Token>,
-    /// The ledger's event for each promotion but a group's first.
+    /// The ledger's event for each promotion, except the first promotion of each group.
     pub events: Vec<HistoryKind>,
     /// Initial replicas of each group.
     initial_replicas: BTreeMap<u32, BTreeSet<String>>,
@@ -71,8 +77,8 @@ pub struct Checks {
     unsafe_groups: BTreeSet<u32>,
     /// Each group's last epoch that started without a bound on the loss.
     unbounded_epochs: BTreeMap<String, Token>,
-    /// Nodes that may keep the data of former groups: a clone has executed their deletions, or an
-    /// operator has removed their row while they were down.
+    /// Nodes that are allowed to keep the data of their former groups. Either a clone received the
+    /// node's deletion commands, or an operator removed the node from the table while it was down.
     forgotten_nodes: BTreeSet<String>,
 }
 
@@ -104,7 +110,8 @@ impl Checks {
         self.ack_count += 1;
     }
 
-    /// Records that a host has confirmed a write on a majority, possibly after it was deposed.
+    /// Records that a primary has seen a majority confirm a write. The primary may already be
+    /// deposed.
     pub fn record_majority(&mut self, id: EntryId, group: &str, epoch: Token) {
         let is_abandoned = self.unbounded_epochs.get(group).is_some_and(|later| *later > epoch);
         if !is_abandoned && !self.writes[id].is_damaged {
@@ -254,8 +261,8 @@ impl Cluster {
         );
     }
 
-    /// Checks that a replica that replaces its log with the one ending at `head` discards no
-    /// required write.
+    /// Checks that a replica discards no required write when it replaces its log with the log that
+    /// ends at `head`.
     pub fn check_overwrite(&self, machine: usize, group: &str, head: EntryId) {
         let (old, new) = (self.data(machine, group), self.records[head]);
         let Some(row) = self.table.group(group) else { return };
@@ -297,7 +304,8 @@ impl Cluster {
         }
     }
 
-    /// Checks what a new primary lacks, and then stops requiring it.
+    /// Checks that a new primary lacks only writes that may be lost, and then stops requiring those
+    /// writes.
     fn check_promotion(&mut self, old: &GroupRow, group: &GroupRow) {
         let event = self.promotion_event(group.epoch);
         self.checks.events.push(event);
@@ -315,7 +323,7 @@ impl Cluster {
             |replica: &&GroupReplica| replica.in_sync || old.mode == ReplicationMode::Async;
         let copies: Vec<_> = old.replicas.iter().filter(counts).map(|r| data_of(&r.node)).collect();
         let data = self.checks.initial_data[&group.epoch];
-        // The first and the last lost acknowledgement of each epoch.
+        // For each epoch, the acknowledgement times of the first and the last lost write.
         let mut spans: BTreeMap<Token, (u64, u64)> = BTreeMap::new();
         for shard in self.shards_of(group.number).map(|s| s as usize).collect::<Vec<_>>() {
             let required = self.checks.required[shard];

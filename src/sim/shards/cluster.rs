@@ -1,7 +1,7 @@
 //! [`Cluster`]: a discrete-event simulation of one real ledger and the machines that use it.
 //!
-//! Events run in time order. A process's events are dropped if it has exited, and deferred while it
-//! is paused. Requests in flight to the ledger arrive even if their sender dies.
+//! Events run in time order. A process's events are dropped if the process has exited, and deferred
+//! while it is paused. Requests in flight to the ledger arrive even if their sender dies.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::OccupiedEntry;
@@ -43,7 +43,7 @@ pub struct Cluster {
     second: (u64, u64),
     pub rng: SeededRng,
     pub ledger: Ledger,
-    /// Time of the ledger's next clock tick.
+    /// Time of the next `Op::Tick`, the operation that advances the ledger clock.
     tick_us: u64,
     /// The ledger's current routing table.
     pub table: RouteTable,
@@ -74,7 +74,8 @@ pub struct Cluster {
     trace: Option<File>,
 }
 
-/// Defines group `g<number>` on the nodes with these numbers, with an inclusive range of shards.
+/// Defines group `g<number>`. `replicas` holds node numbers, such as 1 for `n1`, and `shards` is an
+/// inclusive range.
 pub fn group_spec(
     number: u32,
     replicas: &[usize],
@@ -300,7 +301,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the table's changes after revision `since`, or `None` if there are too many.
+    /// Returns the table's changes after revision `since`, or `None` if there are too many changes.
     pub fn changes(&self, since: u64) -> Option<RoutePage> {
         let query = Query::Component(ComponentQuery::Routes(RouteQuery::Changes(since)));
         match self.ledger.query(&query) {
@@ -408,8 +409,8 @@ impl Cluster {
         });
     }
 
-    /// Returns a one-way message delay to or from the ledger in microseconds, including any
-    /// partition.
+    /// Returns the delay of one message to or from the ledger, in microseconds. During a partition,
+    /// the delay includes the time until the partition heals.
     pub fn ledger_delay_us(&mut self, pid: Pid) -> u64 {
         let partition_us =
             self.machines[pid.machine].ledger_partition_until_us.saturating_sub(self.now_us);
@@ -426,7 +427,8 @@ impl Cluster {
         })
     }
 
-    /// Returns the machine that registered last under a node's name. Its index is its address.
+    /// Returns the machine that registered last under a node's name. The simulation uses a
+    /// machine's index as its network address.
     pub fn machine_of(&self, node: &str) -> usize {
         self.table.address(node).parse().unwrap()
     }

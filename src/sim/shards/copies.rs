@@ -1,7 +1,8 @@
-//! Model of the host's shard copies.
+//! Model of how the host copies shards during a migration. The source group's primary sends batches
+//! to the primary of the target (destination) group.
 //!
 //! A copy is incremental: the target writes only the shards that have changed since the previous
-//! batch. Data that it loses during the copy therefore stays lost.
+//! batch. If the target loses data during the copy, later batches therefore do not restore it.
 
 use super::cluster::Cluster;
 use super::host::{HostParams, HostRole, ShardData, failure};
@@ -123,7 +124,8 @@ impl Cluster {
         let process = self.process_mut(pid).unwrap();
         let known = process.batches.get(&id).copied();
         let previous = known.filter(|batch| (batch.source_epoch, batch.target_epoch) == epochs);
-        // A real connection delivers batches in order, so drop any that was overtaken.
+        // A real connection delivers batches in order, so drop a batch that arrives after a later
+        // batch.
         if previous.is_some_and(|batch| batch.number >= number)
             || !process.is_open(&copy.to, now_us)
             || process.open_epoch(&copy.to, now_us) != Some(copy.target_epoch)

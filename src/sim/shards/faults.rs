@@ -1,4 +1,9 @@
-//! Random faults and operator commands, followed by healing and a convergence check.
+//! Injects random faults and operator commands into the shard simulation. Afterwards, it heals the
+//! faults and checks that the cluster converges.
+//!
+//! A *clone* is a copy of a machine that runs under the same node name. A *crash point* is a
+//! process kill during one step of a migration. A fault *hides* data if the data remains but the
+//! replica can no longer report its position.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +69,8 @@ impl Cluster {
             if elapsed_us > ACCEPT_LOSS_AFTER_US {
                 self.accept_losses();
             }
-            // A process that was closing exits only now.
+            // A process that was still closing when the faults were healed may have exited since.
+            // Restart it.
             let stopped = self.machines.iter().position(|m| !m.is_clone && m.process.is_none());
             stopped.into_iter().for_each(|machine| self.start(machine));
             self.run_for(100_000);
@@ -88,7 +94,8 @@ impl Cluster {
     }
 
     /// Accepts data loss for each group whose election is blocked although every replica has
-    /// reported. Only a fault that destroys or hides data may cause that.
+    /// reported. Only a fault that destroys or hides data is allowed to block an election in this
+    /// way.
     fn accept_losses(&mut self) {
         for group in self.table.groups.values().cloned().collect::<Vec<_>>() {
             let progress = self.progress(&group);
@@ -108,8 +115,8 @@ impl Cluster {
         }
     }
 
-    /// Gives a machine a log of `records` writes to shard 0 that predates any group, and restarts
-    /// it.
+    /// Gives a machine a log of `records` writes to shard 0, and restarts the machine. The log
+    /// models data that existed before any group was created.
     pub fn load_data(&mut self, machine: usize, group: &str, records: usize) {
         self.kill(machine);
         let (mut head, mut record) = (0, Record { written_us: 1, ..Record::default() });
@@ -182,7 +189,8 @@ impl Cluster {
         }
     }
 
-    /// Makes a stopped machine's disks old by up to `age_us`, or empty, or hides their offsets.
+    /// Damages a stopped machine's disks in one of three ways: empties them, makes their log
+    /// offsets unknown, or rolls them back by up to `age_us`.
     fn damage_disks(&mut self, machine: usize, age_us: u64) {
         let kind = self.rng.below(5);
         let groups = self.machines[machine].disks.keys().filter(|group| *group != OWN_DATA);
@@ -193,7 +201,8 @@ impl Cluster {
                 0 => self.replace_disk(machine, &group, Disk::default()),
                 1 => self.set_disk(machine, &group, Disk { is_unknown: true, ..disk }),
                 2 => self.roll_back_disk(machine, &group, self.now_us.saturating_sub(age_us)),
-                // Short enough to stay above the floor.
+                // Roll back only a little, so that the replica's position can stay above the
+                // group's floor.
                 _ => self.roll_back_disk(machine, &group, self.now_us - age_us / 40),
             }
         }
@@ -250,7 +259,7 @@ impl Cluster {
     }
 
     /// Schedules faults for groups and migrations that have just changed phase or step. Purely
-    /// random faults would rarely hit the short ones.
+    /// random faults would rarely hit a short phase or step.
     pub fn schedule_step_faults(&mut self, before: &RouteTable) {
         if !self.is_injecting_faults {
             return;

@@ -1,8 +1,10 @@
-//! Model of the host database: its callbacks, and one replicated log per group.
+//! Model of the host database: its callbacks, and one replicated log per group. The callbacks are
+//! invoked by the *shard driver*, the state machines that act on a node's copy of the routing
+//! table.
 //!
-//! A replica whose log has diverged from its primary's either truncates it or resynchronizes in
-//! full. Replication is always asynchronous; the group's mode decides only when a write is
-//! acknowledged.
+//! A replica whose log has diverged from the primary's log either truncates its own log or
+//! resynchronizes in full. Replication is always asynchronous; the group's mode decides only when a
+//! write is acknowledged.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -63,7 +65,8 @@ pub struct HostGroup {
     /// On the primary, the client writes that are waiting for a majority, as with Redis's `WAIT`,
     /// each with its offset. They keep waiting after the lease has expired.
     pub waiting: VecDeque<(u64, EntryId)>,
-    /// A full resynchronization completes with the first message after this time.
+    /// A full resynchronization completes when the first message from the primary arrives after
+    /// this time.
     resynced_us: u64,
     /// If set, the next `position` call finds that the running host has lost records.
     pub rolls_back: bool,
@@ -74,11 +77,11 @@ pub struct HostGroup {
 pub enum CallbackFault {
     Fail,
     Again,
-    /// It takes effect, and returns, after this many microseconds.
+    /// The callback takes effect and returns after this many microseconds.
     Slow(u64),
-    /// It takes effect at once, and returns after this many microseconds.
+    /// The callback takes effect at once, and returns after this many microseconds.
     LateReturn(u64),
-    /// It takes effect, and then fails.
+    /// The callback takes effect, and then fails.
     FailAfterEffect,
 }
 
@@ -119,13 +122,13 @@ impl Cluster {
         self.machines[machine].disks.insert(group.to_owned(), disk);
     }
 
-    /// Replaces a disk with one that may lack some of its records.
+    /// Replaces a disk with `disk`, which may lack some of the old disk's records.
     pub fn replace_disk(&mut self, machine: usize, group: &str, disk: Disk) {
         self.checks.record_destruction(self.data(machine, group), self.records[disk.head].shards);
         self.set_disk(machine, group, disk);
     }
 
-    /// Discards a disk's records from after `time_us`.
+    /// Discards the records that were written to a disk after `time_us`.
     pub fn roll_back_disk(&mut self, machine: usize, group: &str, time_us: u64) {
         let disk = self.disk(machine, group);
         let head = self.records.iter(disk.head).find(|id| self.records[*id].written_us <= time_us);
@@ -259,21 +262,23 @@ impl Cluster {
             let has_data = self.machines[pid.machine].disks.values().any(|disk| disk.head != 0);
             return if has_data { ReplicaPosition::Unknown } else { ReplicaPosition::Empty };
         }
-        // This also serves as the timer for retransmissions.
+        // The shard driver polls the position periodically, so this call also serves as the timer
+        // for retransmissions.
         self.replicate(pid, group);
         self.position(pid.machine, group)
     }
 
-    /// Makes a running host lose records, if that fault is pending. Nothing can detect a loss that
-    /// `position` does not show, so the log goes back behind the last reported position, right
-    /// before the driver reads it.
+    /// Makes a running host lose records, if that fault is pending. The shard driver can detect a
+    /// loss only if the `position` callback shows it. This function therefore truncates the log to
+    /// below the last reported position, just before the driver calls `position`.
     fn lose_records(&mut self, pid: Pid, group: &str) {
         let (process, role) = (self.process(pid).unwrap(), self.role(pid, group));
         let is_pending = process.hosts.get(group).is_some_and(|host| host.rolls_back);
         let is_member = |row: &&GroupRow| {
             row.replica(&process.name).is_some_and(|replica| replica.session == process.session)
         };
-        // During a copy, the caller may be the migration and not the replica's state machine.
+        // Skip the fault during a shard copy. The `position` call may then come from the migration,
+        // in which case the replica's state machine would not see the loss.
         if !is_pending || role == HostRole::Detached || !process.copies.is_empty() {
             return;
         }
@@ -287,7 +292,8 @@ impl Cluster {
         self.replace_disk(pid.machine, group, Disk { head, ..self.disk(pid.machine, group) });
         self.host(pid, group).rolls_back = false;
         if matches!(role, HostRole::Primary(_)) {
-            // It must not write different records at the same offsets.
+            // Stop acting as primary. Otherwise the host would write new records at the offsets of
+            // the lost records.
             self.set_role(pid, group, HostRole::Detached);
         }
     }
@@ -387,7 +393,8 @@ impl Cluster {
         });
     }
 
-    /// Confirms the writes that a majority of the members hold, as far as the primary knows them.
+    /// Confirms the writes that a majority of the group's replicas hold. The list of replicas comes
+    /// from the primary's copy of the routing table.
     pub fn confirm_majority(&mut self, pid: Pid, group: &str) {
         let process = self.process_mut(pid).unwrap();
         let row = process.driver.table().group(group);

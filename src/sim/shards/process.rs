@@ -1,6 +1,9 @@
 //! Model of a node's process: it maintains a session, group leases and gates, and executes the
 //! commands of the real shard driver (the state machines that act on the node's copy of the routing
 //! table).
+//!
+//! A shard is *fenced* while a migration pauses writes to it. Writes to a fenced shard are *held*:
+//! they wait until the pause ends.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +25,7 @@ const RENEWAL_INTERVAL_US: u64 = 500_000;
 const PROPOSAL_TIMEOUT_US: u64 = 400_000;
 /// Time limit of a graceful close.
 const CLOSE_TIMEOUT_US: u64 = 4_000_000;
-/// A crash loses at most this much of a group that is not durable.
+/// In a group that is not durable, a crash loses at most the records written within this interval.
 const SYNC_INTERVAL_US: u64 = 200_000;
 
 /// Identifies a process by machine and start count.
@@ -32,13 +35,13 @@ pub struct Pid {
     pub start: u32,
 }
 
-/// A machine and its disks. Each fault field holds the time at which that fault stops.
+/// A machine and its disks. Each `_until_us` field holds the time at which that fault stops.
 #[derive(Debug)]
 pub struct Machine {
     pub name: String,
     pub process: Option<Process>,
     start_count: u32,
-    /// True if the machine is a copy of another one, and has the same name.
+    /// True if the machine is a copy of another machine, and has the same name.
     pub is_clone: bool,
     /// Offset of the machine's clock from virtual time.
     clock_offset_us: u64,
@@ -120,12 +123,12 @@ pub struct Process {
     pub copies: BTreeMap<u64, CopyJob>,
     /// The latest batch of each incoming migration.
     pub batches: BTreeMap<u64, ImportedBatch>,
-    /// The shards of the writes that a fence is holding.
+    /// The shard of each write that is waiting because its shard is fenced.
     pub held: Vec<u32>,
     /// False after a reboot, when the process cannot prove that its predecessor has exited.
     sees_predecessor: bool,
     is_closing: bool,
-    /// Arrival time of the last session or lease request. These arrive in order.
+    /// Arrival time of the last session or lease request. Those requests arrive in order.
     last_request_us: u64,
     /// Shared ID counter for requests and writes.
     pub last_id: u64,
@@ -248,7 +251,8 @@ impl Cluster {
         }
     }
 
-    /// Closes a process gracefully. It exits when it has left, or at the time limit.
+    /// Closes a process gracefully. The process exits when its shard driver has finished closing,
+    /// or after `CLOSE_TIMEOUT_US`.
     pub fn close(&mut self, machine: usize) {
         let Some(pid) = self.pid(machine) else { return };
         self.schedule_on(pid, 0, move |c| {
@@ -634,7 +638,8 @@ impl Cluster {
             }
         });
         if drops_response || delay_us > PROPOSAL_TIMEOUT_US {
-            // The driver ignores a second result.
+            // Report a timeout. If the real response also arrives, the driver ignores whichever
+            // result comes second.
             self.schedule_on(pid, PROPOSAL_TIMEOUT_US, move |c| {
                 c.complete_call(pid, call, CallResult::Failed(Status::Timeout.into()));
             });

@@ -1,6 +1,8 @@
 //! Scenarios for each rule of failover. The invariants in `checks` also apply to all of them.
 //!
-//! Node `n1` runs on machine 0 and is the first primary, `n2` runs on machine 1, and so on.
+//! Node `n1` runs on machine 0 and is the first primary, `n2` runs on machine 1, and so on. A
+//! *report* sends a replica's log position to the ledger. A *clone* is a copy of a machine that
+//! runs under the same node name.
 
 use super::cluster::{Cluster, SHARDS, group_spec};
 use super::host::{CallbackFault, Disk, HostRole, OWN_DATA, Record};
@@ -21,7 +23,8 @@ fn spec(size: usize, mode: ReplicationMode) -> GroupSpec {
     group_spec(1, &Vec::from_iter(1..=size), (0, SHARDS - 1), mode)
 }
 
-/// Creates a group that has data and whose floor covers it, and one spare machine.
+/// Creates one group with data, and one spare machine. The group's floor is at the end of that
+/// data.
 fn one_group(size: usize, mode: ReplicationMode) -> Cluster {
     let mut c = Cluster::new(1, size + 1, ShardOptions::default());
     c.execute(RouteCommand::CreateGroup(spec(size, mode))).unwrap();
@@ -63,7 +66,8 @@ impl Cluster {
         self.primary_of("g1").unwrap()
     }
 
-    /// Asserts that the election stays blocked, for longer than an unsafe option would wait.
+    /// Asserts that the election stays blocked, for longer than `UNSAFE_WAIT_MS`, the delay after
+    /// which an unsafe option would unblock it.
     fn assert_blocked(&mut self) {
         self.run_until("an election", 5 * SECOND, |c| c.group().phase == GroupPhase::Electing);
         let round = self.group().round;
@@ -214,7 +218,8 @@ fn replica_that_lost_records_is_unproven_until_it_catches_up() {
 #[test]
 fn successor_that_lost_records_is_not_promoted() {
     let mut c = one_group(2, Sync);
-    // Its position does not go backwards, because it has not reported these records yet.
+    // n2 loses five records before it has reported them, so its reported position does not go
+    // backwards.
     let reported_us = c.now_us;
     c.machines[1].callback_faults.insert("position", CallbackFault::Slow(SECOND / 2));
     c.write_to(0, 5);
@@ -495,7 +500,7 @@ fn clone_is_rejected_while_the_original_runs() {
         let process = c.machines[clone].process.as_ref().unwrap();
         assert_eq!(process.driver.registration_rejection(), Some(RouteRejection::NameInUse));
         assert_eq!((c.role(process.pid, "g1"), c.group()), (HostRole::Detached, &row));
-        // It takes over once the original's session has ended, and then has to catch up.
+        // The clone takes over once the original's session has ended, and then has to catch up.
         c.kill(original);
         c.run_until("the takeover", 10 * SECOND, |c| {
             c.machine_of(&row.replicas[original].node) == clone
@@ -578,7 +583,7 @@ fn primary_that_lost_records_steps_down() {
 #[test]
 fn election_during_a_membership_change_needs_the_old_members_too() {
     let mut c = one_group(3, Async);
-    // Only n1 and n2 have these writes, which is a majority of the old members.
+    // Only n1 and n2 have these writes. Those two are a majority of the old replicas.
     c.cut_replication(2);
     c.write_to(0, 5);
     let change = |node: &str, replaces: &str| RouteCommand::ChangeReplica {

@@ -1,4 +1,7 @@
 //! Clients that write to shards through each process's routing table and gates.
+//!
+//! A shard is *fenced* while a migration pauses writes to it. Writes to a fenced shard are *held*:
+//! they wait until the pause ends.
 
 use super::cluster::{Cluster, SHARDS};
 use super::copies::BatchReceipt;
@@ -68,8 +71,8 @@ impl Cluster {
         }
     }
 
-    /// Tries to admit a write through a gate. Holds it if the shard is fenced, and retries it if
-    /// the process is not the primary.
+    /// Tries to admit a write through a gate. Holds the write if the shard is fenced, and retries
+    /// the write if the process is not the primary.
     pub fn enter(&mut self, pid: Pid, shard: u32, attempts: u32) {
         let now_us = self.now_us;
         let Some(process) = self.process_mut(pid) else { return };
@@ -88,7 +91,7 @@ impl Cluster {
     }
 
     /// Starts a write to all shards of a group, such as `FLUSHALL`, if `Shards::enter_all` would
-    /// admit it. Returns whether it did.
+    /// admit it. Returns whether the write was started.
     pub fn write_all(&mut self, group: &str, work_us: u64) -> bool {
         let Some(pid) = self.primary_of(group).and_then(|machine| self.pid(machine)) else {
             return false;
@@ -142,7 +145,8 @@ impl Cluster {
         });
     }
 
-    /// A copy cannot carry a write to all shards, and such a write would erase imported data.
+    /// Asserts that no shard copy from or to the group has started. On the source, a write to all
+    /// shards would not be copied to the target. On the target, it would erase imported data.
     fn assert_no_copy(&self, pid: Pid, group: &str, epoch: Token) {
         let process = self.process(pid).unwrap();
         for row in self.copying(pid, group) {
@@ -159,7 +163,8 @@ impl Cluster {
         id
     }
 
-    /// Waits for the replication of a write that ends at offset `end`; `None` if it has failed.
+    /// Waits for the replication of a write that ends at offset `end`. `end` is `None` if the write
+    /// failed.
     pub fn finish_write(
         &mut self,
         pid: Pid,
@@ -177,7 +182,8 @@ impl Cluster {
         self.complete_writes(pid, group, Vec::from_iter(completed));
     }
 
-    /// Ends writes. A replicated one is acknowledged if the lease of its epoch is still valid.
+    /// Finishes writes. A replicated write is acknowledged if the lease of its epoch is still
+    /// valid.
     pub fn complete_writes(&mut self, pid: Pid, group: &str, writes: Vec<(PendingWrite, bool)>) {
         for ((id, effect), is_replicated) in writes {
             let epoch = self.gate(pid, group).in_flight.remove(&id);
@@ -195,7 +201,7 @@ impl Cluster {
         }
     }
 
-    /// Retries the writes that a fence has held.
+    /// Retries the writes that were held because their shard was fenced.
     pub fn retry_held_writes(&mut self, pid: Pid) {
         for shard in std::mem::take(&mut self.process_mut(pid).unwrap().held) {
             self.enter(pid, shard, MAX_ATTEMPTS);

@@ -13,7 +13,8 @@
 //! The frames written between two syncs form a *round*. `round` is the sequence number of the sync
 //! that makes the frame durable, and `round_start` is the offset of the round's first frame. These
 //! fields distinguish a torn write from corruption: a crash may lose any subset of the last round's
-//! frames, but a valid frame proves that everything before its `round_start` offset was synced.
+//! frames. But a round starts only after the previous round is synced, so a valid frame proves that
+//! everything before its `round_start` offset was synced.
 //!
 //! Each sync is followed by a sync marker ([`WalFrameKind::Synced`]), which provides that proof for
 //! the last round. The marker is not synced itself, so it survives a process crash but may be lost
@@ -87,8 +88,8 @@ impl SegmentHeader {
         out
     }
 
-    /// Returns the salt for frame checksums. Mixing in the segment number makes it differ for each
-    /// reuse of a file, even if the RNG repeats a value.
+    /// Returns the salt for frame checksums. Mixing in the segment number makes the salt differ for
+    /// each reuse of a file, even if the RNG repeats a value.
     pub fn frame_salt(&self) -> u64 {
         self.salt ^ self.number.wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }

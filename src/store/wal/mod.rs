@@ -1,20 +1,20 @@
 //! Write-ahead log (WAL): a sequence of checksummed frames in preallocated segment files.
 //!
 //! The log must never lose a synced record silently, and syncs must be cheap. An append normally
-//! costs one write, and a sync one `fdatasync`. Segments are zero-filled before their first use and
-//! recycled after their entries are purged, so a sync has no file system metadata to flush.
+//! costs one write, and a sync costs one `fdatasync`. Segments are zero-filled before their first
+//! use and recycled after their entries are purged, so a sync has no file system metadata to flush.
 //!
 //! The log is append-only: purges, truncations and clean shutdowns are recorded as frames too. When
-//! a segment is full, the log durably creates the next one, writes a `Next` frame at the end of the
-//! full segment, and syncs it. Only then does it start writing to the new segment. Recovery can
-//! therefore tell that a segment is missing, and only the last segment with data can have a torn
-//! tail. After each sync the log writes a *sync marker*, a frame which shows that the earlier
-//! frames were synced. The marker lets recovery distinguish corruption of synced frames from a torn
-//! write.
+//! a segment is full, the log durably creates the next segment. It then writes a `Next` frame at
+//! the end of the full segment, and syncs that segment. Only then does the log start writing to the
+//! new segment. A `Next` frame without a following segment therefore shows that a segment is
+//! missing, and only the last segment with data can have a torn tail. After each sync the log
+//! writes a *sync marker*, a frame which shows that the earlier frames were synced. The marker lets
+//! recovery distinguish corruption of synced frames from a torn write.
 //!
-//! A failed write or sync poisons the log. Retrying would be unsafe, because the kernel may have
-//! discarded the dirty pages. A full disk does not poison the log, because the next segment is
-//! reserved before an append writes anything.
+//! A failed write or sync *poisons* the log: every later write or sync fails. Retrying would be
+//! unsafe, because the kernel may have discarded the dirty pages. A full disk does not poison the
+//! log, because the next segment is reserved before an append writes anything.
 //!
 //! See `frame` for the file format and `recover` for crash recovery.
 
@@ -41,10 +41,11 @@ pub use self::segment::SegmentPreparation;
 
 /// Bytes per segment that are not available for records: the segment header, six frame headers, and
 /// 16 bytes for the body of the `Start` frame and for padding. The six frames are `Start`, `Next`,
-/// one record, one purge, and a sync marker each after the record and the purge.
+/// one record, one purge, and two sync markers: one after the record and one after the purge.
 const OVERHEAD: usize = SEGMENT_HEADER + 6 * frame::FRAME_HEADER + 16;
 
-/// Maximum record size, in bytes. A record that does not fit in a normal segment gets a larger one.
+/// Maximum record size, in bytes. A record that does not fit in a normal segment gets a larger
+/// segment.
 const RECORD_MAX: usize = 9 << 20;
 
 /// Approximate size of each read when scanning entries, in bytes.
@@ -164,7 +165,8 @@ impl Wal {
         let size = self.factory.size.max((record + OVERHEAD) as u64);
         let mut slot = lock(&self.factory.slot);
         if slot.ready.as_ref().is_none_or(|ready| ready.size < size) {
-            // If the preallocated segment is too small, this replaces it under the same name.
+            // If the preallocated segment is too small, the new segment replaces it under the same
+            // file name.
             slot.ready = Some(self.factory.create(&mut slot, number, salt, size)?);
         }
         Ok(())
@@ -323,8 +325,8 @@ impl Wal {
         self.position == SEGMENT_HEADER as u64 && self.buffer.is_empty()
     }
 
-    /// Stages the `Start` frame if the active segment is still empty. `next` is the index of the
-    /// next entry.
+    /// Appends the `Start` frame to the write buffer if the active segment is still empty. `next`
+    /// is the index of the next entry.
     fn stage_start_frame(&mut self, next: u64) -> Result<()> {
         if self.is_at_start() {
             let purged = self.first - 1;
@@ -366,7 +368,8 @@ impl Wal {
                 });
             }
         }
-        // Set the flag after the loop, because `roll` syncs the previous segment and clears it.
+        // Set the flag after the loop, because `roll` syncs the previous segment and clears the
+        // flag.
         self.unsynced = true;
         self.flush()
     }
@@ -495,7 +498,7 @@ impl LogStore for Wal {
 
     fn preallocation_task(&mut self) -> Option<SegmentPreparation> {
         let number = self.active().ok()?.number + 1;
-        // A locked slot means that the next segment is being created.
+        // A locked `slot` mutex means that the next segment is being created.
         let is_missing = self.factory.slot.try_lock().is_ok_and(|slot| slot.ready.is_none());
         (is_missing && self.failure.is_none()).then(|| SegmentPreparation {
             factory: self.factory.clone(),

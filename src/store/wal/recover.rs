@@ -13,9 +13,9 @@
 //! 2. Replay the frames in order, following `Next` frames across segments, up to the first frame
 //!    that is invalid or left over from an earlier torn write.
 //! 3. Scan the rest of that segment. A round starts only after the previous round is synced. So if
-//!    a valid frame belongs to a round that starts beyond the stopping point, the invalid bytes had
-//!    been synced, and the log is corrupt. The log is also corrupt if the next segment begins with
-//!    a valid frame. Otherwise the tail is a torn write and is discarded.
+//!    a valid frame belongs to a round that starts beyond the offset at which step 2 stopped, the
+//!    invalid bytes had been synced, and the log is corrupt. The log is also corrupt if the next
+//!    segment begins with a valid frame. Otherwise the tail is a torn write and is discarded.
 //! 4. Check that no unpurged entry is missing from the start of the log.
 //! 5. Rewrite and sync the last round, which may exist only in the page cache, and then write a
 //!    sync marker.
@@ -42,8 +42,8 @@ use crate::store::{in_file, lock};
 /// Outcome of log recovery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalRecovery {
-    /// Whether the log was closed cleanly. If not, the last write may have been torn. Its entries
-    /// were never acknowledged and have been discarded.
+    /// Whether the log was closed cleanly. If not, the last write may have been torn. The entries
+    /// of a torn write were never acknowledged and have been discarded.
     pub clean: bool,
 }
 
@@ -51,11 +51,13 @@ pub struct WalRecovery {
 #[derive(Default)]
 struct Replay {
     locations: VecDeque<EntryLocation>,
-    /// Index of the first entry in `locations`, which has no gaps. 0 before the first frame.
+    /// Index of the first entry in `locations`, or 0 before the first frame. The entries in
+    /// `locations` have consecutive indexes.
     first: u64,
     purged: u64,
     closed: bool,
-    /// Whether the last frame is a `Synced` or `Close` frame, so that no sync marker is needed.
+    /// Whether the last frame is a `Synced` or `Close` frame, in which case recovery need not write
+    /// a sync marker.
     has_sync_marker: bool,
 }
 
@@ -251,8 +253,8 @@ impl Wal {
             } else if ready.is_none()
                 && decode_frame(&bytes, 0, segment.salt, SEGMENT_HEADER).is_none()
             {
-                // The previous segment has no `Next` frame, so this one was preallocated but never
-                // used.
+                // The previous segment has no `Next` frame, so this segment was preallocated but
+                // never used.
                 ready = Some(segment);
             } else {
                 let reason = format!(
@@ -317,7 +319,8 @@ impl Wal {
             segments,
             base,
             position: end.position as u64,
-            // Exceed every round found, so that the leftovers of a torn write are never replayed.
+            // Use a higher round number than any frame found, so that the leftovers of a torn write
+            // are never replayed.
             round: end.round + 1,
             round_start: None,
             unsynced: false,

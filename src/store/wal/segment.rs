@@ -43,7 +43,7 @@ impl Segment {
     }
 }
 
-/// Segments outside the live log: the preallocated next segment and the purged ones.
+/// Segments outside the live log: the preallocated next segment and the purged segments.
 #[derive(Debug, Default)]
 pub(super) struct SegmentSlot {
     /// The next segment, fully initialized and empty.
@@ -52,7 +52,8 @@ pub(super) struct SegmentSlot {
     pub taken: u64,
     /// Purged segments, oldest first. Their files keep their names until they are recycled.
     pub retired: Vec<Segment>,
-    /// Reserves a file descriptor. It is closed if creating a segment hits the descriptor limit.
+    /// An open file that only reserves a descriptor. If creating a segment hits the descriptor
+    /// limit, this file is closed and the creation is retried.
     spare: Option<Arc<dyn DiskFile>>,
 }
 
@@ -85,8 +86,8 @@ impl SegmentFactory {
         }
     }
 
-    /// Creates segment `number` with `size` bytes, recycling a purged segment of that size if there
-    /// is one. On return, both the segment and its directory entry are durable.
+    /// Creates segment `number` with `size` bytes, recycling a purged segment of that size if one
+    /// exists. On return, both the segment and its directory entry are durable.
     pub fn create(
         &self,
         slot: &mut SegmentSlot,
@@ -142,7 +143,7 @@ impl SegmentFactory {
             error
         })?;
         // `ready` may hold a smaller segment with the same name. The rename unlinks that file, so
-        // it must never be written to again.
+        // anything written to it later would be lost. Clear `ready` first.
         slot.ready = None;
         self.disk
             .rename(TEMPORARY_FILE, &name)

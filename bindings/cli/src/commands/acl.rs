@@ -53,7 +53,8 @@ fn show(context: &Context) -> Result<()> {
 
 fn set(file: &Path, context: &Context) -> Result<()> {
     let acl = read_text(file)?;
-    // An empty ACL permits everything, and an empty file is more likely a failed pipeline.
+    // An empty ACL permits everything. Reject an empty file, which more likely comes from a failed
+    // shell pipeline than from that intent.
     if acl.trim().is_empty() {
         return Err(Error::usage(format!(
             "cannot replace the ACL: {} is empty; run `tenure acl remove` to give every client \

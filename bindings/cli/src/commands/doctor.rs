@@ -15,7 +15,9 @@ use crate::error::{Error, Exit, Result};
 use crate::settings::Settings;
 use crate::signals;
 
-/// Lease TTL and refresh window of the test gate. A pause of this process must not close the gate.
+/// Lease TTL and refresh window of the test gate. A gate closes if its background thread does not
+/// run within the refresh window. The value is large, so that a pause of this process does not
+/// close the gate.
 const GATE_TTL_MS: u64 = 10_000;
 
 #[derive(clap::Args)]

@@ -11,7 +11,8 @@ use crate::error::{Exit, Result};
 use crate::signals;
 use crate::time::{self, local_time};
 
-/// Maximum interval between polls. The ledger announces its new events, but members do not.
+/// Maximum interval between polls. A watch reports new ledger events at once, but only a poll finds
+/// the events that each member keeps in memory.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args)]

@@ -20,7 +20,8 @@ use crate::{signals, time};
 const LAG_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The statements that consist of one word.
 const SINGLE_WORDS: [&str; 3] = ["BEGIN", "COMMIT", "ROLLBACK"];
-/// The columns whose values are free-form names. They are printed as in every other command.
+/// The columns whose values are free-form names. These values are escaped, like the names that
+/// every other command prints.
 const NAME_COLUMNS: [&str; 7] =
     ["id", "key", "lease_key", "metadata", "name", "parent", "schedule"];
 
@@ -81,7 +82,7 @@ fn input_lines() -> Result<impl Iterator<Item = Result<String>>> {
         notice("enter one statement per line; press Ctrl-D to exit");
     }
     let failed = |error: io::Error| Error::io("read standard input", &error);
-    // A read cannot be interrupted, so another thread performs it.
+    // A read cannot be interrupted, so a separate thread reads the input.
     let (sender, lines) = mpsc::sync_channel(0);
     let read = move || io::stdin().lines().try_for_each(|line| sender.send(line));
     thread::Builder::new().spawn(read).map_err(failed)?;
@@ -97,7 +98,7 @@ fn input_lines() -> Result<impl Iterator<Item = Result<String>>> {
 fn execute_reporting_lag(node: &Node, session: &Statements, text: &str) -> Result<StatementResult> {
     let (_running, finished) = mpsc::channel();
     let observer = Statements::new(node);
-    // The report is only a hint, so the statement runs even if the thread cannot start.
+    // The lag report is only informational, so the statement runs even if the thread cannot start.
     let _ = thread::Builder::new().spawn(move || report_lagging_hosts(&observer, &finished));
     session.execute(text).map_err(|error| Error::Library(error.into()))
 }

@@ -1,4 +1,4 @@
-//! `tenure gate`: lists gate leases, and hands one over to another node.
+//! `tenure gate`: lists gate leases, and hands a lease over to another node.
 //!
 //! A *candidate* is a node whose gate is waiting to acquire the lease.
 
@@ -25,8 +25,8 @@ pub enum Action {
     List,
     /// Hand a gate's lease or a group's primary role over to another node
     ///
-    /// The holder drains its gate and hands the lease over, so the successor does not wait for it
-    /// to expire. Exit status 1: the holder kept the lease; the error gives the reason.
+    /// The holder drains its gate and hands the lease over, so the successor does not wait for the
+    /// lease to expire. Exit status 1: the holder kept the lease; the error gives the reason.
     Switchover(SwitchoverArgs),
 }
 
@@ -37,7 +37,7 @@ pub struct SwitchoverArgs {
     /// The successor, which must be a candidate for the lease [default: the next candidate]
     #[arg(long, value_name = "NODE")]
     to: Option<Name>,
-    /// Time limit for the holder, after which the command expires
+    /// Time limit for the holder to hand over, after which the switchover request expires
     #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = time::duration)]
     timeout: Duration,
 }
@@ -91,8 +91,9 @@ fn switch_over(args: &SwitchoverArgs, context: &Context) -> Result<Exit> {
     Ok(Exit::SUCCESS)
 }
 
-/// Returns the replica group with this name, gate name or lease key, if there is one. A gate of
-/// the same name that belongs to no group takes precedence.
+/// Returns the replica group with this name, gate name or lease key, if there is one. Returns
+/// `None` if the name also matches a gate that belongs to no group, because that gate takes
+/// precedence.
 fn group_named(name: &Name, node: &Node) -> Result<Option<String>> {
     let name = name.as_bytes();
     if let Ok(key) = Key::new(name)

@@ -13,7 +13,8 @@ use crate::error::{Error, Exit, Result};
 use crate::name::Name;
 use crate::{signals, time};
 
-/// How long `peers` waits for a session, without which it cannot join the gossip protocol.
+/// How long `peers` waits for its session to open. A client needs a session to join the gossip
+/// protocol.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 const COLUMNS: [&str; 6] = ["node", "address", "state", "since", "incarnation", "breaker"];
@@ -85,7 +86,8 @@ fn row(peer: &NodePeer) -> Value {
     })
 }
 
-/// Opens a client that by default gossips on a local address that the members can reach.
+/// Opens a client that takes part in gossip. Unless `gossip_listen` is set, the client listens on
+/// the local address from which this machine reaches the first member.
 fn connect_with_gossip(context: &Context) -> Result<Client> {
     let mut settings = context.client_settings()?;
     if let (Some(members), None) = (settings.get("connect"), settings.get("gossip_listen")) {

@@ -66,7 +66,8 @@ pub struct Args {
 
 pub fn run(args: &Args, context: &Context) -> Result<Exit> {
     let program = job::command(&args.program)?;
-    // The metadata must name the process that the user started, so it is built before the fork.
+    // The metadata must name the process that the user started, so it is built before
+    // `job::supervise` forks.
     let options = lock_options(args, &program);
     job::supervise(StopPolicy { on_loss: args.on_loss, grace: args.grace }, |supervisor| {
         let client = context.connect()?;

@@ -133,7 +133,8 @@ fn release(key: &Name, context: &Context) -> Result<()> {
         let value = json!({ "key": key, "released": true });
         return context.out.value(&value, format_args!("{key}: force-released"));
     }
-    // The client may lack permission to list locks, which must not hide the actual error.
+    // The list is needed only to suggest a similar key. If the client may not list locks, ignore
+    // that error, so that it does not hide the "not held" error.
     let held = client.locks(b"", PAGE_SIZE).unwrap_or_default();
     let hint = key.did_you_mean(held.iter().map(|lock| lock.key.as_bytes()));
     let message = format!("cannot force-release {key}: the lock is not held{hint}");

@@ -105,7 +105,7 @@ pub fn print_table(view: &StatusView, out: &Output) -> Result<()> {
 }
 
 /// Counts the healthy members, or the reachable ones if their health is unknown. Only the leader
-/// knows it, and reports it only to clients that may read all keys.
+/// knows the members' health, and reports it only to clients that may read all keys.
 pub fn summary(view: &StatusView) -> String {
     let (members, total) = (view.members.iter(), view.members.len());
     if view.leader.is_some() && view.members.iter().all(|member| member.state != "unknown") {

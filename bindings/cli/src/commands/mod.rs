@@ -36,7 +36,7 @@ pub enum Command {
     Node(node::Args),
     /// Run a program while holding a lock
     Lock(lock::Args),
-    /// Run a program on one host per tick
+    /// Run a program on only one machine for each scheduled time (tick)
     Once(once::Args),
 
     // Monitoring.
@@ -65,7 +65,7 @@ pub enum Command {
     /// List and force-release locks
     #[command(subcommand)]
     Locks(locks::Action),
-    /// List gate leases, and hand one over to another node
+    /// List gate leases, and hand a lease over to another node
     #[command(subcommand)]
     Gate(gate::Action),
     /// Show and change the ACL (client permissions and quotas)

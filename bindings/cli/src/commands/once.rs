@@ -84,10 +84,12 @@ pub struct JobsArgs {
 }
 
 pub fn run(args: &Args, context: &Context) -> Result<Exit> {
-    // After a slow connection attempt, the following tick might already be due.
+    // Determine the tick before connecting. After a slow connection attempt, the following tick
+    // might already be due.
     let tick_ms = due_tick(&args.ticks, args.zone.as_deref())?;
     let mut program = job::command(&args.program)?;
-    // A host that lacks the program must leave the tick to the others.
+    // Check before claiming the tick, so that a machine that lacks the program leaves the tick to
+    // the other machines.
     let name = program.get_program();
     check_executable(name).map_err(|error| job::start_error(name, &error))?;
     job::supervise(StopPolicy { on_loss: OnLoss::Term, grace: args.grace }, |supervisor| {
@@ -147,7 +149,7 @@ fn due_tick(ticks: &Ticks, zone: Option<&str>) -> Result<i64> {
         .ok_or_else(|| Error::usage("cannot determine the tick: the schedule has not fired yet"))
 }
 
-/// Returns the name of the host's time zone, which cron uses.
+/// Returns the name of this machine's time zone, which is the zone that cron uses.
 fn host_zone() -> Result<String> {
     let variable = settings::variable("TZ")?;
     let zone = variable.as_deref().map_or("/etc/localtime", |zone| zone.trim_start_matches(':'));
@@ -155,7 +157,7 @@ fn host_zone() -> Result<String> {
         return Ok(zone.to_owned());
     }
     let Ok(file) = Path::new(zone).canonicalize() else { return Ok("UTC".to_owned()) };
-    // Do not guess: hosts that use different zones would run the job twice.
+    // Do not guess: machines that use different zones would run the job twice.
     let name = file.to_str().and_then(|file| file.split_once("/zoneinfo/"));
     name.map(|(_, name)| name.to_owned()).ok_or_else(|| {
         Error::usage(format!("cannot determine the time zone name from {zone}; pass --zone"))
@@ -179,7 +181,7 @@ fn check_executable(program: &OsStr) -> io::Result<()> {
     }
 }
 
-/// Returns the fencing token, or `None` if another host has claimed the tick.
+/// Returns the fencing token, or `None` if another machine has claimed the tick.
 fn claim(args: &Args, tick_ms: i64, context: &Context) -> Result<Option<Token>> {
     let mut settings = context.client_settings()?;
     settings.set_default("request_timeout_ms", &args.timeout.as_millis().to_string())?;

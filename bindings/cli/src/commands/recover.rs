@@ -23,8 +23,8 @@ pub struct Args {
     /// Highest fencing token known to have been issued, if higher than the survivor's
     #[arg(long, value_name = "N")]
     tokens_above: Option<u64>,
-    /// Proceed even if another member's address responds, because it now belongs to an unrelated
-    /// process
+    /// Proceed even if another member's address responds; use this only if that address now belongs
+    /// to an unrelated process
     #[arg(long)]
     others_may_run: bool,
 }

@@ -13,7 +13,7 @@ use crate::error::{Error, Exit, Result};
 use crate::output::align;
 use crate::time::local_time;
 
-// The tests execute the indented commands.
+// The tests execute the indented commands in this help text.
 const RESTORE_PROCEDURE: &str = r#"To restore a cluster of three members:
 
 1. Stop all members of the old cluster, and empty their data directories.
@@ -53,8 +53,9 @@ had a longer TTL than any in the snapshot, pass --set session_ttl_ms=TTL."#;
 pub enum Action {
     /// Save a snapshot of a running cluster
     ///
-    /// The snapshot contains every operation that was acknowledged before the command started. It
-    /// includes secrets, so it requires the admin permission, and only its owner can read the file.
+    /// The snapshot contains every operation that was acknowledged before the command started. The
+    /// snapshot includes secrets, so saving it requires the admin permission, and only the file's
+    /// owner can read the file.
     Save {
         /// The file to create or replace atomically
         file: PathBuf,
@@ -84,8 +85,8 @@ pub struct RestoreArgs {
     /// Issue fencing tokens above N, even if the clock gives a lower value
     #[arg(long, value_name = "N")]
     tokens_above: Option<u64>,
-    /// Proceed even if an old member's address responds, because it now belongs to an unrelated
-    /// process
+    /// Proceed even if an old member's address responds; use this only if that address now belongs
+    /// to an unrelated process
     #[arg(long)]
     others_may_run: bool,
 }

@@ -1,7 +1,8 @@
-//! `tenure status`.
+//! `tenure status`: shows the cluster's leader, members, gates and alerts.
 //!
-//! Health, alerts and gates come from the function that also serves `/status` and `/metrics`, so
-//! that all views agree. It queries each member directly, and therefore works without a quorum.
+//! Health, alerts and gates come from the function that also serves the HTTP endpoints `/status`
+//! and `/metrics`, so that all three agree. That function queries each member directly, and
+//! therefore works without a quorum.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,7 +49,7 @@ impl Query {
 }
 
 /// Escapes the names of nodes, gates and schedules, so that they can be pasted into a command. Lock
-/// keys are already escaped. Groups are left to the functions of [`group`], which escape them.
+/// keys are already escaped. Group names are escaped later, by the functions of [`group`].
 pub fn escape_names(view: Arc<StatusView>) -> StatusView {
     let mut view = Arc::unwrap_or_clone(view);
     let mut names: Vec<&mut String> = view.leader.iter_mut().collect();
@@ -81,7 +82,8 @@ struct Report<'a> {
     quorum: bool,
     /// The version of each member that responded.
     releases: BTreeMap<&'a str, &'a str>,
-    /// The unsafe options of this command's connection. Those of the members are alerts.
+    /// The unsafe options of this command's connection. The members' unsafe options are reported as
+    /// alerts instead.
     unsafe_options: Vec<String>,
     /// Omitted without `--clients`, and null without a quorum.
     #[serde(skip_serializing_if = "Option::is_none")]

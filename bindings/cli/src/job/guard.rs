@@ -1,4 +1,6 @@
-//! The guard: the process that the user started.
+//! The guard: the process that the user started. Its child, the *supervisor*, holds the lock and
+//! runs the *job*: a program and all of its descendants. The guard stops the job if the supervisor
+//! dies.
 
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -12,7 +14,8 @@ use super::{Event, GUARD_READY, JOB_STARTING, POLL_INTERVAL, StopPolicy, platfor
 use crate::error::Exit;
 use crate::os;
 
-/// Relays signals until the supervisor exits, and then exits in the same way.
+/// Relays signals until the supervisor exits, and then exits with the supervisor's exit status or
+/// signal.
 pub fn run(supervisor: Pid, mut socket: UnixStream, policy: StopPolicy) -> io::Result<Exit> {
     platform::adopt_orphans()?;
     let mut events = Event::from_signals()?;
@@ -35,11 +38,13 @@ pub fn run(supervisor: Pid, mut socket: UnixStream, policy: StopPolicy) -> io::R
     status.signal().map_or(Ok(Exit::from(status)), |signal| os::die_by(signal))
 }
 
-/// Returns whether the supervisor left a job behind. Having children does not prove that: PID 1
-/// adopts unrelated orphans, and a shell may have started some before it executed this command.
+/// Returns whether the supervisor left a job behind. The guard's children need not belong to a job:
+/// as PID 1 the guard adopts unrelated orphans, and a shell may have started children before it
+/// executed this command. The supervisor's last report therefore decides.
 fn job_was_running(mut socket: UnixStream) -> bool {
     let mut reports = Vec::new();
-    // The read ends with an error if the supervisor left a relayed signal unread.
+    // The read ends with an error if the supervisor left a relayed signal unread. The reports that
+    // were read before the error are still valid.
     let _ = socket.read_to_end(&mut reports);
     reports.last() == Some(&JOB_STARTING)
 }

@@ -21,13 +21,13 @@ pub fn adopt_orphans() -> io::Result<()> {
     Ok(process::set_child_subreaper(Some(process::getpid()))?)
 }
 
-/// Makes the kernel send `signal` to `program` when the thread that starts it exits.
+/// Makes the kernel send `signal` to `program` when the thread that starts `program` exits.
 #[expect(unsafe_code, reason = "the setting must be made between fork and exec")]
 pub fn signal_on_parent_death(program: &mut Command, signal: Option<Signal>) {
     let parent = process::getpid();
     let prepare = move || {
         process::set_parent_process_death_signal(signal)?;
-        // The parent may have died before that call.
+        // If the parent died before that call, no signal will arrive, so do not start the program.
         if process::getppid() == Some(parent) { Ok(()) } else { Err(io::ErrorKind::Other.into()) }
     };
     // SAFETY: `prepare` makes two system calls, and neither allocates nor locks.
@@ -65,7 +65,8 @@ pub fn descendants() -> Vec<Descendant> {
 struct Process {
     id: i32,
     parent: i32,
-    /// Its ID in each nested PID namespace, from the outermost. Some sandboxes omit the list.
+    /// The process's ID in each nested PID namespace, from the outermost. Some sandboxes omit the
+    /// list.
     namespace_ids: Vec<i32>,
 }
 

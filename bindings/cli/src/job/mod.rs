@@ -1,8 +1,8 @@
 //! Supervision of a *job*: a program and all of its descendants.
 //!
-//! A lock protects a job only if no process of the job runs without it. Signalling a process group
-//! is not enough, because a daemon leaves its group. Nor is one supervising process, because it may
-//! be killed. The command therefore forks:
+//! A lock protects a job only if no process of the job runs without the lock. Signalling a process
+//! group is not enough, because a daemon leaves its group. A single supervising process is not
+//! enough either, because it may be killed. The command therefore forks:
 //!
 //! ```text
 //! guard            the process that the user started; relays signals and the exit status
@@ -10,8 +10,9 @@
 //!    └─ program
 //! ```
 //!
-//! Both are child subreapers: an orphaned descendant becomes their child instead of init's. The job
-//! has therefore finished exactly when `wait` reports that there are no children.
+//! The guard and the supervisor are both child subreapers: an orphaned descendant becomes their
+//! child instead of init's. The job has therefore finished exactly when `wait` reports that there
+//! are no children.
 //!
 //! | event | consequence |
 //! |---|---|
@@ -21,11 +22,13 @@
 //! | both are killed | the kernel signals the program, but not its descendants |
 //!
 //! The program stays in the guard's process group, so it can use the terminal and receives Ctrl-C.
-//! The supervisor moves to a session of its own, so a signal to that group cannot kill both.
+//! The supervisor moves to a POSIX session of its own, so a signal to that group cannot kill both
+//! the guard and the supervisor.
 //!
-//! No signal can be lost or kill a process by accident: the supervisor does nothing until the
-//! guard's handlers are installed, and a mutex assigns each signal either to the time before the
-//! program starts, which it interrupts, or to the program.
+//! No signal can be lost or kill a process by accident. The supervisor does nothing until the
+//! guard's handlers are installed. A mutex then orders each signal relative to the start of the
+//! program: an earlier signal interrupts the `tenure` command, and a later signal goes to the
+//! program.
 
 mod guard;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
@@ -111,7 +114,8 @@ pub fn command(words: &[OsString]) -> Result<Command> {
     Ok(command)
 }
 
-/// Returns the error for a program that cannot be started, with the exit status of a shell.
+/// Returns the error for a program that cannot be started, with the exit status that a shell would
+/// use.
 pub fn start_error(program: &OsStr, cause: &io::Error) -> Error {
     let (exit, cause) = match cause.kind() {
         io::ErrorKind::NotFound => (Exit(127), "not found".to_owned()),
@@ -146,7 +150,8 @@ impl Event {
         Ok(iter::repeat_with(move || signals.wait().map(classify).collect::<Vec<_>>()).flatten())
     }
 
-    /// Returns the byte by which the guard relays this event, if it does.
+    /// Returns the byte by which the guard relays this event to the supervisor, or `None` if the
+    /// event is not relayed.
     fn encode(self) -> Option<u8> {
         match self {
             Event::Signal(signal) => u8::try_from(signal).ok(),
@@ -162,6 +167,7 @@ impl Event {
 
 /// The first byte from the guard: its signal handlers are installed.
 const GUARD_READY: u8 = b'r';
-/// The bytes from the supervisor. If it dies between them, the guard must stop the job.
+/// The supervisor sends `JOB_STARTING` and later `JOB_FINISHED` to the guard. If the supervisor
+/// dies between the two, the guard must stop the job.
 const JOB_STARTING: u8 = b's';
 const JOB_FINISHED: u8 = b'f';

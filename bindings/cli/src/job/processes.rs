@@ -1,4 +1,4 @@
-//! Reaping and signalling the processes of a job.
+//! Reaping and signalling the processes of a *job*: a program and all of its descendants.
 
 use std::collections::HashSet;
 use std::os::unix::process::ExitStatusExt;
@@ -17,7 +17,8 @@ pub struct Descendant {
     pub is_child: bool,
 }
 
-/// The children of this process: the one that it started, and the orphans that it has adopted.
+/// The children of this process: the *first child*, which this process started, and the orphans
+/// that it has adopted.
 pub struct Children {
     first: Pid,
     first_status: Option<ExitStatus>,
@@ -47,7 +48,8 @@ impl Children {
         self.first_status
     }
 
-    /// Signals the first child, unless it has been reaped and its ID may have been reused.
+    /// Signals the first child. Does nothing once that child has been reaped, because its ID may
+    /// have been reused.
     pub fn signal_first(&self, signal: Signal) {
         if self.first_status.is_none() {
             send(self.first, signal);
@@ -80,9 +82,12 @@ impl Stop {
         }
     }
 
-    /// Sends the signals that are due. Call it until no child remains, because a process may fork
-    /// while the others are being listed. A process that starts after the first call may be
-    /// cleaning up for its parent, so it receives SIGTERM only once it is orphaned.
+    /// Sends the signals that are due. Call this method until no child remains, because a process
+    /// may fork while the descendants are being listed.
+    ///
+    /// The first call sends SIGTERM to every descendant. A process that starts later may be doing
+    /// cleanup work for its parent, so that process receives SIGTERM only after its parent has
+    /// exited.
     pub fn signal(&mut self, children: &Children) {
         let (is_overdue, is_first) = (Instant::now() >= self.kill_at, self.terminated.is_empty());
         for Descendant { pid, is_child } in children.descendants() {
@@ -98,6 +103,7 @@ impl Stop {
 }
 
 fn send(pid: Pid, signal: Signal) {
-    // The process may have exited. If it belongs to another user, we can only wait for it.
+    // Errors are ignored. Either the process has exited, or it belongs to another user and we can
+    // only wait for it to exit.
     let _ = kill_process(pid, signal);
 }

@@ -1,4 +1,6 @@
-//! The supervisor: the process that holds the lock and runs the job.
+//! The supervisor: the process that holds the lock and runs the *job*, a program and all of its
+//! descendants. The supervisor's parent, the *guard*, is the process that the user started. The
+//! guard relays signals to the supervisor.
 
 use std::io::{self, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -18,7 +20,8 @@ use super::{
 use crate::error::{Exit, Result};
 use crate::signals;
 
-/// The destination of events. Until the job starts there is none, and they interrupt the command.
+/// The channel that receives events. It is `None` until the job starts; until then, a signal or the
+/// guard's death interrupts the command.
 type Route = Mutex<Option<Sender<Event>>>;
 
 /// Runs one job.
@@ -59,7 +62,8 @@ impl Supervisor {
         result
     }
 
-    /// Fails if the command has been interrupted. Otherwise returns all later events.
+    /// Fails if the command has been interrupted. Otherwise returns a channel that receives all
+    /// later events.
     fn take_events(&self) -> Result<Receiver<Event>> {
         let mut route = lock(&self.route);
         signals::check()?;
@@ -69,7 +73,7 @@ impl Supervisor {
     }
 
     fn report(&mut self, byte: u8) {
-        // This fails only if the guard has died, which arrives as an event.
+        // This fails only if the guard has died, which `Event::GuardDied` reports.
         let _ = self.guard.write_all(&[byte]);
     }
 
@@ -87,7 +91,7 @@ impl Supervisor {
                 stop = Stop::after_loss(self.policy);
             }
             // A signal goes to the program alone, which may want to shut its workers down in order.
-            // Whatever it leaves behind is stopped afterwards.
+            // Once the program has exited, its remaining descendants are stopped.
             if stop.is_none() && signalled && children.status().is_some() {
                 stop = Some(Stop::within(self.policy.grace));
             }
@@ -116,7 +120,8 @@ fn dispatch(
 ) -> io::Result<()> {
     let route = Arc::clone(route);
     let deliver = move |event| match (&*lock(&route), event) {
-        // After the job has finished, events are ignored so that the lock is released.
+        // After the job has finished, the send fails and the event is ignored, so that a signal
+        // cannot interrupt the release of the lock.
         (Some(job), _) => _ = job.send(event),
         (None, Event::Signal(signal)) => signals::interrupt(signal),
         (None, Event::CtrlC) => signals::interrupt(libc::SIGINT),

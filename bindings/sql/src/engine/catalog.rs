@@ -12,7 +12,7 @@ use super::{Context, types};
 const POSTGRESQL: &str = include_str!("postgresql15.txt");
 /// Describes the cluster's tables in `pg_catalog`.
 const CONTENTS: &str = include_str!("catalog.sql");
-/// OID of the schema `tenure`. Its tables have the following OIDs.
+/// OID of the schema `tenure`. Its tables are numbered consecutively from the next OID.
 const TENURE_OID: u32 = 16_384;
 
 pub(super) struct Relation {

@@ -1,4 +1,7 @@
 //! Runs a [`Plan`] in a new in-memory SQLite database.
+//!
+//! A *cluster table*, such as `locks`, shows the cluster's state. Its rows are copied into that
+//! database before the query runs.
 
 use std::sync::{Arc, LazyLock, OnceLock};
 
@@ -19,9 +22,12 @@ const MAX_HEAP_BYTES: i64 = 1 << 30;
 const MAX_VALUE_BYTES: i32 = 16 << 20;
 /// Limit on the pattern length times the text length, because a match cannot be interrupted.
 const MAX_MATCH_COST: usize = 1 << 24;
-/// Converting a pattern cannot be interrupted either.
+/// Limit on the pattern length, because the conversion to a regular expression cannot be
+/// interrupted.
 const MAX_PATTERN_BYTES: usize = 64 << 10;
-/// Any part of a prefix is a valid filter, and a longer one could exceed the limit on names.
+/// Maximum length of the name prefix that narrows the read of a cluster table. A longer prefix
+/// could exceed the limit on name length. Truncation is safe, because a shorter prefix only selects
+/// more rows.
 const MAX_PREFIX_CHARS: usize = 60;
 
 /// The regular expressions that mean the same in PostgreSQL and regex-lite.
@@ -68,12 +74,13 @@ impl Plan {
     }
 
     fn load(&self, db: &Database, values: &[&Value], read: ReadTable<'_>) -> Result<()> {
-        // The SQL contains no client text, so this finds exactly the uses of the catalog.
+        // The SQL contains no client text, so it contains `pg_` exactly when it uses the catalog.
         if self.sql.contains("pg_") {
             catalog::load(&db.connection)?;
         }
         let Some(Scan { table, pattern, limit }) = &self.scan else { return Ok(()) };
-        // The filter is an optimization: the query itself reports errors in these expressions.
+        // The filter is only an optimization, so errors are ignored here. The query evaluates the
+        // same expressions and reports their errors.
         let evaluate = |sql: &Option<String>| {
             let statement = db.prepare(&format!("SELECT {}", sql.as_ref()?), values).ok()?;
             collect(statement, usize::MAX).ok()?.pop()?.pop()
@@ -178,12 +185,14 @@ impl Database {
             if (0..arguments.len()).any(|index| arguments.get_raw(index) == ValueRef::Null) {
                 return Ok(Value::Null);
             }
-            // A few slow calls can take longer than the progress handler's whole interval.
+            // A few slow calls can take longer than the progress handler's whole interval, so each
+            // call checks for an interrupt too.
             interrupt.check().and_then(|()| body(arguments)).map_err(|error| {
                 rusqlite::Error::UserFunctionError(failure.get_or_init(|| error).code.into())
             })
         };
         // SQLite may evaluate a deterministic call early, even in a branch that is never taken.
+        // `unsupported` always fails, so it must not be marked as deterministic.
         let mut flags = FunctionFlags::SQLITE_UTF8;
         flags.set(FunctionFlags::SQLITE_DETERMINISTIC, name != "unsupported");
         Ok(self.connection.create_scalar_function(name, -1, flags, function)?)
@@ -233,7 +242,8 @@ fn like_regex(arguments: &Arguments<'_>) -> Result<Value> {
     Ok((regex + "$").into())
 }
 
-/// SQLite's `replace` takes quadratic time and cannot be interrupted.
+/// Implements `replace` in linear time. SQLite's own `replace` takes quadratic time and cannot be
+/// interrupted.
 fn replace_all(arguments: &Arguments<'_>) -> Result<Value> {
     let (text, from, to): (String, String, String) =
         (arguments.get(0)?, arguments.get(1)?, arguments.get(2)?);

@@ -1,4 +1,4 @@
-//! Translates expressions.
+//! Translates PostgreSQL expressions to SQLite SQL.
 //!
 //! SQLite never converts a value here: the operands of each operator are coerced to one PostgreSQL
 //! type first. Text compares bytewise, which is the `C` collation that `pg_database` reports.
@@ -19,7 +19,8 @@ use super::types::{input, integer_range, is_oid, is_string};
 use crate::error::{Result, SqlError, unsupported};
 
 const MAX_DEPTH: usize = 256;
-/// Function templates repeat their arguments, so nested calls grow exponentially.
+/// Limit on the SQL of one translated expression. Function templates repeat their arguments, so the
+/// SQL of nested calls grows exponentially.
 const MAX_SQL_BYTES: usize = 128 << 10;
 
 /// A translated expression. As in PostgreSQL, the context determines the type of all but `Typed`.
@@ -102,7 +103,8 @@ impl Translator<'_> {
                 negate(sql, matches!(expr, Expr::IsNotNull(_)))
             }
             Expr::BinaryOp { left, op, right } => self.binary(left, op, right, scope),
-            // The value is translated twice, so it must not be a nested expression.
+            // The tested value is translated twice, so only a column is accepted. Otherwise nested
+            // `BETWEEN` expressions would take exponential time.
             Expr::Between { expr, negated, low, high } if is_column(expr) => {
                 let low = self.compare(expr, ">=", low, scope)?;
                 negate(format!("{low} AND {}", self.compare(expr, "<=", high, scope)?), *negated)
@@ -273,7 +275,9 @@ impl Translator<'_> {
             }
             _ => preferred.into_iter().find(|ty| types.contains(ty)).unwrap_or(Type::TEXT),
         };
-        // PostgreSQL may compare the first operand with each other one in a different type.
+        // With three or more operands, PostgreSQL may choose a different type for each comparison
+        // with the first operand. Reject the cases in which one common type could give another
+        // result.
         if let [first, _, _, ..] = &operands[..]
             && first.ty().map_or(ty != Type::TEXT, |first| ty == Type::FLOAT8 && first != ty)
         {
@@ -327,7 +331,8 @@ impl Translator<'_> {
                 negate(format!("matches({text}, posix_regex({pattern}))"), op == "!~")
             }
             "||" => match (self.value(left, scope)?, self.value(right, scope)?) {
-                // A text array is always NULL or empty.
+                // In this engine a text array is always NULL or empty, so `coalesce` gives the same
+                // result as concatenation.
                 ((left, Type::TEXT_ARRAY), (right, Type::TEXT_ARRAY)) => {
                     typed(format!("coalesce({left}, {right})"), Type::TEXT_ARRAY)
                 }
@@ -395,7 +400,8 @@ impl Translator<'_> {
     }
 
     fn call(&mut self, name: &str, arguments: &[&Expr], scope: Scope<'_>) -> Result<Operand> {
-        // JDBC's use. With other types, the result type depends on operator resolution.
+        // `nullif` is supported only in the form that JDBC uses. With other types, the result type
+        // depends on operator resolution.
         if let ("nullif", [value, other @ Expr::Value(_)]) = (name, arguments)
             && let (value, ty @ (Type::CHAR | Type::TEXT)) = self.value(value, scope)?
         {

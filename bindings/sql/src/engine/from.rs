@@ -73,7 +73,8 @@ impl Translator<'_> {
             TableFactor::Table { name, alias, args: None, .. } => {
                 (self.relation(&path(name)?, &id)?, alias, name.to_string())
             }
-            // In any other position, the arguments could refer to the preceding items.
+            // A function is supported only as the first `FROM` item. In any other position, its
+            // arguments could refer to the preceding items.
             TableFactor::Table { name, alias, args: Some(call), .. } if is_first => {
                 let function = builtin(name)?;
                 let (sql, ty) = self.set_function(&function, &positional(&call.args)?, outer)?;

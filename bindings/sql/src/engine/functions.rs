@@ -1,7 +1,8 @@
 //! The supported functions, as SQLite expressions over their arguments `$1`, `$2` and `$3`.
 //!
-//! They are those that psql and the drivers call. `unsupported()` rejects arguments for which
-//! PostgreSQL's result is not known.
+//! Only the functions that psql and the drivers call are supported. An expression calls
+//! `unsupported()` to fail the query if it cannot reproduce PostgreSQL's result for the given
+//! arguments.
 
 use pgwire::api::Type;
 
@@ -33,7 +34,8 @@ pub(super) fn find(name: &str, arity: usize) -> Option<(Vec<Type>, Type, &'stati
         ("format_type", 2) => (
             vec![Type::OID, Type::INT4],
             Type::TEXT,
-            // The names of `character` and `bit` and their arrays depend on the modifier.
+            // The names of `character` and `bit` and their arrays depend on the modifier. The four
+            // OIDs below identify those types.
             "iif($1 IS NULL, NULL, coalesce((SELECT sql_name FROM pg_type WHERE oid = $1 AND \
              ($2 IS NULL OR $2 = -1 AND oid NOT IN (1042, 1014, 1560, 1561))), \
              unsupported('this type or modifier')))",
@@ -41,7 +43,8 @@ pub(super) fn find(name: &str, arity: usize) -> Option<(Vec<Type>, Type, &'stati
         ("to_regtype", 1) => (
             vec![Type::TEXT],
             Type::REGTYPE,
-            // SQLAlchemy probes for hstore. In SQL, `char` is not the type with that typname.
+            // SQLAlchemy probes for hstore, which yields NULL. The SQL name `char` means
+            // `character`, not the type whose `typname` is `char`.
             "iif($1 <> 'hstore', coalesce((SELECT oid FROM pg_type WHERE sql_name = $1 OR \
              typname = $1 AND typname NOT IN ('char', 'any')), \
              unsupported('this type name')), NULL)",
@@ -79,7 +82,7 @@ pub(super) fn find(name: &str, arity: usize) -> Option<(Vec<Type>, Type, &'stati
         ("pg_size_pretty", 1) => {
             (vec![Type::INT8], Type::TEXT, "in_range($1, 0, 10239) || ' bytes'")
         }
-        // This server has no defaults, constraints or comments on shared objects.
+        // This server has no column defaults, no constraints, and no comments on shared objects.
         ("pg_get_expr", 2) => (vec![Type::PG_NODE_TREE, Type::OID], Type::TEXT, "NULL"),
         ("pg_get_constraintdef", 2) => (vec![Type::OID, Type::BOOL], Type::TEXT, "NULL"),
         ("shobj_description", 2) => (vec![Type::OID, Type::NAME], Type::TEXT, "NULL"),

@@ -1,8 +1,8 @@
 //! Executes `SELECT`.
 //!
 //! sqlparser parses the query, a translator derives its PostgreSQL types and emits SQLite SQL, and
-//! SQLite executes that over an in-memory copy of the rows. The two databases disagree on much:
-//! NULL ordering, `LIKE`, type coercion, arithmetic. The translator therefore **denies by
+//! SQLite executes the emitted SQL over an in-memory copy of the rows. The two databases disagree
+//! on much: NULL ordering, `LIKE`, type coercion, arithmetic. The translator therefore **denies by
 //! default**. It accepts only constructs that it can map to PostgreSQL's semantics, and rejects
 //! everything else with SQLSTATE `0A000` (feature not supported).
 //!
@@ -64,7 +64,8 @@ pub struct Plan {
     scan: Option<Scan>,
 }
 
-/// The cluster table that a query reads, with SQLite expressions that narrow the read.
+/// The table of cluster state, such as `locks`, that a query reads, with SQLite expressions that
+/// narrow the read.
 #[derive(Debug)]
 struct Scan {
     table: Table,

@@ -1,12 +1,12 @@
-//! Translates `SELECT`.
+//! Translates PostgreSQL's `SELECT` to SQLite SQL.
 //!
-//! A cluster table must be the only relation in its query. Joins and subqueries exist for the
-//! `pg_catalog` queries of psql and the drivers.
+//! A *cluster table*, such as `locks`, shows the cluster's state. It must be the only relation in
+//! its query. Joins and subqueries exist for the `pg_catalog` queries of psql and the drivers.
 //!
 //! The most complex of those queries ask about indexes, constraints, policies and other objects
 //! that this server never has. The catalogs of such objects are empty, so a `SELECT` that
-//! inner-joins one returns no rows. Its expressions are never evaluated and need not be supported:
-//! see [`Translator::empty_select`].
+//! inner-joins such a catalog returns no rows. The expressions of that `SELECT` are never evaluated
+//! and need not be supported: see [`Translator::empty_select`].
 
 use std::fmt::Display;
 use std::ops::ControlFlow;
@@ -75,8 +75,9 @@ pub(super) struct Rows {
     pub is_empty: bool,
 }
 
-/// Rejects a node unless it prints as `form`, which the caller builds from the parts it translates.
-/// This catches every other clause, including those that later versions of sqlparser add.
+/// Rejects a syntax node unless it prints as `form`. The caller builds `form` from the clauses that
+/// it translates, so any other clause causes a mismatch. That includes clauses that later versions
+/// of sqlparser add.
 pub(super) fn expect_form(node: &impl Display, form: String) -> Result<()> {
     if node.to_string() == form { Ok(()) } else { unsupported(node) }
 }
@@ -276,7 +277,8 @@ impl Translator<'_> {
         Ok(())
     }
 
-    /// Translates the only window function, with which JDBC numbers columns.
+    /// Translates `row_number()`, the only supported window function. JDBC uses it to number
+    /// columns.
     fn row_number(
         &mut self,
         call: &ast::Function,
@@ -341,7 +343,8 @@ impl Translator<'_> {
             _ => return,
         };
         let Some(name) = self.scan.as_ref().map(|scan| scan.table.name_column()) else { return };
-        // Only a constant translates in an empty scope.
+        // The pattern must be constant. Translating it in an empty scope fails if it refers to a
+        // column.
         if is_column(column)
             && implied_name(column).is_some_and(|column| column == name)
             && let Ok(pattern) = self.expect(pattern, &Type::TEXT, Scope::default())
@@ -389,7 +392,8 @@ fn output_column(key: &Expr, fields: &[Field]) -> Result<Option<usize>> {
     }
 }
 
-/// Returns whether a `SELECT` may aggregate its whole input, which yields a row even from none.
+/// Returns whether a `SELECT` may aggregate its whole input. Such a `SELECT` yields one row even if
+/// the input is empty.
 fn aggregates_all_rows(
     select: &Select,
     groups: &[Expr],
@@ -406,11 +410,12 @@ fn aggregates_all_rows(
         || order.iter().any(|key| key.visit(&mut finder).is_break())
 }
 
-/// Breaks at an aggregate call. One in a subquery counts too, because it belongs to the outer query
-/// if it only uses outer columns. The exception is the call in psql's query for publications.
+/// Stops the traversal at an aggregate call. A call in a subquery counts too, because it belongs to
+/// the outer query if it uses only outer columns. The exception is `string_agg(attname, ', ')`,
+/// which psql uses in a subquery of its query for publications.
 struct AggregateFinder {
     subqueries: usize,
-    /// Whether the argument of that call could be an outer column.
+    /// Whether `attname` could be a column of the outer query. If so, the exception does not apply.
     has_attname: bool,
 }
 

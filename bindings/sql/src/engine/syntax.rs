@@ -12,12 +12,12 @@ use crate::error::{Result, SqlError, UNSUPPORTED, unsupported};
 
 /// Stack size in bytes that suffices to parse, print and drop any tree within the token limits.
 pub const STACK_SIZE: usize = 32 << 20;
-/// The tokenizer needs about 100 bytes of memory for each byte of input.
+/// Limit on the input size. The tokenizer needs about 100 bytes of memory for each byte of input.
 const MAX_TEXT_BYTES: usize = 1 << 20;
-/// Also keeps the number of bound values below SQLite's limit.
+/// Limit on all tokens. It also keeps the number of bound values below SQLite's limit.
 const MAX_TOKENS: usize = 20_000;
-/// Limit on tokens other than commas and literals. It bounds the depth of the tree, which
-/// sqlparser's recursion limit does not: `1 + 1 + ...` is parsed in a loop.
+/// Limit on tokens other than commas and literals. It bounds the depth of the tree. sqlparser's
+/// recursion limit does not bound that depth, because `1 + 1 + ...` is parsed in a loop.
 const MAX_STRUCTURAL_TOKENS: usize = 2_000;
 /// PostgreSQL truncates longer names.
 pub(super) const MAX_NAME_BYTES: usize = 63;
@@ -55,7 +55,8 @@ impl Dialect for Interruptible {
     }
 
     fn parse_prefix(&self, _: &mut Parser) -> Option<std::result::Result<Expr, ParserError>> {
-        // The parser backtracks after any other error.
+        // Report an interrupt as `RecursionLimitExceeded`, because the parser backtracks and
+        // continues after any other error.
         self.0.check().is_err().then_some(Err(ParserError::RecursionLimitExceeded))
     }
 }
@@ -110,7 +111,7 @@ pub(super) fn parse(text: &str, interrupt: &Interrupt) -> Result<(Box<Query>, us
     let (mut structural, mut parameters, mut follows_number) = (0, 0, false);
     for TokenWithSpan { token, .. } in &tokens {
         match token {
-            // sqlparser would misread these as an alias or as `=`.
+            // sqlparser would misread these words as an alias, and `==` as `=`.
             Token::Word(word) if follows_number || is_null_test(&word.value) => {
                 return unsupported(format!("{token} in this position"));
             }

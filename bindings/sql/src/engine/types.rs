@@ -83,7 +83,8 @@ pub fn input(text: &str, ty: &Type) -> Result<Value> {
             _ => None,
         },
         Type::FLOAT8 => {
-            // Excludes NaN, which SQLite lacks, and overflow and underflow, which are errors.
+            // Reject NaN, which SQLite cannot store. Also reject values that overflow or underflow,
+            // which are errors in PostgreSQL.
             let is_zero = text.chars().all(|c| matches!(c, '0' | '.'));
             text.parse().ok().filter(|real: &f64| real.is_normal() || is_zero).map(Value::Real)
         }

@@ -53,7 +53,7 @@ impl Channel {
         Channel { stream, runtime, context, input, output: BytesMut::new() }
     }
 
-    /// Reads a message. A malformed one, or one that is incomplete after `max_bytes`, fails with
+    /// Reads a message. If the message is malformed or longer than `max_bytes`, the call fails with
     /// [`ErrorKind::InvalidData`].
     pub fn read(
         &mut self,
@@ -103,7 +103,8 @@ impl Channel {
                 self.stream.write_all(chunk).await?;
                 self.stream.flush().await
             })
-            // The session reports `TimedOut` as an idle transaction.
+            // Change the error kind to `Other`. The session would otherwise report a write timeout
+            // (`TimedOut`) as an idle-in-transaction timeout.
             .map_err(io::Error::other)?;
         }
         Ok(())

@@ -13,7 +13,7 @@ use crate::error::SqlError;
 
 /// Maximum number of authenticated connections.
 const MAX_CONNECTIONS: usize = 32;
-/// Maximum number of connections of one user in the user file.
+/// Maximum number of connections per user. It applies only if the server has a user file.
 const MAX_CONNECTIONS_PER_USER: usize = MAX_CONNECTIONS / 2;
 /// Maximum number of connections that have not authenticated yet.
 const MAX_UNAUTHENTICATED: usize = 64;
@@ -64,7 +64,8 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Registers a connection. Returns `None` at the connection limit or during shutdown.
+    /// Registers a connection. Returns `None` during shutdown, or if too many connections have not
+    /// authenticated yet.
     ///
     /// # Errors
     /// Fails if the socket cannot be duplicated.

@@ -1,8 +1,9 @@
 //! The PostgreSQL wire protocol.
 //!
-//! pgwire provides the message codec, TLS negotiation and SCRAM. Its own connection loop is not
-//! used: that accepts messages of a gigabyte before authentication, has no idle or write timeouts,
-//! and is asynchronous, whereas statements block. Here each connection has a thread.
+//! pgwire provides the message codec, TLS negotiation and SCRAM. This module does not use pgwire's
+//! connection loop. That loop accepts messages of a gigabyte before authentication, and has no idle
+//! or write timeouts. It is also asynchronous, whereas executing a statement blocks. Here each
+//! connection has its own thread.
 //!
 //! | file | purpose |
 //! |---|---|

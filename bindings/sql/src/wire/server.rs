@@ -21,7 +21,8 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Authentication and TLS options.
 #[derive(Debug, Default)]
 pub struct ServerOptions {
-    /// The user file. Without it, any local client has read-only access.
+    /// The user file, which lists each user's name, privilege level and password hash. Without it,
+    /// any local client has read-only access.
     pub users: Option<PathBuf>,
     /// The certificate and private key files. If set, all connections must use TLS.
     pub certificate: Option<(PathBuf, PathBuf)>,

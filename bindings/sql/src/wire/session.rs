@@ -1,4 +1,8 @@
 //! The simple and extended query protocols.
+//!
+//! A *block* is a transaction block. A *command* is one of Tenure's own statements, such as `SHOW
+//! LOCKS`, which `Statements` executes. A *query slot* is one unit of the server's limit on
+//! concurrent queries.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -37,7 +41,8 @@ const MAX_STATEMENTS: usize = 1_000;
 /// Limit on the memory of one session's prepared statements.
 const MAX_PREPARED_BYTES: usize = 32 << 20;
 const MAX_PORTALS: usize = 16;
-/// Tokenizing a longer text takes enough memory to count against the limit on concurrent queries.
+/// The longest query text that is tokenized without a query slot. Tokenizing a longer text takes so
+/// much memory that it counts against the limit on concurrent queries.
 const SHORT_TEXT_BYTES: usize = 16 << 10;
 
 /// Parameters that are reported to the client at startup and whenever they change.
@@ -59,9 +64,9 @@ const REPORTED: &[&str] = &[
 ];
 
 enum Failure {
-    /// Ends the session.
+    /// An I/O or protocol error, which closes the session.
     Connection(io::Error),
-    /// Is reported to the client, which may continue.
+    /// A statement failed. The client receives the error and may continue.
     Statement(SqlError),
 }
 
@@ -223,7 +228,7 @@ impl<'s> Session<'s> {
         self.channel.flush()
     }
 
-    /// Starts a step that can be cancelled or time out.
+    /// Returns a new cancellation token and deadline, for parsing or executing one statement.
     fn interrupt(&self) -> Interrupt {
         let timeout = self.statements.parameter("statement_timeout");
         let timeout = timeout.and_then(|ms| ms.parse().ok()).filter(|ms| *ms > 0);
@@ -247,8 +252,9 @@ impl<'s> Session<'s> {
             .map(Arc::new)
     }
 
-    /// Executes the statements of a `Query` message. If there are several, the first DDL statement
-    /// outside a block opens one, which lasts until `COMMIT`, `ROLLBACK` or the end of the message.
+    /// Executes the statements of a `Query` message. If the message has several statements, the
+    /// first DDL statement outside a transaction block opens an implicit block. That block lasts
+    /// until `COMMIT`, `ROLLBACK` or the end of the message.
     fn simple_query(&mut self, text: &str) -> Outcome {
         self.prepared.remove("");
         self.portals.remove("");
@@ -397,7 +403,8 @@ impl<'s> Session<'s> {
         let tag = match statement {
             Statement::Query(plan) => {
                 self.statements.begin_query().map_err(SqlError::from)?;
-                // Suspended portals keep their rows, so each further one gets a smaller budget.
+                // A suspended portal keeps its unsent rows in memory. The more such portals there
+                // are, the smaller the memory limit for this result.
                 let results = self.portals.values().filter_map(|portal| portal.result.as_ref());
                 let budget =
                     MAX_RESULT_BYTES / (1 + results.filter(|(_, rows)| rows.len() > 0).count());

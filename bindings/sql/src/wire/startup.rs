@@ -124,7 +124,8 @@ fn log_in(
         tracing::warn!("invalid user file: {error}");
         SqlError::new("28000", "cannot log in: the user file is unreadable; see the server log")
     })?;
-    // The exchange also runs for an unknown user, so that it does not reveal who exists.
+    // The SCRAM exchange also runs for an unknown user, so that the client cannot tell which users
+    // exist.
     let (true, Some(class)) = (verify_password(verifier), class) else {
         let message = format!("password authentication failed for user {user:?}");
         tracing::warn!("{message}");

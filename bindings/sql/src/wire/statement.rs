@@ -6,7 +6,7 @@ use tenure::admin::{SqlState, Statements};
 use crate::engine::{Column, Context, Interrupt, Plan, is_listed, types};
 use crate::error::{Result, SqlError, UNSUPPORTED, unsupported};
 
-/// PostgreSQL commands of which Tenure has no form, or only some of PostgreSQL's forms.
+/// PostgreSQL commands that Tenure does not support, or supports only in part.
 const COMMANDS: &str = "ANALYSE ANALYZE BEGIN CALL CHECKPOINT CLOSE CLUSTER COMMENT COMMIT COPY \
     DEALLOCATE DECLARE DELETE DISCARD DO END EXECUTE EXPLAIN FETCH GRANT IMPORT INSERT LISTEN LOAD \
     LOCK MERGE NOTIFY PREPARE REASSIGN REFRESH REINDEX ROLLBACK SECURITY START TABLE TRUNCATE \
@@ -22,12 +22,14 @@ const OBJECTS: &str = "ACCESS AGGREGATE CAST COLLATION CONSTRAINT CONVERSION DAT
 pub enum Statement {
     Empty,
     Query(Plan),
-    /// The text and result columns of a statement for [`Statements`].
+    /// The text and result columns of one of Tenure's own statements, such as `SHOW LOCKS`.
+    /// [`Statements`] executes it.
     Command(String, Vec<Column>),
     /// Removes one prepared statement, or all.
     Deallocate(Option<String>),
     CloseAll,
-    /// Connection pools send this to reset a session, which never listens.
+    /// Connection pools send this to reset a session. It does nothing, because `LISTEN` is not
+    /// supported.
     Unlisten,
 }
 
@@ -80,7 +82,7 @@ impl Statement {
                 let columns = match statements.describe(text) {
                     Err(error) if may_be_postgresql(text) => {
                         return match error.sqlstate {
-                            // This message names the supported values.
+                            // Keep the parser's message, because it names the supported values.
                             SqlState::InvalidParameterValue => {
                                 Err(SqlError::new(UNSUPPORTED, error.error.message()))
                             }

@@ -75,7 +75,8 @@ fn read(certificate: &PathBuf, key: &PathBuf) -> Result<Certificate, String> {
     let secret = PrivateKeyDer::from_pem_slice(&read(key, Protection::Secret)?)
         .map_err(|e| load_error(key, &e))?;
     let mut scram = ScramServerAuth::new();
-    // RFC 5929 defines no binding for Ed25519 signatures, and libpq fails if one is offered.
+    // RFC 5929 defines no channel binding for a certificate with an Ed25519 signature. libpq fails
+    // if the server offers channel binding with such a certificate.
     if !chain.first().is_some_and(|der| der[..der.len().saturating_sub(64)].ends_with(ED25519)) {
         scram.configure_certificate(&pem).map_err(|e| load_error(certificate, &e))?;
     }

@@ -1,4 +1,7 @@
 //! The user file, which has one `name:class:SCRAM-SHA-256$...` entry per line.
+//!
+//! The *class* is the user's privilege level: viewer, operator or owner. The last field is the
+//! password hash, which SCRAM calls the *verifier*.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -90,7 +93,9 @@ impl Users {
         if let Some((class, verifier)) = users.remove(name) {
             return Ok((Some(class), verifier));
         }
-        // The mock verifier is stable across logins until the first user's password changes.
+        // A real user's salt is the same at every login, so the mock salt must be too. Derive it
+        // from the name and from the first user's verifier, which changes only with that user's
+        // password.
         let template = users.into_values().next().map(|(_, verifier)| verifier);
         let secret = template.as_ref().map_or(&[][..], |template| &template.server_key);
         let mut salt = sign(secret, name.as_bytes());

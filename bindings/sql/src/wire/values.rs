@@ -9,12 +9,14 @@ use rusqlite::types::Value;
 use crate::engine::{Column, Row, types};
 use crate::error::{Result, SqlError, unsupported};
 
-/// Binary timestamps count microseconds from 2000-01-01.
+/// 2000-01-01 in Unix microseconds. Binary timestamps, including the two bounds below, count
+/// microseconds from that date.
 const POSTGRESQL_EPOCH_US: i64 = 946_684_800_000_000;
 const YEAR_1_US: i64 = -63_082_281_600_000_000;
 const YEAR_10000_US: i64 = 252_455_616_000_000_000;
 
-/// Expands the format codes of a `Bind` message, where one code applies to all values.
+/// Expands the format codes of a `Bind` message to `count` formats. If the message has a single
+/// code, that code applies to all values.
 pub fn formats(codes: &[i16], count: usize) -> Result<Vec<FieldFormat>> {
     let is_valid = codes.iter().all(|code| matches!(code, 0 | 1));
     match codes {
@@ -73,7 +75,7 @@ pub fn encode(encoder: &mut DataRowEncoder, row: Row, fields: &[FieldInfo]) -> R
         let (ty, format) = (field.datatype(), field.format());
         let encoded = match (value, ty) {
             (value, _) if format == FieldFormat::Text || value == Value::Null => {
-                // As TEXT, because pgwire would quote the string for an array type.
+                // Encode the string as `TEXT`, because pgwire would quote it for an array type.
                 let (text, options) = (types::output(value, ty)?, field.format_options());
                 encoder.encode_field_with_type_and_format(&text, &Type::TEXT, format, options)
             }

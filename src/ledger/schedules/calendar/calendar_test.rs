@@ -1,5 +1,5 @@
-//! Checks ticks against test vectors from Python's zoneinfo, and windows against a brute-force
-//! minute-by-minute model.
+//! Checks ticks (scheduled fire times) against test vectors from Python's zoneinfo. Checks windows
+//! (times at which runs may start) against a brute-force minute-by-minute model.
 
 use std::collections::BTreeSet;
 
@@ -227,8 +227,9 @@ fn hourly_expressions_keep_their_interval_across_dst() {
         })
         .unwrap()
     };
-    // The first range, 2026-10-24T22:00Z to 2026-10-25T04:00Z, contains the DST fold at 01:00Z. The
-    // second contains the DST gap in March.
+    // Each start time, in Unix ms, begins a six-hour range. The first range starts at
+    // 2026-10-24T22:00Z, and the clocks go back at 01:00Z. In the second range, in March, the
+    // clocks go forward.
     for start in [1_792_879_200_000i64, 1_774_731_600_000] {
         for (cron, minutes) in
             [("*/15 * * * *", 15), ("30 * * * *", 60), ("@hourly", 60), ("0 30 * * * *", 60)]

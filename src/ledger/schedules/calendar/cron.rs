@@ -4,7 +4,8 @@
 //! creates a *gap* (local times that do not occur) or a *fold* (local times that occur twice).
 //!
 //! The timeline is split into spans with a constant UTC offset. Within a span, every local time
-//! that the `croner` crate matches is a tick. At span boundaries, the gap and fold policies apply.
+//! that the `croner` crate matches is a tick. At span boundaries, the schedule's `GapPolicy` and
+//! `FoldPolicy` determine whether and when a match in a gap or fold fires.
 
 use croner::Weekday;
 use croner::parser::{CronParser, Seconds, Year};
@@ -87,9 +88,10 @@ impl ZonedCron {
 
     /// Returns the weekdays on which the expression can match. Sunday is 0.
     ///
-    /// Every date falls on every weekday in some year, so it suffices to try each combination in a
-    /// common year and in a leap year. Searching for a match instead would scan thousands of years
-    /// for 30 February, and this runs on the Raft thread.
+    /// Every date falls on every weekday in some year. It therefore suffices to test each
+    /// combination of date and weekday, in a common year (2027) and in a leap year (2028). A search
+    /// for the next match would scan thousands of years for a date such as 30 February. That is too
+    /// slow, because this function runs on the Raft thread.
     fn weekdays(&self) -> impl Iterator<Item = u32> {
         let pattern = &self.pattern.pattern;
         (0..7).filter(move |weekday| {
@@ -103,7 +105,8 @@ impl ZonedCron {
         })
     }
 
-    /// Returns the local minutes of the week in which the expression can match.
+    /// Returns the minutes in which the expression can match, counted from Sunday, 00:00, local
+    /// time.
     pub(super) fn minutes_of_week(&self) -> Vec<i64> {
         let pattern = &self.pattern.pattern;
         let (hours, minutes) = (pattern.hours.values(), pattern.minutes.values());

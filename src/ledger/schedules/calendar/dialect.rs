@@ -38,7 +38,7 @@ const WEEKDAY: Field = Field {
     max: 6,
     names: &["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"],
 };
-/// The second number of Sunday, which lets a range end on it.
+/// Sunday is both 0 and 7. The value 7 lets a range end on Sunday.
 const LAST_SUNDAY: u32 = 7;
 
 const ALIASES: [(&str, &str); 7] = [
@@ -98,8 +98,9 @@ fn expand_alias(alias: &str) -> CronResult<String> {
     })
 }
 
-/// Rejects weekday numbers in an expression that has the shape of Quartz's: six fields and a `?`.
-/// Quartz counts from Sunday = 1, so the schedule would fire one day later than intended.
+/// Rejects weekday numbers in an expression that looks as if it was written for the Quartz
+/// scheduler: it has six fields and a `?`. Sunday is 1 in Quartz but 0 here, so the schedule would
+/// fire one day later than intended.
 fn check_quartz_weekdays(day: &str, weekday: &str) -> CronResult<()> {
     let has_number = |item: &str| item.starts_with(|c: char| c.is_ascii_digit());
     if day == "?" && weekday.split([',', '-']).any(has_number) {
@@ -144,7 +145,8 @@ impl Field {
         }
     }
 
-    /// Parses the part before a step. A single value starts a range that ends with the field.
+    /// Parses the part before a step. A single value means the range from that value to the field's
+    /// maximum.
     fn stepped_range(self, text: &str) -> CronResult<String> {
         if text == "*" {
             return Ok(text.to_owned());
@@ -153,7 +155,8 @@ impl Field {
             return self.range(first, last);
         }
         match self.value(text)? {
-            // `0/2` must get the same daylight saving time policy as `*/2`.
+            // The default daylight saving time policy depends on whether the hour field starts with
+            // `*`. Rewrite `0/2` to the equivalent `*/2`, so that both get the same policy.
             first if first == self.min => Ok("*".to_owned()),
             first => Ok(format!("{first}-{}", self.max.max(first))),
         }
@@ -188,7 +191,8 @@ impl Field {
         Ok(format!("{from}-{to}"))
     }
 
-    /// Parses a value, with the modifiers that the two day fields allow.
+    /// Parses a value, with the modifiers that the two day fields allow: `L` (last), `W` (nearest
+    /// weekday) and `#n` (the nth such weekday of the month).
     fn single(self, text: &str) -> CronResult<String> {
         if self == DAY {
             if text == "L" {

@@ -6,9 +6,9 @@
 //! that a daylight saving transition skips (a gap) or repeats (a fold). The time zone database is
 //! bundled, so all builds of one library version agree; see [`zone_data`].
 //!
-//! Calendars validate a schedule before it enters the log, and let the driver compute its ticks.
-//! The ledger must never use one while it applies an entry, because members of different releases
-//! may have different time zone data.
+//! Calendars validate a schedule before it enters the log, and let the driver (the node that
+//! dispatches work) compute the schedule's ticks. The ledger must never use a calendar while it
+//! applies an entry, because members of different releases may have different time zone data.
 
 mod cron;
 mod dialect;
@@ -38,8 +38,9 @@ const EARLIEST_MS: i64 = 0;
 const LATEST_MS: i64 = 221_845_392_000_000;
 
 /// How long before its nominal time [`Calendar::due`] treats a tick as due, in ms. Callers such as
-/// cron jobs start on whole minutes. With 30 s, the due tick changes halfway between two minutes,
-/// so callers with slightly different clocks still get the same tick.
+/// cron jobs call `due` on whole minutes. With 30 s, the due tick changes halfway between two
+/// minutes, as far as possible from those calls, so callers with slightly different clocks still
+/// get the same tick.
 const EARLY_MS: i64 = 30_000;
 
 /// The time from which validation looks for ticks, in Unix seconds: Sunday, 6 January 2030, 00:00
@@ -78,7 +79,8 @@ fn zone(name: &str) -> Result<TimeZone> {
 /// Returns the local minutes of the week on which the ticks of a fixed interval can fall.
 fn interval_minutes_of_week(period_ms: i64, anchor_ms: i64, zone: &TimeZone) -> Vec<i64> {
     let week_ms = MINUTES_PER_WEEK * MINUTE_MS;
-    // Over many weeks, the ticks cover every multiple of gcd(period, week). Euclid's algorithm:
+    // Over many weeks, the ticks fall on times of the week that are gcd(period, week) apart.
+    // Compute that spacing with Euclid's algorithm.
     let (mut spacing_ms, mut remainder) = (week_ms, period_ms);
     while remainder != 0 {
         (spacing_ms, remainder) = (remainder, spacing_ms % remainder);
@@ -143,7 +145,8 @@ impl Calendar {
         Ok(calendar)
     }
 
-    /// Rejects windows and blackouts that exclude every tick. Such ticks are skipped, not deferred.
+    /// Rejects windows and blackouts that exclude every tick. An excluded tick is skipped, not
+    /// deferred, so the schedule would never run.
     fn check_windows(&self, schedule: &Schedule) -> Result<()> {
         let open = self.windows.open_minutes_of_week();
         let Some(first_open) = open.first() else {
@@ -226,8 +229,8 @@ impl Calendar {
         self.windows.throttle(at_ms, schedule)
     }
 
-    /// Returns a tick's start time including jitter. The jitter is deterministic, independent of
-    /// the node and the revision number, and never reaches the next tick.
+    /// Returns a tick's start time including jitter. The jitter is deterministic, and depends on
+    /// neither the node nor the schedule's revision. The start time is always before the next tick.
     pub fn jittered_start(&self, schedule: &str, target: &str, tick_ms: i64) -> i64 {
         if self.jitter_ms == 0 {
             return tick_ms;

@@ -11,7 +11,8 @@ use crate::ledger::schedules::{Schedule, Throttle, TimeWindow, WindowStatus};
 
 const MINUTE: i64 = 60;
 const DAY: i64 = 86_400;
-/// Search horizon in days: one week plus a margin for DST transitions.
+/// How far ahead to search for a status change, in days: one week plus a margin for DST
+/// transitions.
 const HORIZON_DAYS: i64 = 9;
 
 #[derive(Debug)]
@@ -64,7 +65,8 @@ impl ScheduleWindows {
         }
     }
 
-    /// Returns the minutes of the week in which a run may start, in ascending order.
+    /// Returns the minutes in which a run may start, in ascending order. They are counted from
+    /// Sunday, 00:00, local time.
     pub(super) fn open_minutes_of_week(&self) -> Vec<i64> {
         let mut is_open = vec![self.open.is_empty(); MINUTES_PER_WEEK as usize];
         self.open.iter().for_each(|window| fill(&mut is_open, window, true));

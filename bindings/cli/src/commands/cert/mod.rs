@@ -208,7 +208,10 @@ fn check(dir: &Path, within_days: u16, out: &Output) -> Result<Exit> {
     };
     let rows: Vec<Row> = certificate_paths(dir)?.iter().map(row).collect::<Result<_>>()?;
     if rows.is_empty() {
-        return Err(Error::usage(format!("no certificates (*.pem) in {}", dir.display())));
+        return Err(Error::usage(format!(
+            "cannot check expiry: there are no certificates (*.pem) in {}; check --dir",
+            dir.display()
+        )));
     }
     out.table(&rows, &["file", "uri", "days_left"], "")?;
     Ok(Exit::success_if(rows.iter().all(|row| row.summary.days_left >= within_days.into())))

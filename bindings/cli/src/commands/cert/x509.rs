@@ -77,8 +77,8 @@ impl Authority {
         files.generate(|key| params.self_signed(key))
     }
 
-    /// Reads a CA. While a CA is being replaced, its file has several certificates, and the key
-    /// selects one of them.
+    /// Reads a CA. While a CA is being replaced, its file has several certificates, and this
+    /// function selects the certificate that matches the private key.
     pub fn read(files: &Files) -> Result<Authority> {
         let (key_path, path) = (files.key.display(), files.certificate.display());
         let key = KeyPair::from_pem(&read_text(&files.key)?).map_err(|error| {

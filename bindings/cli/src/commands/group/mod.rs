@@ -92,7 +92,7 @@ pub enum Action {
         #[command(flatten)]
         wait: MigrationWait,
     },
-    /// Delete a group that owns no shards; shard hosts delete its data
+    /// Delete a group that owns no shards; servers that use sharding delete the group's data
     Drop {
         /// Group name
         group: Id,
@@ -294,7 +294,8 @@ fn print_primary(group: &str, shards: &Shards, out: &Output) -> Result<Exit> {
 }
 
 fn drop_group(group: &Id, shards: &Shards, out: &Output) -> Result<Exit> {
-    // The ledger accepts an unknown name, so that retries succeed. That would hide a typo.
+    // The ledger accepts a request to drop an unknown group, so that retries succeed. Check the
+    // name first, or a typo would go unnoticed.
     find(shards, group.as_str())?;
     shards.execute(RouteCommand::DropGroup(group.into()).into())?;
     out.value(&json!({ "dropped": group }), format_args!("dropped group {group}"))?;

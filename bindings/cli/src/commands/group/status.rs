@@ -7,7 +7,7 @@ use crate::error::{Exit, Result};
 use crate::name::{Name, escaped_json};
 use crate::output::Output;
 
-/// Replaces an empty list of groups.
+/// The text that is printed instead of an empty list of groups.
 pub const NO_GROUPS: &str = "no groups; create one with `tenure group create`";
 
 const COLUMNS: &[&str] = &["replica", "address", "state", "position", "lag", "offset_lag"];

@@ -19,7 +19,8 @@ use crate::{signals, time};
 
 /// Interval between checks of the member's status.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// A missing leader is reported only after this time, to hide ordinary elections.
+/// The absence of a leader is reported only after this time, so that ordinary elections are not
+/// reported.
 const ELECTION_GRACE: Duration = Duration::from_secs(2);
 const DEV_NAME: &str = "dev";
 const DEV_ADDRESS: &str = "127.0.0.1:7001";
@@ -132,7 +133,8 @@ fn check_required(settings: &Settings) -> Result<()> {
     match required.iter().find(|(names, _)| names.iter().all(|name| settings.get(name).is_none())) {
         None => Ok(()),
         Some((_, flags)) => Err(Error::usage(format!(
-            "{flags} is required; to try Tenure out, run `tenure node --dev`"
+            "cannot start the member: {flags} is required; to try Tenure out, run `tenure node \
+             --dev`"
         ))),
     }
 }
@@ -170,7 +172,8 @@ fn serve(
     }
 }
 
-/// Closes the member. A leader first hands over, so that the cluster need not wait for an election.
+/// Closes the member. A leader first transfers its leadership, so that the cluster need not wait
+/// for an election.
 fn shut_down(node: &Node, timeout: Duration) {
     let status = node.status();
     let has_followers =
@@ -200,7 +203,7 @@ impl ClusterView {
     }
 }
 
-/// Logs the member's life cycle. With `--json`, also prints it for a supervising script.
+/// Logs the member's life cycle. With `--json`, also prints each event for a supervising script.
 struct Reporter<'a> {
     out: &'a Output,
     node: &'a str,

@@ -7,7 +7,7 @@ use sd_notify::NotifyState;
 /// Sends notifications to systemd. Does nothing unless systemd started this process.
 pub struct ServiceManager {
     ping_interval: Option<Duration>,
-    /// When the watchdog was last pinged, and the progress at that time.
+    /// When the watchdog was last pinged, and the value of the `progress` counter at that time.
     last_ping: Option<(Instant, u64)>,
     is_ready: bool,
 }

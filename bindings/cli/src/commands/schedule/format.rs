@@ -21,7 +21,7 @@ pub enum Precision {
 }
 
 impl Precision {
-    /// Returns the precision for JSON or for text, where tables must be narrow.
+    /// Returns milliseconds for JSON, and seconds for text, because tables must be narrow.
     pub fn of(out: &Output) -> Precision {
         if out.is_json() { Precision::Milliseconds } else { Precision::Seconds }
     }
@@ -85,7 +85,7 @@ fn with_timestamps(value: Value, precision: Precision) -> Value {
             return (stem.to_owned(), time(&value));
         }
         let value = match (name.as_str(), value) {
-            // A definition keeps the form in which it is written.
+            // Definitions and tasks are not converted, so they keep their input format.
             ("definition" | "tasks", value) => value,
             ("watermarks", Value::Object(targets)) => targets
                 .iter()
@@ -125,7 +125,8 @@ fn plain_text(value: &Value) -> String {
     }
 }
 
-/// Formats an object as `kind, field value, ...`. A task's kind identifies it, so it comes first.
+/// Formats an object as `kind, field value, ...`. The kind comes first, because it identifies a
+/// task.
 fn object_text(fields: &Map<String, Value>) -> String {
     let others = fields.iter().filter(|(name, _)| *name != "kind").filter_map(|(name, value)| {
         let text = plain_text(value);

@@ -78,9 +78,9 @@ pub enum ScheduleAction {
         #[arg(short = 'n', value_name = "N", default_value = "5")]
         count: usize,
     },
-    /// Reschedule the ticks that were processed while cluster time was ahead
+    /// Reschedule the ticks that were processed while the cluster's wall clock ran ahead
     ///
-    /// Ticks that already ran then will run again.
+    /// Ticks that ran early because of the wrong clock will run again at their scheduled times.
     Reset {
         /// Schedule ID
         schedule: Name,

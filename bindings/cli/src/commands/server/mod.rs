@@ -51,10 +51,10 @@ pub enum Action {
     },
     /// Perform a rolling restart or upgrade of all nodes
     ///
-    /// For each node in turn, this checks that all replicas of its groups are in sync and proven,
-    /// evacuates the node, and runs COMMAND once its groups have other primaries. It then waits
-    /// until the node's new process has been in sync and proven for --settle, and restores the
-    /// node. It stops at the first failure, and leaves that node evacuated.
+    /// Nodes are restarted one at a time. The roll checks that all replicas of the node's groups
+    /// are in sync and proven, and evacuates the node. Once those groups have other primaries, it
+    /// runs COMMAND. It restores the node when the node's new process has been in sync and proven
+    /// for the --settle time. The roll stops at the first failure, and leaves that node evacuated.
     ///
     /// Example: `tenure server roll -- ssh {node} systemctl restart mydb`
     Roll(roll::Roll),
@@ -103,7 +103,8 @@ fn evacuate_until_clear(
     wait::until_clear(out, subject, deadline, Duration::ZERO, blockers)
 }
 
-/// Describes a group that has no primary other than `node`.
+/// Returns `None` if a node other than `node` is the group's primary. Otherwise returns the reason
+/// why the group has no such primary.
 ///
 /// The node stops being primary before its successor is promoted. If that promotion fails, the node
 /// may be elected again.

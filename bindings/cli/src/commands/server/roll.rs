@@ -1,9 +1,10 @@
 //! `tenure server roll`: restarts the database servers one at a time.
 //!
-//! A restart must not cost a group its last good copy. So a node is restarted only when each of its
-//! groups has another primary and all replicas are in sync and proven, and the next node waits
-//! until that holds again. The state of the old process does not count: a killed process appears
-//! alive, in sync and proven until its session expires.
+//! A restart must not cost a group its last good copy. A node is therefore restarted only when each
+//! of its groups has another primary and all replicas are in sync and proven. The next restart
+//! waits until the restarted node is in sync and proven again. Only the node's new process counts
+//! for that check, because a killed process appears alive, in sync and proven until its session
+//! expires.
 
 use std::path::Path;
 use std::process::{Command, ExitStatus};
@@ -33,7 +34,7 @@ pub struct Roll {
     /// How long a node must stay in sync before the next one is restarted
     #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = time::duration)]
     settle: Duration,
-    /// Timeout for evacuating a node, and separately for it to catch up
+    /// Timeout for evacuating a node, and a separate timeout for the node to catch up
     #[arg(long, value_name = "SECONDS", default_value = "600", value_parser = time::duration)]
     timeout: Duration,
     /// The command that restarts one node; {node} is replaced with the node's name
@@ -57,7 +58,8 @@ impl Roll {
         Ok(())
     }
 
-    /// Returns the program, after checking what can be checked before the first node is evacuated.
+    /// Returns the program to run. Validates the command, so that a mistake is found before the
+    /// first node is evacuated.
     fn program(&self) -> Result<&str> {
         let has_placeholder = self.command.iter().any(|word| word.contains(PLACEHOLDER));
         let Some(program) = self.command.first().filter(|_| has_placeholder) else {
@@ -129,7 +131,8 @@ impl Roll {
     }
 }
 
-/// Runs a program. An interruption does not kill it, because it may be halfway through a restart.
+/// Runs a program. An interruption of `tenure` does not kill the program, which may be halfway
+/// through a restart.
 fn run_to_completion(command: &mut Command) -> Result<ExitStatus> {
     let action = format!("run {}", command.get_program().to_string_lossy());
     let failed = |error| Error::io(&action, &error);
@@ -188,7 +191,8 @@ fn left_evacuated(node: &Name, error: &Error, out: &Output) -> Error {
     let word = node.shell_word();
     let hint = format!("{node} remains evacuated: fix it, then run `tenure server restore {word}`");
     if signals::check().is_err() {
-        // The error of an interrupted command is not printed.
+        // After a signal, the process exits without printing the returned error, so print the hint
+        // here.
         out.error("evacuated", &hint);
     }
     let exit = if let Error::Failed { exit, .. } = error { *exit } else { Exit::FAILURE };

@@ -14,8 +14,8 @@ use crate::error::Result;
 use crate::name::{Name, escaped_json};
 use crate::output::{Output, table_lines};
 
-/// Lists of shard ranges are truncated to keep lines within this width. Names never are, so that
-/// they can be pasted into a command.
+/// Lists of shard ranges are truncated to keep lines within this width. Names are never truncated,
+/// so that they can be pasted into a command.
 const LINE_WIDTH: usize = 100;
 /// Minimum width of a group's ranges, however wide the other columns are.
 const GROUP_RANGES_MIN_WIDTH: usize = 12;
@@ -70,14 +70,15 @@ impl Placement {
         Ok(lines)
     }
 
-    /// Returns the table of groups, followed by the shards that belong to none.
+    /// Returns the table of groups, followed by the shards that belong to no group.
     fn shard_lines(&self) -> Result<Vec<String>> {
         let mut owned: BTreeMap<Option<&str>, Vec<ShardRange>> = BTreeMap::new();
         for range in &self.ranges {
             owned.entry(range.group.as_deref()).or_default().push(range.shards);
         }
         let mut rows: Vec<Value> = self.groups.iter().map(group_row).collect();
-        // The ranges come last, so the heading shows how much room the other columns leave.
+        // The ranges column is last and still empty. The heading's length, minus the word RANGES,
+        // is therefore the width of the other columns.
         let heading = table_lines(&rows, GROUP_COLUMNS)?.first().map_or(0, String::len);
         let room = LINE_WIDTH.saturating_sub(heading - "RANGES".len()).max(GROUP_RANGES_MIN_WIDTH);
         for (row, group) in rows.iter_mut().zip(&self.groups) {

@@ -103,8 +103,8 @@ struct Completion {
 }
 
 impl MigrationWait {
-    /// Prints that a migration has started, and waits for it if requested. The ID 0 means that no
-    /// migration was needed, for the reason in `unchanged`.
+    /// Prints that a migration has started, and waits for it if requested. If `migration` is 0, no
+    /// migration was needed, and the text `unchanged` is printed instead.
     pub(super) fn report(
         &self,
         migration: u64,

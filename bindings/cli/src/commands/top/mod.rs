@@ -1,4 +1,5 @@
-//! `tenure top`: a live view of the cluster in a terminal. It shows the same status as `/status`.
+//! `tenure top`: a live view of the cluster in a terminal. It shows the same status as the HTTP
+//! endpoint `/status`.
 
 mod screen;
 mod tables;
@@ -24,7 +25,7 @@ use crate::signals;
 
 /// Interval between status requests.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum interval between frames. It is also the delay before a signal is noticed.
+/// Maximum interval between frames. It is also the maximum delay before a signal is noticed.
 const FRAME_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(clap::Args)]
@@ -89,7 +90,7 @@ fn follow(node: &Node, mut screen: Screen) -> Result<()> {
     }
 }
 
-/// A terminal in raw mode on its alternate screen, which is restored on drop.
+/// A terminal in raw mode on its alternate screen. Dropping this value restores the terminal.
 struct FullScreen(DefaultTerminal);
 
 impl Drop for FullScreen {

@@ -1,4 +1,4 @@
-//! The layout of a frame, and the state that keys change.
+//! The screen layout of `tenure top`, and the state that key presses change.
 
 use std::env;
 use std::ops::ControlFlow;
@@ -65,7 +65,7 @@ impl Screen {
         }
     }
 
-    /// Handles a key press. Breaks if the user quits.
+    /// Handles a key press. Returns `Break` if the user quits.
     pub fn press(&mut self, key: KeyEvent) -> ControlFlow<()> {
         let is_control = key.modifiers.contains(KeyModifiers::CONTROL);
         match key.code {
@@ -148,7 +148,7 @@ impl Screen {
         }
     }
 
-    /// Clips each line to `area`, and colours the symbols of levels.
+    /// Clips each line to `area`, and colours the symbols of alert levels.
     fn styled(&self, lines: &[String], area: Rect) -> Vec<Line<'static>> {
         let span = |c: char| {
             let style = STYLES.iter().find(|(level, _)| self.has_colour && shape(*level) == c);

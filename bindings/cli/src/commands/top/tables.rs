@@ -1,4 +1,4 @@
-//! The table that each view shows.
+//! The table that each view of `tenure top` shows.
 
 use std::fmt::Display;
 
@@ -78,7 +78,8 @@ impl Table {
     }
 }
 
-/// Returns the symbol of a level. Each has its own shape, so that colour is not needed.
+/// Returns the symbol of an alert level. Each level has its own shape, so that colour is not
+/// needed.
 pub fn shape(level: AlertLevel) -> char {
     match level {
         AlertLevel::Ok => '●',
@@ -102,7 +103,7 @@ fn gate_row(gate: &GateRow, age_ms: u64) -> Vec<String> {
     ]
 }
 
-/// Draws the remaining share of a TTL, or nothing if the TTL is unknown (zero).
+/// Draws the remaining fraction of a TTL, or nothing if the TTL is unknown (zero).
 fn bar(remaining_ms: u64, ttl_ms: u64) -> String {
     if ttl_ms == 0 {
         return String::new();

@@ -1,4 +1,4 @@
-//! Limits, rejections, parameters, and what a query reads from the cluster.
+//! Tests of the engine's limits, rejected queries, parameter types, and filter pushdown.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -63,7 +63,7 @@ fn result_size_and_match_cost_are_bounded() {
 #[test]
 fn replace_takes_linear_time_and_bounded_memory() {
     let repeat = |times| format!("replace('{}', 'a', '{}')", "a".repeat(2_000), "a".repeat(times));
-    // A naive search compares 4 * 10^12 bytes, which exceeds the test runner's timeout.
+    // A naive search would compare 4 * 10^12 bytes, which would exceed the test runner's timeout.
     let query = format!("SELECT replace({}, {} || 'b', '') IS NULL", repeat(2_000), repeat(1_000));
     assert_eq!(code(&query), "00000");
     assert_eq!(code(&format!("SELECT {} IS NULL", repeat(500_000))), "54000");

@@ -1,7 +1,8 @@
 //! Compares the engine with PostgreSQL.
 //!
 //! `queries.sql` has one query per paragraph, and `results.txt` has the results of PostgreSQL 15.
-//! If that server is installed, it is queried instead, and `RECORD_RESULTS=1` rewrites the file.
+//! If PostgreSQL 15 is installed, the test queries it instead of reading `results.txt`, and
+//! `RECORD_RESULTS=1` rewrites that file.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -46,7 +47,8 @@ impl Server {
         Some(server)
     }
 
-    /// Runs a shell command. Root switches to the user `postgres`, because the server rejects root.
+    /// Runs a shell command. If the test runs as root, the command runs as the user `postgres`,
+    /// because the server does not start as root.
     fn run(&self, command: &str) {
         let mut shell = Command::new("sh");
         shell.args(["-c", command]).current_dir("/").stdin(Stdio::null());
@@ -156,7 +158,7 @@ fn postgresql(server: &Server, queries: &[String]) -> Vec<String> {
     output.split("####\n").filter(|text| !text.trim().is_empty()).map(parse_result).collect()
 }
 
-/// Returns the engine's result in the same form.
+/// Returns the engine's result in the format that `postgresql` returns.
 fn engine(query: &str) -> Result<String> {
     let query = plan(query)?;
     let mut text = String::new();
