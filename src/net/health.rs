@@ -1,11 +1,11 @@
 //! [`MemberHealth`]: the health of a member, as members report it to clients and operators.
 
+use serde::{Deserialize, Serialize};
+
 use crate::base::codec::{Decode, Encode};
 
 /// Whether a member replicates the log. Only the leader can tell.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, serde::Serialize, serde::Deserialize,
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberHealth {
     /// The reporting node is not the leader, or has only just been elected.
