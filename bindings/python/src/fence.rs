@@ -38,16 +38,20 @@ pub struct EpochFence {
 }
 
 impl EpochFence {
+    /// Returns a Rust error, because creating an exception runs Python code, which may release the
+    /// GIL. Doing that under the mutex could deadlock with another thread that uses the fence.
+    fn handle(&self) -> Result<fence::EpochFence> {
+        let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let closed = || Error::new(Status::Closed, "the epoch fence is closed");
+        inner.as_ref().ok_or_else(closed)?.check().cloned()
+    }
+
     fn call<T: Send>(
         &self,
         py: Python<'_>,
         f: impl FnOnce(&fence::EpochFence) -> Result<T> + Send,
     ) -> PyResult<T> {
-        let fence = {
-            let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-            let closed = || raise(py, &Error::new(Status::Closed, "the epoch fence is closed"));
-            inner.as_ref().ok_or_else(closed)?.get(py)?.clone()
-        };
+        let fence = self.handle().map_err(|e| raise(py, &e))?;
         guard(py, |_| (), || py.detach(|| f(&fence)))
     }
 }

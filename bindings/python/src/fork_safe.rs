@@ -23,7 +23,12 @@ impl<T> ForkSafe<T> {
 
     /// Returns the object, or an error in a forked child.
     pub fn get(&self, py: Python<'_>) -> PyResult<&T> {
-        process::check_generation(self.generation).map_err(|e| raise(py, &e))?;
+        self.check().map_err(|e| raise(py, &e))
+    }
+
+    /// Like [`ForkSafe::get`], but runs no Python code.
+    pub fn check(&self) -> Result<&T> {
+        process::check_generation(self.generation)?;
         Ok(self)
     }
 }
