@@ -69,6 +69,14 @@ def test_gate_and_node_names_can_be_pasted_back(address):
             assert same.stdout.startswith(rf"db\x271 holds lease\xff, epoch {row['epoch']};")
 
 
+def test_names_of_nodes_and_gates_cannot_contain_an_escape_sequence():
+    """Messages contain these names as they are, so a backslash would not survive pasting."""
+    with pytest.raises(ValueError, match="node_id: must not contain a backslash"):
+        tenure.Node(node_id="db\\n")
+    with tenure.Node() as node, pytest.raises(ValueError, match="gate: must not contain"):
+        node.gate("orders\\n")
+
+
 def test_degraded_cluster_looks_the_same_in_every_view_and_keeps_its_members(tmp_path):
     with Cluster(tmp_path, **TIMEOUTS) as cluster:
         at = ["--connect", ",".join(cluster.addresses), *LONG_TIMEOUTS]

@@ -240,6 +240,64 @@ until tenure status --connect 127.0.0.1:7001; do sleep 1; done
 """
 
 
+TLS_BACKUP = """
+tenure cert init a
+tenure cert issue --client admin
+mkdir data
+tenure node --config certs/a.conf --data-dir data/a --listen 127.0.0.1:7001 \\
+  --peers a=127.0.0.1:7001 &
+member=$!
+export TENURE_CONFIG=certs/admin.conf TENURE_CONNECT=127.0.0.1:7001
+until tenure status; do sleep 1; done
+echo 'admin * read lock admin' | tenure acl set -
+tenure snapshot save backup.snapshot
+kill $member; wait $member
+rm -r data/a
+
+tenure snapshot restore backup.snapshot --config certs/a.conf --data-dir data/a
+tenure node --config certs/a.conf --data-dir data/a --listen 127.0.0.1:7001 \\
+  --peers a=127.0.0.1:7001 &
+until tenure acl show > restored.acl; do sleep 1; done
+"""
+
+
+@pytest.mark.suite("slow")
+def test_snapshot_is_saved_and_restored_with_certificates_from_the_command(shell, tmp_path):
+    shell.run(TLS_BACKUP)
+    assert (tmp_path / "restored.acl").read_text().strip() == "admin * read lock admin"
+    plain = tenure_command("snapshot", "save", tmp_path / "plain", "--connect", f"{host()}:17001")
+    assert (plain.returncode != 0, "TLS" in plain.stderr) == (True, True)
+
+
+@pytest.mark.suite("slow")
+def test_shards_that_moved_after_the_snapshot_are_assigned_and_confirmed(tmp_path):
+    file, address, moved = tmp_path / "snapshot", free_address(), f"0-{HALF}"
+    key = "b"  # Its slot is in the lower half.
+
+    def shard(*arguments):
+        result = tenure_command("shard", *arguments, "--json", "--connect", address, **SLOW_MACHINE)
+        assert result.returncode == 0, result
+        return values(result.stdout)[-1]
+
+    with contextlib.ExitStack() as member:
+        member.enter_context(sole_member(tmp_path / "old", address))
+        with Database([address], ["s1", "s2", "s3", "s4"]) as db:
+            configure(db)
+            db.put(key, 1)
+            succeeds("save", file, "--connect", address)
+            shard("migrate", moved, "g2", "--wait")
+            db.put(key, 2)
+            member.close()
+            succeeds("restore", file, "--node-id=a", "--data-dir", tmp_path / "new")
+            member.enter_context(sole_member(tmp_path / "new", address))
+            assert [row["group"] for row in shard("list")["ranges"]] == ["g1", "g2"]
+            assert shard("assign", moved, "g2") == {"assigned": moved, "group": "g2"}
+            assert shard("confirm") == {"confirmed": True}
+            assert {row["group"] for row in shard("list")["ranges"]} == {"g2"}
+            assert db.get(key) == 2
+            db.put(key, 3)
+
+
 def is_listening(address):
     ip, port = address.split(":")
     with socket.socket() as probe:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 import rawwire as wire
@@ -68,12 +70,24 @@ def greedy(cluster: GuardedCluster) -> Iterator[tenure.Node]:
         yield client
 
 
-def get(address: str, target: str, token: str | None = None) -> tuple[int, str]:
+def get(
+    address: str, target: str, token: str | None = None, method: str = "GET"
+) -> tuple[int, str]:
     headers = {"Authorization": f"Bearer {token}"} if token else {}
     with contextlib.closing(http.client.HTTPConnection(address, timeout=LIMIT)) as connection:
-        connection.request("GET", target, headers=headers)
+        connection.request(method, target, headers=headers)
         response = connection.getresponse()
         return response.status, response.read().decode()
+
+
+def waiting_member(root: Path, ops: str, secrets: dict[str, str]) -> dict[str, Any]:
+    """Returns the settings of a member that waits for two others, and writes its secret files."""
+    for setting, secret in secrets.items():
+        (root / setting).write_text(secret)
+        (root / setting).chmod(0o600)
+    files, address = {setting: root / setting for setting in secrets}, free_address()
+    cluster = {"listen": address, "seeds": address, "bootstrap_expect": 3}
+    return {"node_id": "a", "data_dir": root / "data", "ops_listen": ops, **cluster, **files}
 
 
 def test_local_user_needs_the_token_for_the_status(
@@ -87,6 +101,49 @@ def test_local_user_needs_the_token_for_the_status(
         for target in ("/", "/health/live", "/health/ready", "/metrics"):
             status, body = get(cluster.ops, target)
             assert (status, "pay/" in body) == (200, False), target
+
+
+def test_read_token_shows_the_status_but_cannot_drain(tmp_path: Path) -> None:
+    ops, read_token = free_address(), TOKEN[::-1]
+    secrets = {"secret_file": TOKEN, "ops_token_file": TOKEN, "ops_read_token_file": read_token}
+    with tenure.Node(**waiting_member(tmp_path, ops, secrets)):
+        assert get(ops, "/status")[0] == 401
+        assert [get(ops, "/status", token)[0] for token in (read_token, TOKEN)] == [200, 200]
+        for method in ("POST", "DELETE"):
+            assert get(ops, "/health/drain", read_token, method)[0] == 401
+        assert get(ops, "/health/drain", TOKEN, "DELETE")[0] == 200
+
+
+@pytest.mark.parametrize("is_restricted", [False, True])
+def test_readiness_probe_tells_an_operator_why_the_node_waits(
+    tmp_path: Path, is_restricted: bool
+) -> None:
+    ops, reason = free_address(), "joining: cannot bootstrap a cluster yet: found 1 of the 3 nodes"
+    secrets = {"secret_file": TOKEN, "ops_read_token_file": TOKEN} if is_restricted else {}
+    with tenure.Node(**waiting_member(tmp_path, ops, secrets)):
+        token = secrets.get("ops_read_token_file")
+        wait_until(lambda: reason in get(ops, "/health/ready", token)[1], "the reason is shown")
+        status, body = get(ops, "/health/ready")
+        assert (status, "joining: " in body, reason in body) == (503, True, not is_restricted)
+        assert get(ops, "/health/ready?quorum=any") == (200, "ready\n")
+
+
+def test_client_cannot_block_a_job_with_a_tick_far_in_the_future(
+    member: tuple[tenure.Node, str],
+) -> None:
+    node, address = member
+    component, claims, claim, nonce = (wire.number(n) for n in (15, 4, 0, 1))
+    # Signed integers are zigzag-encoded.
+    next_year = wire.number(2 * int(time.time() + 365 * 86_400) * 1000)
+    op = component + claims + claim + wire.text("report") + next_year + nonce
+    with wire.RawConnection(address, "mallory") as client:
+        assert b"ahead of the member's clock" in client.call(wire.run_request(wire.request(0, op)))
+    assert node.once("report", time.time()) is not None
+
+
+def test_permission_error_escapes_the_name(web: tenure.Node) -> None:
+    with pytest.raises(tenure.ForbiddenError, match=r'permission on "pay/\\xff"'):
+        web.acquire(b"pay/\xff", timeout=LIMIT)
 
 
 def test_shared_secret_also_protects_the_status(tmp_path: Path) -> None:

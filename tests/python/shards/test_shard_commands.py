@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from cluster import Cluster
-from dictdb import HALF, Database, primaries, two_groups
+from dictdb import HALF, Database, Server, primaries, two_groups
 from shell import COMMAND, LONG_TIMEOUTS, start, tenure_command, values
 from waiting import LIMIT, wait_until
 
@@ -224,3 +224,27 @@ def test_sharding_is_set_up_from_the_cli(tmp_path):
         executed = tenure_command("shard", "execute", '{"primary": "s9", "group": "g1"}', *options)
         assert executed.returncode == 64
         assert "replica" in executed.stderr
+
+
+@pytest.mark.suite("slow")
+def test_migration_is_aborted_and_server_is_decommissioned(tmp_path, monkeypatch):
+    with two_groups(tmp_path) as db:
+
+        def ok(*arguments):
+            at = ["--connect", db.addresses[0], *LONG_TIMEOUTS]
+            result = tenure_command(*arguments, "--json", *at)
+            assert result.returncode == 0, result
+            return values(result.stdout)[-1]
+
+        db.put("key", 1)
+        with monkeypatch.context() as stalled:
+            stalled.setattr(Server, "send", lambda *_: None)
+            migration = ok("shard", "migrate", f"0-{HALF}", "g2")["migration"]
+            assert ok("shard", "abort", migration) == {"aborted": migration}
+            wait_until(lambda: not ok("shard", "list")["migrations"], "the migration has ended")
+        assert [row["group"] for row in ok("shard", "list")["ranges"]] == ["g1", "g2"]
+
+        assert ok("server", "decommission", "s1", "--timeout", LIMIT) == {"decommissioned": "s1"}
+        assert "s1" not in {row["node"] for row in ok("group", "status", "g1")["replicas"]}
+        db.stop("s1")
+        assert db.get("key") == 1
