@@ -12,6 +12,7 @@ import tenure.aio
 from bothapis import Api
 from cluster import PATIENT
 from paths import ROOT
+from tenure.errors import UnsupportedError
 from tenure.testing import Cluster, lose_lease, lose_lock
 from waiting import LIMIT, wait_until, wait_until_async
 
@@ -125,7 +126,7 @@ def test_cluster_on_macos_supports_pauses_but_not_partitions(tmp_path, monkeypat
     monkeypatch.setattr(sys, "platform", "darwin")
     with Cluster(tmp_path, size=1) as cluster:
         assert cluster.address.startswith("127.0.0.1:")
-        with pytest.raises(tenure.UnsupportedError, match="require Linux"):
+        with pytest.raises(UnsupportedError, match="require Linux"):
             cluster.partition("n1")
         cluster.pause("n1", "n1")
         cluster.resume("n1")
