@@ -49,6 +49,16 @@ class Totals(Checks):
         return len(late)
 
 
+@dataclass(frozen=True)
+class Partition:
+    """What the clients of both primaries saw in the partition scenario. Times are monotonic."""
+
+    started: float
+    lease_expiry: float
+    old: list[Write]
+    new: list[Write]
+
+
 def connection_of(client: redis.Redis) -> Any:
     """Returns the client's raw connection, for sending requests without awaiting replies."""
     client.ping()
@@ -66,7 +76,7 @@ class Demo:
         self.b = Server(directory / "b", "B", **settings)
 
     def run(self) -> Totals:
-        scenarios: list[Callable[[], None]] = [
+        scenarios: list[Callable[[], object]] = [
             self.heartbeats_stop,
             self.stopped_process,
             self.higher_epoch_elsewhere,
@@ -105,13 +115,13 @@ class Demo:
                 late > 0, f"split brain: {old_name} acknowledged {late} writes after the takeover"
             )
 
-    def heartbeats_stop(self) -> None:
+    def heartbeats_stop(self, writes: int = 1_000) -> Partition:
         """Partition: the controller cannot reach primary A, but clients can."""
         granter = self.promote(self.a, 1)
         with Load(self.a, 1) as on_a:
-            wait_until(lambda: on_a.writes > 1_000, 60, "load on A")
+            wait_until(lambda: on_a.writes > writes, 60, "load on A")
             granter.stop()
-            lease_expiry = granter.lease_expiry
+            started, lease_expiry = time.monotonic(), granter.lease_expiry
             before = on_a.writes
             echo(f"    A is the primary in epoch 1 and has acknowledged {before} writes.")
             self.wait_for_expiry(granter)
@@ -120,7 +130,7 @@ class Demo:
             )
             successor = self.promote(self.b, 2)
             with Load(self.b, 2, first=on_a.writes) as on_b:
-                wait_until(lambda: on_b.writes > 1_000, 60, "load on B")
+                wait_until(lambda: on_b.writes > writes, 60, "load on B")
         successor.stop()
         last = max(write.acknowledged for write in on_a.acknowledged)
         left_ms = (lease_expiry - last) * 1000
@@ -134,6 +144,7 @@ class Demo:
                 f"A acknowledged its last write {left_ms:.0f} ms before its lease expired",
             )
         self.report_overlap(on_a.acknowledged, on_b.acknowledged, "A")
+        return Partition(started, lease_expiry, on_a.acknowledged, on_b.acknowledged)
 
     def stopped_process(self) -> None:
         """Process pause: primary B is stopped (SIGSTOP) with writes and a heartbeat queued."""
