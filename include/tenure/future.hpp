@@ -1,5 +1,5 @@
 /// @file
-/// Lock acquisition as a std::future. It has its own header because <future> is slow to compile.
+/// Lock acquisition as a std::future. It has its own header because `<future>` is slow to compile.
 #ifndef TENURE_FUTURE_HPP
 #define TENURE_FUTURE_HPP
 

@@ -105,7 +105,7 @@ typedef struct tenure_gate_opts {
    */
   uint32_t reserved0;
   /**
-   * `gate.*` settings that override the node's. Other settings are rejected.
+   * Gate settings, such as `gate.mode`, that override the node's. Others are rejected.
    */
   const tenure_pair *settings;
   /**

@@ -99,7 +99,7 @@ pub struct tenure_gate_opts {
     pub struct_size: u32,
     /// Must be 0.
     pub reserved0: u32,
-    /// `gate.*` settings that override the node's. Other settings are rejected.
+    /// Gate settings, such as `gate.mode`, that override the node's. Others are rejected.
     pub settings: *const tenure_pair,
     /// Number of elements in `settings`.
     pub setting_count: usize,
