@@ -20,7 +20,7 @@ from waiting import LIMIT, scaled, wait_until
 pytestmark = pytest.mark.suite("integration")
 
 
-# Guarantee C20 of docs/concepts/guarantees.md, invariant I-16 of docs/internals/testing.md,
+# C20 of docs/internals/tested-properties.md, invariant I-16 of docs/internals/testing.md,
 # scenario F34 of docs/internals/evidence.md.
 def test_grants_survive_a_full_restart_and_a_damaged_log_is_rejected(tmp_path: Path) -> None:
     with Cluster(tmp_path, **PATIENT) as cluster, connected(cluster) as client:

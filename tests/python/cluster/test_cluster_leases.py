@@ -43,7 +43,7 @@ with tenure.connect(sys.argv[1], request_timeout=limit) as client:
 """
 
 
-# Guarantee C17 of docs/concepts/guarantees.md.
+# C17 of docs/internals/tested-properties.md.
 def test_lease_is_renewed_while_the_gil_is_held(tmp_path: Path) -> None:
     with (
         Cluster(tmp_path, 1, **PATIENT) as cluster,
@@ -95,7 +95,7 @@ def test_contender_with_a_shorter_ttl_does_not_shorten_the_lease(node: tenure.No
         assert node.holder("k").token == grant.token
 
 
-# Guarantees C17 and C18 of docs/concepts/guarantees.md.
+# C17 and C18 of docs/internals/tested-properties.md.
 def test_holder_detects_lease_loss_while_all_members_are_paused(tmp_path: Path) -> None:
     ttl = scaled(3.0)
     with (
@@ -137,7 +137,7 @@ def test_lock_is_regranted_after_holder_and_leader_are_killed(tmp_path: Path) ->
         assert waiter.result(LIMIT) > token
 
 
-# Guarantee C19 of docs/concepts/guarantees.md.
+# C19 of docs/internals/tested-properties.md.
 @pytest.mark.parametrize("mode", ["release", "keep"])
 def test_restarted_member_takes_over_its_session(tmp_path: Path, mode: str) -> None:
     with Cluster(tmp_path, take_over=mode, **PATIENT) as cluster:

@@ -22,7 +22,7 @@ from waiting import LIMIT
 pytestmark = pytest.mark.suite("integration")
 
 
-# Guarantee C23 of docs/concepts/guarantees.md, invariant I-17 of docs/internals/testing.md,
+# C23 of docs/internals/tested-properties.md, invariant I-17 of docs/internals/testing.md,
 # scenario F27 of docs/internals/evidence.md.
 def test_reads_are_linearizable_on_every_member(tmp_path: Path) -> None:
     with Cluster(tmp_path, **FAIL_FAST) as cluster:

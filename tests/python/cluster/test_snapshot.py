@@ -19,8 +19,8 @@ import pytest
 import tenure
 from cluster import TIMING, Cluster, free_address, host, wait_for_members, wait_for_rejection
 from dictdb import HALF, Database, Writers, both_have_primaries, wait_registered
+from docpages import examples
 from fencedwriter import Writer
-from paths import ROOT
 from shell import COMMAND, tenure_command, values
 from waiting import LIMIT, scaled, scaled_ms, wait_until
 
@@ -225,8 +225,7 @@ def shell(tmp_path):
 
 @pytest.mark.suite("slow")
 def test_backup_guide_commands_work(shell):
-    page = (ROOT / "docs/operations/backup.md").read_text()
-    (script,) = re.findall(r"^```sh\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
+    (script,) = examples("backup")
     shell.run(script)
 
 

@@ -3,28 +3,53 @@
 from __future__ import annotations
 
 import doctest
-import re
+import sys
 
 import pytest
 
 import native
 import tenure
-from paths import ROOT
-from waiting import scaled
+from docpages import BLOCKS, examples
+from paths import ROOT, TARGET
+from waiting import LIMIT, scaled
 
 pytestmark = pytest.mark.suite("integration")
 
-SNIPPETS = [
-    pytest.param(text, id=f"{path.name}-{n}")
-    for path in [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
-    for n, text in enumerate(
-        re.findall(r"^```python\n(.*?)^```", path.read_text(), re.MULTILINE | re.DOTALL)
+COMPILERS = {"c": ("cc", "-std=c11"), "cpp": ("c++", "-std=c++17")}
+REFRESH_WINDOW = '{"gate.refresh_window_ms", "10000"}'
+
+
+def standalone(*languages):
+    """Returns the programs that need no test of their own, as parameters."""
+    return [
+        pytest.param(block, id=block.location)
+        for block in BLOCKS
+        if block.is_standalone and block.language in languages
+    ]
+
+
+def compile_and_run(prefix, directory, language, text, *flags):
+    """Returns the output of the program, whose argument and working directory are `directory`."""
+    compiler, standard = COMPILERS[language]
+    source = directory / f"program.{language}"
+    source.write_text(text)
+    program = native.compile_program(
+        prefix, [str(source)], directory / "program", standard, *flags, compiler=compiler
     )
-]
+    return native.run([program, directory], cwd=directory).stdout
 
 
-@pytest.mark.parametrize("text", SNIPPETS)
-def test_python_snippet_runs(program, text, tmp_path, request, monkeypatch):
+def check_syntax(prefix, directory, language, text):
+    compiler, standard = COMPILERS[language]
+    source = directory / f"fragment.{language}"
+    source.write_text(text)
+    flags = [standard, "-fsyntax-only", "-Wno-unused-parameter", "-I", prefix / "include"]
+    native.run([compiler, *native.WARNINGS, *flags, source])
+
+
+@pytest.mark.parametrize("block", standalone("python"))
+def test_python_snippet_runs(program, block, tmp_path, request, monkeypatch):
+    text = block.text
     if ".connect()" in text and ".Node(" not in text:
         monkeypatch.setenv("TENURE_CONNECT", request.getfixturevalue("service").address)
     # A busy machine may stall for longer than a 3 s lease or a gate's refresh window.
@@ -36,7 +61,7 @@ def test_python_snippet_runs(program, text, tmp_path, request, monkeypatch):
 
 def documented_test(name):
     """Returns the test function `name` from the snippet that defines it."""
-    (text,) = [param.values[0] for param in SNIPPETS if f"def {name}(" in param.values[0]]
+    (text,) = [block.text for block in BLOCKS if f"def {name}(" in block.text]
     namespace = {}
     exec(text, namespace)
     return namespace[name]
@@ -51,30 +76,13 @@ def test_documented_partition_test_passes(tmp_path):
         documented_test("test_lock_is_lost_in_a_partition")(cluster)
 
 
-@pytest.mark.parametrize(
-    ("page", "language"),
-    [
-        ("README.md", "c"),
-        ("README.md", "cpp"),
-        ("docs/reference/c-api.md", "c"),
-        ("docs/guides/catalog.md", "cpp"),
-        ("docs/guides/shared-gates.md", "c"),
-    ],
-)
-def test_native_snippets_compile_and_run(prefix, tmp_path, monkeypatch, page, language):
-    compiler, standard = {"c": ("cc", "-std=c11"), "cpp": ("c++", "-std=c++17")}[language]
-    programs = re.findall(
-        rf"^```{language}\n(.*?)^```", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL
-    )
-    assert programs
-    monkeypatch.chdir(tmp_path)
-    for number, text in enumerate(programs):
-        source = tmp_path / f"{number}.{language}"
-        source.write_text(text)
-        program = native.compile_program(
-            prefix, [str(source)], tmp_path / f"program{number}", standard, compiler=compiler
-        )
-        native.run([program])
+@pytest.mark.parametrize("block", standalone("c", "cpp"))
+def test_native_program_compiles_and_runs(prefix, tmp_path, block):
+    # A busy machine may stall a gate for longer than its refresh window.
+    text = block.text.replace('gate("writes")', f'gate("writes", {{{REFRESH_WINDOW}}})')
+    output = compile_and_run(prefix, tmp_path, block.language, text)
+    if '"acknowledged"' in text:
+        assert "acknowledged" in output.splitlines()
 
 
 GATE_GUIDE_MAIN = """
@@ -140,27 +148,10 @@ int main(int, char** argv) {
 
 
 def test_gate_guide_snippets_compile_and_gate_writes(prefix, tmp_path):
-    """The guide starts with a complete program of at most 15 lines.
-
-    Its other snippets form a second program, which must acknowledge writes, reject them and report
-    uncertain ones as documented.
-    """
-    text = (ROOT / "docs/guides/gate-your-database.md").read_text()
-    first, *rest = re.findall(r"^```cpp\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
-    assert text.index("```cpp") < 400
-    assert len([line for line in first.splitlines() if line]) <= 15
-    # A slow disk or a busy machine may stall a gate for longer than its refresh window.
-    refresh_window = '{"gate.refresh_window_ms", "10000"}'
-    first = first.replace('gate("writes")', f'gate("writes", {{{refresh_window}}})')
+    """The snippets must acknowledge writes, reject them and report uncertain ones."""
     mode = '{"gate.mode", "log-only"}'
-    rest = [part.replace(mode, f"{mode}, {refresh_window}") for part in rest]
-    for name, source in (("first", first), ("rest", "".join(rest) + GATE_GUIDE_MAIN)):
-        (tmp_path / f"{name}.cpp").write_text(source)
-        program = native.compile_program(
-            prefix, [str(tmp_path / f"{name}.cpp")], tmp_path / name, "-std=c++17", compiler="c++"
-        )
-        output = native.run([program, tmp_path]).stdout
-        assert name != "first" or output.splitlines()[-1] == "acknowledged"
+    text = "".join(examples("gate-server")).replace(mode, f"{mode}, {REFRESH_WINDOW}")
+    compile_and_run(prefix, tmp_path, "cpp", text + GATE_GUIDE_MAIN)
 
 
 ORCHESTRATOR_GUIDE_MAIN = """
@@ -184,22 +175,27 @@ int main() {
 
 
 def test_orchestrator_guide_cpp_compiles_and_runs(prefix, tmp_path):
-    blocks = re.findall(
-        r"^```cpp\n(.*?)^```",
-        (ROOT / "docs/guides/orchestrator.md").read_text(),
-        re.MULTILINE | re.DOTALL,
-    )
-    source = tmp_path / "orchestrator.cpp"
-    source.write_text("".join(blocks) + ORCHESTRATOR_GUIDE_MAIN)
-    program = native.compile_program(
-        prefix,
-        [str(source)],
-        tmp_path / "orchestrator",
-        "-std=c++17",
-        f"-I{ROOT}/tests/c",
-        compiler="c++",
-    )
-    native.run([program])
+    text = "".join(examples("orchestrator-cpp")) + ORCHESTRATOR_GUIDE_MAIN
+    compile_and_run(prefix, tmp_path, "cpp", text, f"-I{ROOT}/tests/c")
+
+
+DISTRIBUTED_LOCK_PROGRAM = """
+#include <tenure.hpp>
+#include <tenure/distributed_lock.hpp>
+int main() {
+  using tenure::InProcessLock;
+  std::shared_ptr<tenure::DistributedLock> lock =
+      InProcessLock::open(InProcessLock::domain().value(), "a").value();
+  SNIPPET
+  return node.value().session().value().try_acquire("key") ? 0 : 1;
+}
+"""
+
+
+@pytest.mark.suite("slow")
+def test_distributed_lock_serves_as_a_backend(prefix, tmp_path):
+    (snippet,) = examples("distributed-lock")
+    compile_and_run(prefix, tmp_path, "cpp", DISTRIBUTED_LOCK_PROGRAM.replace("SNIPPET", snippet))
 
 
 REPLICA_GUIDE_DATABASES = {
@@ -223,20 +219,55 @@ struct Database {
 }
 
 
-@pytest.mark.parametrize("language", REPLICA_GUIDE_DATABASES)
-def test_replica_guide_hosts_compile(prefix, tmp_path, language):
-    compiler, standard = {"c": ("cc", "-std=c11"), "cpp": ("c++", "-std=c++17")}[language]
-    text = (ROOT / "docs/guides/replica-groups.md").read_text()
-    (host,) = re.findall(rf"^```{language}\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
-    source = tmp_path / f"host.{language}"
-    source.write_text(REPLICA_GUIDE_DATABASES[language] + host)
-    flags = [standard, "-fsyntax-only", "-Wno-unused-parameter", "-I", prefix / "include"]
-    native.run([compiler, *native.WARNINGS, *flags, source])
+def test_replica_guide_hosts_compile(prefix, tmp_path):
+    for language, (host,) in (
+        ("c", examples("replica-host-c")),
+        ("cpp", examples("replica-host-cpp")),
+    ):
+        check_syntax(prefix, tmp_path, language, REPLICA_GUIDE_DATABASES[language] + host)
 
 
-def test_snippets_are_found():
-    assert any(param.id.startswith("README") for param in SNIPPETS)
-    assert any(param.id.startswith("python.md") for param in SNIPPETS)
+SHARD_GUIDE_SERVER = """
+#include <tenure.hpp>
+struct Host : tenure::ShardHost {
+  explicit Host(Database&);
+  using Done = tenure::Result<void>;
+  using Copy = const tenure::ShardCopy&;
+  tenure::Result<tenure::Position> position(std::string_view) override;
+  Done follow(std::string_view, const std::optional<tenure::Upstream>&, uint64_t) override;
+  Done promote(std::string_view, uint64_t) override;
+  Done copy_begin(Copy) override;
+  tenure::Result<tenure::CopyProgress> copy_poll(Copy) override;
+  Done copy_finish(Copy, uint64_t) override;
+  Done copy_end(Copy, tenure::CopyOutcome) override;
+  Done drop_shards(std::string_view, const std::vector<tenure::ShardRange>&) override;
+  Done drop_group(std::string_view) override;
+};
+int reply_error(const tenure::Error&), reply_moved(std::string_view), reply_outcome_unknown();
+int retry_after_routing_change(int, uint64_t), acknowledge();
+int serve(Database& db, int request, uint32_t shard, std::string_view record) {
+"""
+
+
+@pytest.mark.suite("slow")
+def test_shard_guide_snippets_compile(prefix, tmp_path):
+    parts = [REPLICA_GUIDE_DATABASES["cpp"], SHARD_GUIDE_SERVER, *examples("shard-server"), "}"]
+    check_syntax(prefix, tmp_path, "cpp", "".join(parts))
+
+
+@pytest.mark.suite("slow")
+def test_conformance_guide_adapter_passes_a_check(tmp_path):
+    adapter, test = examples("conformance-adapter")
+    (tmp_path / "adapter.py").write_text(adapter)
+    (tmp_path / "test_server.py").write_text(test)
+    (tmp_path / "my-server").symlink_to(native.built(TARGET / "kvgate/kvgate", "server"))
+    check = "test_server.py::test_conformance[failover-sync]"
+    native.run([sys.executable, "-m", "pytest", check], 4 * LIMIT, cwd=tmp_path)
+
+
+def test_programs_are_found():
+    readme = [b.language for b in BLOCKS if b.is_standalone and b.location.startswith("README")]
+    assert sorted(readme) == ["c", "cpp", "python"]
 
 
 def test_package_docstring_example_passes():

@@ -1,4 +1,4 @@
-"""Runs the examples in the cluster, replica group, security and orchestrator guides."""
+"""Runs the examples of the documentation that start a cluster."""
 
 from __future__ import annotations
 
@@ -14,28 +14,24 @@ import pytest
 
 import tenure
 from cluster import TIMING, free_address
+from docpages import examples
 from paths import DEV_BUILD, ROOT
+from tutorial import follow_tutorial
 from waiting import LIMIT, scaled, scaled_ms, wait_until
 
 pytestmark = pytest.mark.suite("integration")
-
-DOCS = ROOT / "docs"
-
-
-def commands(page: str) -> list[str]:
-    """Returns a page's shell code blocks."""
-    return re.findall(r"^```sh\n(.*?)^```", (DOCS / page).read_text(), re.MULTILINE | re.DOTALL)
 
 
 def run(blocks: list[str], tmp_path: Path) -> str:
     """Runs the commands in one shell, on free ports. Returns their output."""
     script = "set -e -o pipefail\n" + "\n".join(blocks)
+    script = script.replace("node --dev", "node --dev --listen 127.0.0.1:7001")
     for port in sorted(set(re.findall(r"127\.0\.0\.1:\d+", script))):
         script = script.replace(port, free_address())
     # Lengthen the timeouts, because members respond slowly on a busy machine.
     script = re.sub(r"tenure (status|member list)", rf"tenure \1 --timeout {LIMIT / 2}", script)
     script = re.sub(
-        r"tenure (locks?|member|acl)\b",
+        r"tenure (locks?|member|acl|once)\b",
         rf"tenure \1 --set request_timeout_ms={scaled_ms(30_000)}",
         script,
     )
@@ -61,11 +57,44 @@ def run(blocks: list[str], tmp_path: Path) -> str:
     return output
 
 
+def test_tutorial_works(tmp_path: Path) -> None:
+    follow_tutorial(tmp_path)
+
+
+def test_cron_guide_runs_each_tick_once(tmp_path: Path) -> None:
+    output = run(examples("cron"), tmp_path)
+    # A new hour may begin during the test.
+    ticks = re.findall(r"^[abc] runs the report for (\S+)$", output, re.MULTILINE)
+    assert 1 <= len(ticks) == len(set(ticks)) <= 2, output
+
+
+def test_command_reference_examples_work(tmp_path: Path) -> None:
+    # The monitoring guide uses the default address of the HTTP endpoint.
+    settings = "export TENURE_OPS_LISTEN=127.0.0.1:7080 no_proxy='*'"
+    blocks = [settings, *examples("command-start"), *examples("monitoring"), "kill $!; wait"]
+    output = run(blocks, tmp_path)
+    for text in ("holding the lock", '"ledger_known"', "tenure_last_token"):
+        assert text in output
+
+
+@pytest.mark.suite("slow")
+def test_web_guide_elects_a_worker(start, service, tmp_path: Path) -> None:
+    hooks, command = examples("web")
+    (tmp_path / "gunicorn.conf.py").write_text(hooks)
+    command = command.replace("127.0.0.1:7001", service.address)
+    command = command.replace("127.0.0.1:8000", free_address())
+    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    server = start(command=["bash", "-c", f"cd {tmp_path}; exec env {command}"], env={"PATH": path})
+    assert server.line().startswith("cleaning with token")
+    server.signal(signal.SIGTERM)
+    assert server.wait().code == 0
+
+
 def test_cluster_guide_commands_work(tmp_path: Path) -> None:
-    blocks = commands("operations/cluster.md")
+    blocks = examples("cluster")
     assert len(blocks) == 4
-    # The ACL example needs the TLS cluster.
-    blocks.insert(3, commands("operations/security.md")[2])
+    # These examples need the TLS cluster.
+    blocks[3:3] = [*examples("acl"), "tenure cert issue --client web", *examples("revoke")]
     output = run(blocks, tmp_path)
     # The previous command's session may still be open.
     assert re.search(r"^admin +[1-9] +0$", output, re.MULTILINE), output
@@ -73,18 +102,19 @@ def test_cluster_guide_commands_work(tmp_path: Path) -> None:
     last = output[output.rindex("NAME ") :]
     members = re.findall(r"^(\w) +\S+:\d+ +(?:leader|voter)", last, re.MULTILINE)
     assert sorted(members) == ["a", "b", "d"], "d must have replaced c"
+    assert re.fullmatch(r"[0-9A-F:]{95}\n", (tmp_path / "revoked").read_text())
 
 
 @pytest.mark.suite("slow")
 def test_replica_guide_fails_over(tmp_path: Path) -> None:
-    script = commands("guides/replica-groups.md")[0].replace("cd examples", f"cd {ROOT}/examples")
+    script = examples("replica-failover")[0].replace("cd examples", f"cd {ROOT}/examples")
     script = script.replace("python ", f"{sys.executable} ").replace("$(mktemp -d)", str(tmp_path))
     output = run([script, "kill $(jobs -pr)"], tmp_path)
     assert re.search(r"Failover of group g1 from a to [bc]", output), output
 
 
 def test_security_guide_shared_secret_setup_works(tmp_path: Path) -> None:
-    output = run(commands("operations/security.md")[:1], tmp_path)
+    output = run(examples("shared-secret"), tmp_path)
     assert re.search(r"^a +\S+:\d+ +leader", output, re.MULTILINE), output
 
 
@@ -95,9 +125,7 @@ def is_listening(address: str) -> bool:
 
 
 def test_orchestrator_guide_servers_wait_for_bootstrap(tmp_path: Path) -> None:
-    page = (DOCS / "guides/orchestrator.md").read_text()
-    blocks = re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
-    (text,) = [block for block in blocks if "def serve(name)" in block]
+    (text,) = examples("orchestrator-server")
     addresses = {name: free_address() for name in "abc"}
     for name, documented in re.findall(r'"(\w)": "([\d.:]+)"', text):
         text = text.replace(documented, addresses[name])

@@ -13,8 +13,8 @@ NUMBERED_TABLES = [
     ("evidence.md", r"F(\d+)", 62),
     ("evidence.md", r"P(\d+)", 14),
     ("evidence.md", r"DL-(\d+)", 9),
-    ("guarantees.md", r"(\d+)", 17),
-    ("guarantees.md", r"C(\d+)", 30),
+    ("tested-properties.md", r"(\d+)", 17),
+    ("tested-properties.md", r"C(\d+)", 30),
 ]
 """Page, pattern of the first column, and number of rows. The last column names the tests."""
 

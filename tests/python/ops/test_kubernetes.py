@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from docpages import examples
 from kubelet import MANIFESTS, Kubelet, manifest
 from machine import needs_root
 from netns import Network
@@ -21,7 +22,6 @@ from waiting import LIMIT, wait_until
 
 STATEFUL_SET = manifest("StatefulSet")["spec"]
 MEMBERS = [f"tenure-{ordinal}" for ordinal in range(STATEFUL_SET["replicas"])]
-GUIDE = (ROOT / "docs/operations/kubernetes.md").read_text()
 
 
 @pytest.mark.suite("slow")
@@ -58,7 +58,7 @@ def test_manifests_agree_with_each_other():
 
 def create_secrets(directory, program):
     """Runs the guide's commands that create the Secrets, and returns the files of each Secret."""
-    (script,) = re.findall(r"```sh\n(tenure cert init.*?)```", GUIDE, re.DOTALL)
+    (script,) = examples("kubernetes-secrets")
     directory.mkdir()
     output = subprocess.check_output(
         [

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -14,7 +13,7 @@ import pytest
 
 import tenure
 from certs import TlsCluster
-from paths import ROOT
+from docpages import examples
 from shell import LONG_TIMEOUTS
 from tenure import sql
 from waiting import LIMIT, wait_until
@@ -25,7 +24,6 @@ needs_postgresql = pytest.mark.skipif(
     not list(Path("/usr/lib/postgresql").glob("*/lib/plpython3.so")),
     reason="no PL/Python: Debian's postgresql-plpython3 is missing",
 )
-GUIDE = ROOT / "docs/guides/sql.md"
 NOWHERE = "127.0.0.1:1"
 """Address at which no cluster listens."""
 
@@ -88,7 +86,7 @@ def test_tenure_sql_in_postgresql(cluster):
                 *("ranges", "replicas", "runs", "schedules", "sessions"),
             )
         ]
-        (grants,) = re.findall(r"^```sql\n(.*?)^```", GUIDE.read_text(), re.MULTILINE | re.DOTALL)
+        (grants,) = examples("sql-grants")
         roles = [
             "CREATE ROLE grafana",
             "CREATE ROLE oncall",
