@@ -67,7 +67,7 @@ test: server redis-module ## `check`, plus C, C++, the simulator and real proces
 
 PARTS ?= test test-slow test-faults test-etcd test-sql test-browser test-valgrind test-asan \
   test-tsan test-dist test-upgrade test-sim test-mutants test-fuzz test-bench test-redis \
-  test-postgres test-portable
+  test-postgres test-portable test-docs
 
 test-all: ## `test`, plus every part below; PARTS="test-etcd test-sql" selects some
 	@scripts/test-all.sh $(PARTS)
@@ -76,7 +76,7 @@ test-all: ## `test`, plus every part below; PARTS="test-etcd test-sql" selects s
 
 .PHONY: test-slow test-faults test-etcd test-sql test-browser test-valgrind test-asan test-tsan
 .PHONY: test-postgres test-redis test-dist test-upgrade test-sim test-mutants test-fuzz test-bench
-.PHONY: test-portable
+.PHONY: test-portable test-docs
 test-slow: server ## long simulations, and long-running variants of the real-process tests
 	@$(SETUP) clang celery kubernetes promtool web
 	@scripts/rust-tests.sh slow
@@ -108,6 +108,10 @@ test-sql: python ## PostgreSQL views, JDBC, asyncpg, pg8000, SQLAlchemy and pgbo
 test-browser: python ## the status page in Chromium
 	@$(SETUP) browser
 	@$(PYTEST) -n 2 --suite browser
+
+test-docs: python docs ## the documentation site in Chromium
+	@$(SETUP) browser
+	@$(PY) -m pytest --suite docs
 
 test-valgrind: lib ## the C programs under valgrind
 	@$(SETUP) valgrind
@@ -218,6 +222,14 @@ fix: ## format the sources and regenerate the generated files
 	@$(VENV)/bin/ruff format -q $(PYTHON_SOURCES)
 	@UPDATE_GENERATED=1 cargo test -q --tests -- generated:: \
 	  admin::tests::docs_list_every_table_and_column
+
+.PHONY: docs timeline
+docs: ## build the documentation site into build/docs, and check its links
+	@$(SETUP) docs
+	@$(PY) scripts/docs/build.py build/docs $(VENV)/iframe-worker.js
+
+timeline: server ## redraw the README's failover timeline from a run of the demo
+	@$(PY) examples/demo/timeline.py docs/images/failover-timeline.svg
 
 screenshots: python ## regenerate the status page screenshots in docs/
 	@$(SETUP) browser

@@ -64,6 +64,11 @@ for group in "$@"; do
       need_file /usr/share/fonts/truetype/dejavu/DejaVuSans.ttf fonts-dejavu-core
       pip_packages+=(selenium==4.51.0)
       ;;
+    docs)
+      need_command doxygen doxygen
+      need_command npm npm
+      pip_packages+=(mkdocstrings==1.0.8 mkdocstrings-python==2.0.12 zensical==0.1.6)
+      ;;
     postgresql)
       need_command psql postgresql-client
       need_file '/usr/lib/postgresql/*/lib/plpython3.so' postgresql-plpython3
@@ -127,10 +132,16 @@ if ! cmp -s requirements-dev.txt "$venv/.requirements"; then
 fi
 [ ${#pip_packages[@]} = 0 ] || pip_install "${pip_packages[@]}"
 
-# axe-core checks the accessibility of the status page.
-if [[ " $* " = *" browser "* ]] && [ ! -e "$venv/axe-core.js" ] && command -v npm >/dev/null; then
+# Copies one file of an npm package into the venv. Usage: npm_file PACKAGE FILE NAME
+npm_file() (
+  if [ -e "$venv/$3" ] || ! command -v npm >/dev/null; then return; fi
   folder=$(mktemp -d)
   trap 'rm -rf "$folder"' EXIT
-  (cd "$folder" && npm pack --silent axe-core@4.14.1 >/dev/null && tar -xzf axe-core-*.tgz)
-  mv "$folder/package/axe.min.js" "$venv/axe-core.js"
-fi
+  (cd "$folder" && npm pack --silent "$1" >/dev/null && tar -xzf ./*.tgz)
+  mv "$folder/package/$2" "$venv/$3"
+)
+
+# axe-core checks the accessibility of the status page.
+if [[ " $* " = *" browser "* ]]; then npm_file axe-core@4.14.1 axe.min.js axe-core.js; fi
+# iframe-worker lets the documentation site search without a web server.
+if [[ " $* " = *" docs "* ]]; then npm_file iframe-worker@1.0.4 shim/index.js iframe-worker.js; fi

@@ -21,6 +21,7 @@ SUITES = {
     "postgres": "the PostgreSQL extension under faults (make test-postgres)",
     "sql": "needs PostgreSQL, its drivers or pgbouncer (make test-sql)",
     "browser": "needs Chromium (make test-browser)",
+    "docs": "needs the documentation site and Chromium (make test-docs)",
     "valgrind": "needs valgrind (make test-valgrind)",
     "asan": "needs the instrumented build (make test-asan)",
     "dist": "needs the dist build (make test-dist)",
