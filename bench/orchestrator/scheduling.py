@@ -181,11 +181,11 @@ def year() -> None:
 
         orch.schedule("minutely", "work", cron="* * * * *", scope="singleton")
         sim.run(days=DAYS)
-        journal = orch.journal
+        digest = orch.history_digest
         report("orchestrator.virtual_year", "s", time.monotonic() - start, "target", 60, n=count)
     golden = Path(__file__).parents[2] / "tests/golden/journal-year.txt"
-    if DAYS == 365 and journal != golden.read_text().strip():
-        raise SystemExit(f"the journal differs from the golden file: {golden.read_text().strip()}")
+    if DAYS == 365 and digest != golden.read_text().strip():
+        raise SystemExit(f"the digest differs from the golden file: {golden.read_text().strip()}")
 
 
 def main() -> None:

@@ -90,7 +90,7 @@ typedef struct tenure_gate_cell {
   uint32_t drain;
   tenure_gate_window tsc;
   uint32_t kind;
-  uint32_t fenced;
+  uint32_t needs_memory_fence;
   uint32_t reason;
   uint32_t idle;
   uint64_t lease_end;

@@ -31,7 +31,7 @@ class DatabaseMaintenanceOrchestrator {
   /// Starts the orchestrator. Handlers and the lock may be set before this call. Schedules can be
   /// created only after it.
   Result<void> start() {
-    const std::lock_guard<std::mutex> settings(settings_);
+    const std::lock_guard<std::mutex> settings(settings_mutex_);
     if (running()) return {};
     auto opened = Orchestrator::open(*node_, options_);
     if (!opened) return opened.error();
@@ -108,14 +108,14 @@ class DatabaseMaintenanceOrchestrator {
   /// Sets a lock to acquire around each job, with the same TTL that ThemisDB would choose. Null
   /// removes the lock.
   Result<void> setDistributedLock(std::shared_ptr<DistributedLock> lock) {
-    const std::lock_guard<std::mutex> settings(settings_);
+    const std::lock_guard<std::mutex> settings(settings_mutex_);
     lock_ = std::move(lock);
     lock_set_ = true;
     const auto orchestrator = running();
     return orchestrator ? apply_lock(*orchestrator) : Result<void>();
   }
   Result<void> registerTaskHandler(std::string task_type, TaskHandler handler) {
-    const std::lock_guard<std::mutex> settings(settings_);
+    const std::lock_guard<std::mutex> settings(settings_mutex_);
     handlers_[task_type] = handler;
     const auto orchestrator = running();
     return orchestrator ? orchestrator->task(task_type, std::move(handler)) : Result<void>();
@@ -171,7 +171,7 @@ class DatabaseMaintenanceOrchestrator {
   std::shared_ptr<Orchestrator> orchestrator_;
   // Guards the members below. Held while a change is applied to the orchestrator, so that these
   // members and the orchestrator receive changes in the same order.
-  std::mutex settings_;
+  std::mutex settings_mutex_;
   std::shared_ptr<DistributedLock> lock_;
   bool lock_set_ = false;
   std::map<std::string, TaskHandler> handlers_;

@@ -329,12 +329,12 @@ class Orchestrator(NonCopyable):
         return self._sync.handlers
 
     @property
-    def journal(self) -> str:
+    def history_digest(self) -> str:
         """Digest of the sequence of all run starts and completions.
 
-        It is a hash, not a log. See :attr:`tenure.orchestrator.Orchestrator.journal`.
+        It is a hash, not a log. See :attr:`tenure.orchestrator.Orchestrator.history_digest`.
         """
-        return self._sync.journal
+        return self._sync.history_digest
 
     async def close(self, *, timeout: Duration = 5.0) -> None:
         """Stops accepting runs, signals the handlers to stop, and waits up to ``timeout``.

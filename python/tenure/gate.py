@@ -200,7 +200,7 @@ class Gate(NonCopyable):
         ``metadata``, up to 1024 bytes, is reported by :meth:`leader` on other nodes while this node
         holds the lease. A typical value is the service's address.
         """
-        self._core.hold(key, ttl, metadata, asks_host=False)
+        self._core.hold(key, ttl, metadata, requires_accept=False)
 
     def campaign(self, key: Key, *, ttl: Duration | None = None, metadata: Key = b"") -> None:
         """Like :meth:`hold`, but the application accepts or declines each grant.
@@ -213,7 +213,7 @@ class Gate(NonCopyable):
         Every candidate for ``key`` must use this method, because :meth:`hold` ignores the record.
         Raises ``UnsupportedError`` on a lock service other than etcd.
         """
-        self._core.hold(key, ttl, metadata, asks_host=True)
+        self._core.hold(key, ttl, metadata, requires_accept=True)
 
     def wait_for_grant(self, *, timeout: Duration | None = None) -> PendingGrant | None:
         """Blocks until a grant of :meth:`campaign` is pending. Returns ``None`` after ``timeout``.

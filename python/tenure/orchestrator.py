@@ -571,12 +571,12 @@ class Orchestrator(NonCopyable):
         return sorted(self._handlers)
 
     @property
-    def journal(self) -> str:
+    def history_digest(self) -> str:
         """Digest of the sequence of all run starts and completions.
 
         It is a hash, not a log. Compare it between simulations to check that they behaved alike.
         """
-        return self._core.journal()
+        return self._core.history_digest()
 
     def close(self, *, timeout: Duration = 5.0) -> None:
         """Stops accepting runs, signals the handlers to stop, and waits up to ``timeout``.

@@ -193,7 +193,7 @@ class OrchestratorStatus(TypedDict):
     """Offset of each node's wall clock from cluster time (the median clock), in milliseconds."""
     future_watermarks: dict[str, int]
     """Schedules whose watermark is far in the future, each with that watermark in Unix ms."""
-    journal: str
+    history_digest: str
     """Digest of the sequence of all run starts and completions."""
     node: str
     is_driver: bool

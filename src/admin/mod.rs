@@ -175,7 +175,7 @@ impl Statements {
     }
 
     /// Returns the transaction status; `None` outside a transaction block.
-    pub fn block(&self) -> Option<TransactionState> {
+    pub fn transaction_state(&self) -> Option<TransactionState> {
         lock(&self.state).block.as_ref().map(|block| block.state)
     }
 

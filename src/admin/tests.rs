@@ -403,7 +403,7 @@ fn savepoint_restores_ddl_and_parameters() {
     assert_eq!(code("SHOW LOCKS"), "25P02");
     assert_eq!(code("ROLLBACK TO b"), "3B001");
     run("ROLLBACK TO A").unwrap();
-    assert_eq!(statements.block(), Some(TransactionState::Open));
+    assert_eq!(statements.transaction_state(), Some(TransactionState::Open));
     assert_eq!(statements.parameter("APPLICATION_NAME").unwrap(), "first");
     run("RELEASE a").unwrap();
     run("COMMIT").unwrap();

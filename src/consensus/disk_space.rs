@@ -87,12 +87,12 @@ impl DiskSpace {
         let inner = self.0.as_ref()?;
         let mut reserve = lock(&inner.reserve);
         reserve.snapshot_bytes = snapshot_bytes;
-        reserve.check_space(inner.now_ns()).then(|| reserve.rejection())
+        reserve.poll_is_full(inner.now_ns()).then(|| reserve.rejection())
     }
 
     /// Returns whether free space is too low for new sessions and locks.
     pub(super) fn is_full(&self) -> bool {
-        self.0.as_ref().is_some_and(|inner| lock(&inner.reserve).check_space(inner.now_ns()))
+        self.0.as_ref().is_some_and(|inner| lock(&inner.reserve).poll_is_full(inner.now_ns()))
     }
 
     /// Decides what a leader with a full disk does now. It first tries to transfer leadership,

@@ -75,7 +75,7 @@ struct RenewalBatcher {
 impl RenewalBatcher {
     fn record_proposed(&mut self, requests: &[Request]) {
         self.last =
-            requests.first().filter(|_| !is_for_callers(requests)).map(|r| (now(), r.session));
+            requests.first().filter(|_| !has_foreground_op(requests)).map(|r| (now(), r.session));
     }
 
     /// If only non-urgent renewals are queued, returns the time until which the next entry is
@@ -391,7 +391,7 @@ async fn leader_replaced(core: &MemberCore, leader: u64) {
 
 /// Returns whether a caller may be waiting for the effects of these operations. Session renewals
 /// and ticks have no such caller.
-pub(super) fn is_for_callers(ops: &[Request]) -> bool {
+pub(super) fn has_foreground_op(ops: &[Request]) -> bool {
     ops.iter().any(|request| !matches!(request.op, Op::RenewSession | Op::Tick))
 }
 
@@ -402,7 +402,7 @@ async fn send(
     early: Vec<bool>,
 ) -> Result<PeerResponse> {
     let Some(member) = core.member(leader) else { return Ok(PeerResponse::NotLeader(None)) };
-    if is_for_callers(&ops) {
+    if has_foreground_op(&ops) {
         core.commit_demand.record_use();
     }
     let timeout = core.options.timeout;

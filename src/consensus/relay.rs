@@ -87,7 +87,7 @@ async fn call_through(
 ) -> Result<Bytes> {
     let request = PeerRequest::Relay { to, lane, timeout_ms: timeout.as_millis() as u64 };
     let body = wire::encode_request(&core.me, &request, &[body.into()])?;
-    unwrap(call_directly(core, relay, lane, body, timeout).await?).map(Bytes::from)
+    relayed_response(call_directly(core, relay, lane, body, timeout).await?).map(Bytes::from)
 }
 
 /// On the relay: forwards a request to its destination, and returns the encoded response.
@@ -100,11 +100,11 @@ pub(super) async fn forward(
 ) -> Result<Vec<u8>> {
     let to = core.member(to).ok_or_else(|| unavailable("cannot relay to an unknown member"))?;
     let body = wire::encode_request(&core.me, &PeerRequest::Relayed, request)?;
-    unwrap(call_directly(core, &to, lane, body, timeout).await?)
+    relayed_response(call_directly(core, &to, lane, body, timeout).await?)
 }
 
 /// Extracts the destination's response from the response of the next hop.
-fn unwrap(response: Bytes) -> Result<Vec<u8>> {
+fn relayed_response(response: Bytes) -> Result<Vec<u8>> {
     match wire::decode_response(response)? {
         (_, PeerResponse::Relayed(inner)) => Ok(inner),
         (hop, _) => Err(unavailable(format!("member {} rejected a relayed request", hop.name))),

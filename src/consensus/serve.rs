@@ -24,7 +24,7 @@ use super::fast_failover;
 use super::levels;
 use super::members;
 use super::peer_transport::PeerResponseFuture;
-use super::proposer::is_for_callers;
+use super::proposer::has_foreground_op;
 use super::queue::Forwarding;
 use super::relay;
 use super::roster::NodeRejection;
@@ -284,7 +284,7 @@ async fn handle_request(
             PeerResponse::Installed((&installed.vote).into())
         }
         PeerRequest::Operations { ops, early, timeout_ms } => {
-            if is_for_callers(&ops) {
+            if has_foreground_op(&ops) {
                 core.commit_demand.record_request(wire::raft_id_of(sender.instance.disk_id));
             }
             operations(

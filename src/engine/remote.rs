@@ -457,8 +457,8 @@ impl ClientEngine {
         drop(core.link.set(Arc::downgrade(&link)));
         let weak_core = Arc::downgrade(&core);
         core.delivery.watches().on_unwatched(Box::new(move |pattern| {
-            if let Some(weak_core) = weak_core.upgrade() {
-                weak_core.reconcile_watch(pattern.clone());
+            if let Some(core) = weak_core.upgrade() {
+                core.reconcile_watch(pattern.clone());
             }
         }));
         Ok(ClientEngine { link, core, cluster, timeout })

@@ -216,7 +216,7 @@ pub struct GateCell<P: Platform = NativePlatform> {
     /// One of [`kind`].
     pub kind: P::U32,
     /// 1 if writers must issue a memory fence because membarrier(2) is unavailable.
-    pub fenced: P::U32,
+    pub needs_memory_fence: P::U32,
     /// Why the publisher closed the gate ([`DenialReason`]), or 0 while it is open.
     pub reason: P::U32,
     /// Sequence number of the last drain that observed zero permits in flight. Once `idle` equals
@@ -292,7 +292,7 @@ impl<P: Platform> GateCell<P> {
             drain: P::U32::new(0),
             tsc: DeadlineWindow::closed(),
             kind: P::U32::new(kind::BOOTTIME),
-            fenced: P::U32::new(0),
+            needs_memory_fence: P::U32::new(0),
             reason: P::U32::new(DenialReason::NeverGranted as u32),
             idle: P::U32::new(0),
             lease_end: P::U64::new(0),

@@ -49,7 +49,7 @@ impl GateRef {
     /// Issues a full memory barrier on every writer thread. Afterwards, this thread sees the
     /// writers' earlier counter updates, and the writers see this thread's earlier stores.
     pub(super) fn writer_barrier(self) -> Result<()> {
-        if self.fields().fenced.load(Relaxed) != 0 {
+        if self.fields().needs_memory_fence.load(Relaxed) != 0 {
             // Writers issue their own memory fences, which pair with the memory fence below.
             fence(SeqCst);
             return Ok(());

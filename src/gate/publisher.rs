@@ -135,7 +135,7 @@ impl Publisher {
         let needs_memory_fence = !platform::register_barrier();
         let fields = cell.fields();
         fields.clock.store(region::clock_address(), Relaxed);
-        fields.fenced.store(u32::from(needs_memory_fence), Relaxed);
+        fields.needs_memory_fence.store(u32::from(needs_memory_fence), Relaxed);
         fields.epoch_seen.store(epoch_seen, Relaxed);
         fields.boottime.limit.store(setup.options.refresh_window_ns.saturating_add(MS), Relaxed);
         let injected = setup.injected.is_some();

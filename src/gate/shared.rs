@@ -90,7 +90,7 @@ impl SharedGate {
         let cell: GateCell = GateCell::new();
         cell.mode.store(mode::SHARED, Relaxed);
         cell.kind.store(kind::SHARED, Relaxed);
-        cell.fenced.store(1, Relaxed);
+        cell.needs_memory_fence.store(1, Relaxed);
         cell.shared_slots.store(slots, Relaxed);
         // Resolve the vDSO clock now, so that workers need not call the dynamic loader after a
         // fork.

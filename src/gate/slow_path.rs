@@ -71,7 +71,7 @@ pub(super) fn enter_slot(
         return enter_exempt(cell, class, cell_mode);
     }
     let offset = region::offset_of(index()) + fields.phase.load(Relaxed);
-    let needs_memory_fence = fields.fenced.load(Relaxed) != 0;
+    let needs_memory_fence = fields.needs_memory_fence.load(Relaxed) != 0;
     loop {
         let (window, clock, kind) = active_clock(fields);
         if let Some(epoch) = protocol::admit(

@@ -118,24 +118,28 @@ pub struct IncomingRequest {
     /// Request payload. It counts against [`ConnectionLimits::in_bytes`] until the request is
     /// dropped.
     pub body: Bytes,
-    _charge: UnreadBytesGuard,
+    _charge: RequestBytesReservation,
 }
 
 impl IncomingRequest {
     pub(super) fn new(core: &Arc<ConnectionCore>, method: Method, body: Bytes) -> IncomingRequest {
         let bytes = body.len();
         core.state().request_bytes += bytes;
-        IncomingRequest { method, body, _charge: UnreadBytesGuard { core: core.clone(), bytes } }
+        IncomingRequest {
+            method,
+            body,
+            _charge: RequestBytesReservation { core: core.clone(), bytes },
+        }
     }
 }
 
 #[derive(Debug)]
-struct UnreadBytesGuard {
+struct RequestBytesReservation {
     core: Arc<ConnectionCore>,
     bytes: usize,
 }
 
-impl Drop for UnreadBytesGuard {
+impl Drop for RequestBytesReservation {
     fn drop(&mut self) {
         self.core.release_request_bytes(self.bytes);
     }

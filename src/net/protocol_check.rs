@@ -16,7 +16,7 @@ use crate::base::{Error, Status};
 /// The content type of a TLS handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;
 /// The first byte of every plain-text Tenure message.
-const ENVELOPE: u8 = b'T';
+const PLAIN_TEXT_FIRST_BYTE: u8 = b'T';
 /// How long to wait for a rejected peer to close the connection.
 const LINGER: Duration = Duration::from_millis(250);
 const HTTP_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
@@ -40,7 +40,7 @@ pub(super) async fn check(
         (rejection.encode(), rejection)
     };
     let (response, rejection) = match received.first() {
-        Some(&ENVELOPE) if uses_tls => rejection(
+        Some(&PLAIN_TEXT_FIRST_BYTE) if uses_tls => rejection(
             ConnectionRejectionReason::Certificate,
             "this port requires TLS, but the connection is plain text; set tls_ca, tls_cert and \
              tls_key on the connecting side",

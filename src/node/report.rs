@@ -410,7 +410,7 @@ impl Node {
         let primaries = read_primaries(ledger, table.groups.values())?;
         let has_primary = |group: &GroupRow| primaries.contains(&group.number);
         let mut listed: Vec<&GroupRow> = table.groups.values().collect();
-        listed.sort_by_cached_key(|group| (has_primary(group), !needs_attention(group)));
+        listed.sort_by_cached_key(|group| (has_primary(group), !is_degraded_or_unsafe(group)));
         listed.truncate(OVERVIEW_STATUSES_MAX);
         let mut callback_errors = callback_errors(&table);
         callback_errors.truncate(OVERVIEW_STATUSES_MAX);
@@ -546,7 +546,7 @@ pub(crate) fn next_ticks(schedule: &Schedule, now_ms: i64) -> Vec<i64> {
 }
 
 /// Returns whether a group is under-replicated or has an unsafe option enabled.
-fn needs_attention(group: &GroupRow) -> bool {
+fn is_degraded_or_unsafe(group: &GroupRow) -> bool {
     let is_current = |r: &&GroupReplica| r.session.0 != 0 && r.in_sync && r.is_proven();
     group.replicas.iter().filter(is_current).count() < group.size as usize
         || group.unclean_election

@@ -11,7 +11,7 @@ use crate::base::{Error, Status};
 use crate::node::Node;
 
 /// Default time allowed for in-flight writes to finish, in seconds.
-const TIMEOUT: u64 = 30;
+const DEFAULT_TIMEOUT_SECS: u64 = 30;
 /// Maximum value of the `timeout` parameter, in seconds.
 const TIMEOUT_MAX: u64 = 3_600;
 
@@ -26,7 +26,8 @@ pub(super) fn handle(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
             Err(error) => error_response(&error),
         };
     }
-    let seconds = request.parameter("timeout").map_or(Ok(TIMEOUT), |text| text.parse());
+    let seconds =
+        request.parameter("timeout").map_or(Ok(DEFAULT_TIMEOUT_SECS), |text| text.parse());
     let Some(seconds) = seconds.ok().filter(|s| *s <= TIMEOUT_MAX) else {
         return OpsResponse::text(400, &format!("timeout: expected seconds, 0 to {TIMEOUT_MAX}"));
     };

@@ -178,7 +178,7 @@ impl CallTable {
         let RunningCallback { lane, call, started_us, is_overdue, .. } =
             self.callbacks.remove(&id)?;
         self.busy_lanes.remove(&lane);
-        let (callback, group) = call.target();
+        let (callback, group) = call.name_and_group();
         let waiting = self.waiting.remove(&lane).filter(|(name, _)| *name == callback);
         if is_overdue && call.fails_at_deadline() {
             return None;
@@ -217,7 +217,7 @@ impl CallTable {
         }
         let mut failures = Vec::new();
         for (id, lane, call, message) in overdue {
-            let (callback, group) = call.target();
+            let (callback, group) = call.name_and_group();
             self.record_error(callback, group, &message);
             if call.fails_at_deadline() {
                 let error = Error::new(Status::Timeout, format!("{callback} {message}"));
@@ -287,7 +287,7 @@ mod tests {
     const TIMEOUT_US: u64 = 1_000_000;
 
     fn lane(call: &HostCall) -> CallLane {
-        CallLane::Group(call.target().1.to_owned())
+        CallLane::Group(call.name_and_group().1.to_owned())
     }
 
     fn position(group: &str) -> HostCall {

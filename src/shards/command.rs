@@ -138,7 +138,7 @@ pub enum HostCall {
 
 impl HostCall {
     /// Returns the name of the callback, and the group for which it is called.
-    pub fn target(&self) -> (&'static str, &str) {
+    pub fn name_and_group(&self) -> (&'static str, &str) {
         match self {
             HostCall::Position { group } => ("position", group),
             HostCall::Follow { group, .. } => ("follow", group),

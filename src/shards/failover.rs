@@ -539,10 +539,11 @@ impl ReplicaMachine {
                 self.change_role(HostRole::Detached, epoch, context);
             }
         } else if !must_drop {
-            self.is_done = is_removed && !context.calls.running().any(|c| c.target().1 == group);
+            self.is_done =
+                is_removed && !context.calls.running().any(|c| c.name_and_group().1 == group);
         } else if self.is_dropped {
             context.submit(&mut self.pacer, ReplicaCall::Dropped, RouteOp::Dropped(group));
-        } else if !context.calls.running().any(|call| call.target().1 == group) {
+        } else if !context.calls.running().any(|call| call.name_and_group().1 == group) {
             self.sampler = PositionSampler::default();
             context.call_host(
                 &mut self.pacer,

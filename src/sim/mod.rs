@@ -186,7 +186,7 @@ async fn check_continuously(world: Arc<World>) {
         world.invariants.lock().unwrap().check(&world, round % 5 == 0);
         world.schedule_checker.lock().unwrap().check(&world, round % 5 == 0);
         world.check_logs();
-        world.check_listeners();
+        world.assert_no_listener_panicked();
         if round % 32 == 0 {
             world.trigger_snapshots();
         }

@@ -118,7 +118,7 @@ impl World {
 
     /// Fails the run if [`World::check_drained`] has panicked. That panic happens in an event
     /// listener and does not propagate, but it poisons the mutex.
-    pub fn check_listeners(&self) {
+    pub fn assert_no_listener_panicked(&self) {
         assert!(!self.in_flight.is_poisoned(), "a gate event violated an invariant");
     }
 

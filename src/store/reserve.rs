@@ -67,7 +67,7 @@ impl SpaceReserve {
 
     /// Returns whether new sessions and locks must be rejected. Polls the free space at most twice
     /// per second. `now_ns` may come from any monotonic clock.
-    pub fn check_space(&mut self, now_ns: u64) -> bool {
+    pub fn poll_is_full(&mut self, now_ns: u64) -> bool {
         let was_full = self.full;
         if self.last_check_ns.is_some_and(|at| now_ns.saturating_sub(at) < CHECK_INTERVAL_NS) {
             return was_full;
@@ -104,7 +104,7 @@ impl SpaceReserve {
     }
 
     /// Records the resource shortage reported by `error`. New sessions and locks are rejected at
-    /// least until [`SpaceReserve::check_space`] next polls the free space.
+    /// least until [`SpaceReserve::poll_is_full`] next polls the free space.
     pub fn report_shortage(&mut self, error: &Error, now_ns: u64) {
         self.other_shortage =
             (!is_out_of_space(error.os_errno()) && error.os_errno() != 0).then(|| error.clone());

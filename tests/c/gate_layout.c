@@ -24,7 +24,7 @@ int main(void) {
   FIELD(cell, drain);
   FIELD(cell, tsc);
   FIELD(cell, kind);
-  FIELD(cell, fenced);
+  FIELD(cell, needs_memory_fence);
   FIELD(cell, reason);
   FIELD(cell, idle);
   FIELD(cell, lease_end);

@@ -146,22 +146,22 @@ impl Gate {
         self.0.call(py, node::Gate::reset)
     }
 
-    /// Campaigns for the lease on `key`. If `asks_host` is set, each grant stays pending until the
-    /// host accepts it.
+    /// Campaigns for the lease on `key`. With `requires_accept`, each grant stays pending until
+    /// the host accepts it.
     fn hold(
         &self,
         py: Python<'_>,
         key: &Bound<'_, PyAny>,
         ttl: &Bound<'_, PyAny>,
         metadata: &Bound<'_, PyAny>,
-        asks_host: bool,
+        requires_accept: bool,
     ) -> PyResult<()> {
         let (key, ttl, metadata) = (
             args::bytes("key", key)?,
             (!ttl.is_none()).then(|| args::duration("ttl", ttl)).transpose()?,
             args::bytes("metadata", metadata)?,
         );
-        let start = if asks_host { node::Gate::campaign } else { node::Gate::hold_as };
+        let start = if requires_accept { node::Gate::campaign } else { node::Gate::hold_as };
         self.0.call(py, |g| start(g, key, ttl.unwrap_or_else(|| g.default_ttl()), metadata))
     }
 

@@ -229,8 +229,8 @@ impl Orchestrator {
     }
 
     /// Returns a hash of all run starts and outcomes so far, in hexadecimal.
-    fn journal(&self, py: Python<'_>) -> PyResult<String> {
-        self.call(py, Core::journal).map(|digest| format!("{digest:016x}"))
+    fn history_digest(&self, py: Python<'_>) -> PyResult<String> {
+        self.call(py, Core::history_digest).map(|digest| format!("{digest:016x}"))
     }
 
     /// Closes the orchestrator.

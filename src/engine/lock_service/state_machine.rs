@@ -320,7 +320,7 @@ impl ServiceLocks {
         if let Some((session, req)) = requester {
             self.on_attempt_error(&key, session, req, error, now, effects);
         }
-        self.retry_renewal(&key, now);
+        self.postpone_due_renewal(&key, now);
         self.advance(&key, now, effects);
     }
 
@@ -367,7 +367,7 @@ impl ServiceLocks {
     }
 
     /// If a renewal is due, postpones it by a twelfth of the TTL, but by at least `RETRY_MIN_NS`.
-    fn retry_renewal(&mut self, key: &Key, now: Moment) {
+    fn postpone_due_renewal(&mut self, key: &Key, now: Moment) {
         if let Some(held) = self.entries.get_mut(key).and_then(|e| e.held.as_mut())
             && now.boottime_ns >= held.renew_ns
         {
@@ -663,7 +663,7 @@ impl ServiceLocks {
             (Ok(_), None) => Ok(Outcome::NotHolder { current: Token(0) }),
             (Err(error), _) => {
                 tracing::warn!(%key, %error, "cannot renew a grant with the lock service");
-                self.retry_renewal(key, now);
+                self.postpone_due_renewal(key, now);
                 Err(error)
             }
         };

@@ -71,7 +71,7 @@ impl CatalogHost {
         // A host grants no leases until it has applied `start_version`. The host thus never uses a
         // version that was superseded before it registered. Changes up to `start_version` need not
         // wait for this host.
-        self.applied.max(self.start_version) >= change.since
+        self.applied.max(self.start_version) >= change.schema_version
             && (!uses_older || mutant!("old-versions-ignored"))
     }
 
@@ -94,7 +94,7 @@ pub struct FamilyChange {
     /// New version of the family. For a dropped family, its last version plus one.
     pub(super) version: u64,
     /// Schema version of the change.
-    pub(super) since: u64,
+    pub(super) schema_version: u64,
 }
 
 /// The changes that have not converged on all live hosts.
@@ -117,15 +117,16 @@ impl UnconvergedChanges {
         later.next().filter(|(reserved, _)| reserved == name).map(|(_, family)| *family)
     }
 
-    /// Records the changes of the batch that created schema version `since`.
+    /// Records the changes of the batch that created `schema_version`.
     pub(super) fn add(
         &mut self,
         families: &[FamilyVersion],
         names: Vec<(ObjectName, u64)>,
-        since: u64,
+        schema_version: u64,
     ) {
-        let changes =
-            families.iter().map(|f| (f.family, FamilyChange { version: f.version, since }));
+        let changes = families
+            .iter()
+            .map(|f| (f.family, FamilyChange { version: f.version, schema_version }));
         self.families.extend(changes);
         self.names.extend(names);
     }
@@ -146,7 +147,7 @@ impl UnconvergedChanges {
     /// made to `family`. A `version` or `family` of 0 matches any change.
     pub(super) fn are_delayed_by(&self, host: &CatalogHost, version: u64, family: u64) -> bool {
         self.families.iter().any(|(changed_family, change)| {
-            (version == 0 || change.since == version)
+            (version == 0 || change.schema_version == version)
                 && (family == 0 || *changed_family == family)
                 && !host.has_converged(*changed_family, change)
         })

@@ -142,9 +142,9 @@ impl<'a> Placement<'a> {
                     self.add(chosen);
                     other_nodes.push(node);
                 }
-                let (group, is_removed, node) =
+                let (group, replaces, node) =
                     (group.name.clone(), old_node.to_owned(), node.to_owned());
-                changes.push(Replacement { group, replaces: is_removed, node });
+                changes.push(Replacement { group, replaces, node });
             }
         }
         (changes, unplaceable)

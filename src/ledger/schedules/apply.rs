@@ -447,14 +447,14 @@ impl OrchestratorState {
         self.detach(run);
         let Some(r) = self.runs.get_mut(&run) else { return };
         (r.state, r.reason, r.until) = (RunState::Due, reason, cx.now + after_ms);
-        // 99 is an arbitrary tag that marks this event as a requeue in the journal digest, a
+        // 99 is an arbitrary tag that marks this event as a requeue in the history digest, a
         // running hash of run events.
         let (schedule, target, words) = (
             r.schedule.clone(),
             r.target.clone(),
             [r.tick_ms as u64, run, u64::from(r.attempt), 0, 99],
         );
-        self.journal(&schedule, &target, words);
+        self.update_history_digest(&schedule, &target, words);
         self.touch(&schedule);
     }
 

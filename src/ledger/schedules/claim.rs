@@ -303,9 +303,13 @@ impl OrchestratorState {
             }
         }
         self.counts.claimed += 1;
-        // 100 is an arbitrary tag that marks this event as a start in the journal digest, a running
+        // 100 is an arbitrary tag that marks this event as a start in the history digest, a running
         // hash of run events.
-        self.journal(&schedule, &target, [tick_ms as u64, run, u64::from(attempt), token.0, 100]);
+        self.update_history_digest(
+            &schedule,
+            &target,
+            [tick_ms as u64, run, u64::from(attempt), token.0, 100],
+        );
         self.touch(&schedule);
         cx.wake(worker);
         OrchOutcome::Claimed { run, token, attempt, lease_ms }

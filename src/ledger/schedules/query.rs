@@ -174,7 +174,7 @@ pub struct OrchestratorStatus {
     /// Schedules with a watermark far in the future, and that watermark, in Unix ms.
     pub future_watermarks: BTreeMap<String, i64>,
     /// Order-sensitive digest of all run starts and outcomes, in hexadecimal.
-    pub journal: String,
+    pub history_digest: String,
 }
 
 impl OrchestratorState {
@@ -245,7 +245,7 @@ impl OrchestratorState {
             nominal_ms: self.nominal_ms,
             clocks: self.time.all_offsets(),
             future_watermarks: self.future_watermarks(now),
-            journal: format!("{:016x}", self.journal),
+            history_digest: format!("{:016x}", self.history_digest),
         }
     }
 
@@ -321,8 +321,8 @@ impl OrchestratorState {
     }
 
     /// Returns an order-sensitive digest of all run starts and outcomes.
-    pub fn journal_digest(&self) -> u64 {
-        self.journal
+    pub fn history_digest(&self) -> u64 {
+        self.history_digest
     }
 
     /// Returns the total number of runs ever created.

@@ -22,7 +22,8 @@ const PART_ITEMS: usize = 64;
 pub enum OrchImage {
     /// Scalar fields.
     Common {
-        /// `version`, `last_revision`, `last_run`, `journal` and `common_version`, in this order.
+        /// `version`, `last_revision`, `last_run`, `history_digest` and `common_version`, in this
+        /// order.
         numbers: [u64; 5],
         /// Latest wall time at which the driver dispatched work, in Unix ms.
         nominal_ms: i64,
@@ -78,7 +79,7 @@ impl OrchestratorState {
                 self.version,
                 self.last_revision,
                 self.last_run,
-                self.journal,
+                self.history_digest,
                 self.common_version,
             ],
             nominal_ms: self.nominal_ms,
@@ -123,7 +124,7 @@ impl OrchestratorState {
                     self.version,
                     self.last_revision,
                     self.last_run,
-                    self.journal,
+                    self.history_digest,
                     self.common_version,
                 ] = numbers;
                 (self.nominal_ms, self.counts, self.paused) = (nominal_ms, counts, paused);

@@ -382,9 +382,9 @@ pub struct OrchestratorState {
     pub(super) early: EarlyTicks,
     pub(super) last_run: u64,
     pub(super) last_revision: u64,
-    /// The journal digest: an order-sensitive hash of all run starts and outcomes. The events
+    /// The history digest: an order-sensitive hash of all run starts and outcomes. The events
     /// themselves are not stored in it.
-    pub(super) journal: u64,
+    pub(super) history_digest: u64,
     pub(super) counts: OrchCounts,
     pub(super) paused: Option<Pause>,
     pub(super) schedules: BTreeMap<String, ScheduleEntry>,
@@ -460,13 +460,13 @@ impl OrchestratorState {
         self.leases.first().map(|(at, _)| *at)
     }
 
-    /// Mixes an event into the journal digest.
-    pub(super) fn journal(&mut self, schedule: &str, target: &str, words: [u64; 5]) {
+    /// Mixes an event into the history digest.
+    pub(super) fn update_history_digest(&mut self, schedule: &str, target: &str, words: [u64; 5]) {
         let mut mix = |word: u64| {
             // Folded multiplication, as in wyhash.
-            let product = u128::from(self.journal ^ word ^ 0x9e37_79b9_7f4a_7c15)
+            let product = u128::from(self.history_digest ^ word ^ 0x9e37_79b9_7f4a_7c15)
                 * u128::from(0xe703_7ed1_a0b4_28dbu64);
-            self.journal = (product as u64) ^ ((product >> 64) as u64).rotate_left(29);
+            self.history_digest = (product as u64) ^ ((product >> 64) as u64).rotate_left(29);
         };
         for text in [schedule, target] {
             mix(text.len() as u64);
@@ -502,7 +502,7 @@ impl OrchestratorState {
             record.token.0,
             record.state as u64,
         ];
-        self.journal(schedule, &record.target, words);
+        self.update_history_digest(schedule, &record.target, words);
         if let Some(entry) = self.schedules.get_mut(schedule) {
             if entry.history.len() == HISTORY_MAX {
                 entry.history.pop_front();

@@ -340,9 +340,9 @@ impl OrchestratorState {
             }
             !undone
         });
-        // 98 is an arbitrary tag that marks this event as a rewind in the journal digest, a running
+        // 98 is an arbitrary tag that marks this event as a rewind in the history digest, a running
         // hash of run events.
-        self.journal(id, target, [watermark.unwrap_or(i64::MIN) as u64, 0, 0, 0, 98]);
+        self.update_history_digest(id, target, [watermark.unwrap_or(i64::MIN) as u64, 0, 0, 0, 98]);
     }
 
     /// Rewinds future watermarks to the current time, for one schedule or for all. This also

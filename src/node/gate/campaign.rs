@@ -113,7 +113,7 @@ impl GateCampaign {
     }
 
     /// Returns whether the host accepts or declines each grant.
-    pub(super) fn asks_host(&self) -> bool {
+    pub(super) fn requires_accept(&self) -> bool {
         matches!(self.on_grant, OnGrant::AskHost)
     }
 

@@ -236,7 +236,7 @@ impl Gate {
     pub(super) fn needs_final_record(&self) -> bool {
         let slot = lock(&self.state.campaign);
         slot.as_ref()
-            .is_some_and(|campaign| campaign.asks_host() && campaign.active_token().is_some())
+            .is_some_and(|campaign| campaign.requires_accept() && campaign.active_token().is_some())
     }
 
     fn check_not_accepted(&self, slot: &Option<GateCampaign>, epoch: u64) -> Result<()> {
@@ -258,7 +258,7 @@ impl Gate {
         if self.state.is_closed() {
             return Err(Status::Closed.into());
         }
-        slot.as_ref().filter(|campaign| campaign.asks_host()).ok_or_else(|| {
+        slot.as_ref().filter(|campaign| campaign.requires_accept()).ok_or_else(|| {
             let message = format!(
                 "cannot use the handover record of gate {}: call `campaign` first",
                 self.name()

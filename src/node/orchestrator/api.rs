@@ -386,12 +386,12 @@ impl Orchestrator {
         self.0.core.engine().with_schedules(collect).unwrap_or_default()
     }
 
-    /// Returns the journal digest: a hash of all run starts and outcomes so far, which also depends
+    /// Returns the history digest: a hash of all run starts and outcomes so far, which also depends
     /// on their order.
     ///
     /// # Errors
     /// The common errors.
-    pub fn journal(&self) -> Result<u64> {
-        self.core()?.engine().with_schedules(|state, _| state.journal_digest())
+    pub fn history_digest(&self) -> Result<u64> {
+        self.core()?.engine().with_schedules(|state, _| state.history_digest())
     }
 }

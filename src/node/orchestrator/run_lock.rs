@@ -40,7 +40,7 @@ pub(super) struct RunLockService {
 pub(super) enum RunLockOutcome {
     Acquired(RunLockGuard),
     /// Held by the named node; `<unknown>` if the service does not report the holder.
-    HeldByPeer(String),
+    HeldBy(String),
     Unknown(Error),
 }
 
@@ -102,9 +102,7 @@ impl RunLockService {
             }
             Ok(AcquireOutcome::Held { .. }) => {
                 let holder = self.service.holder(key.as_bytes(), CALL_TIMEOUT).ok().flatten();
-                RunLockOutcome::HeldByPeer(
-                    holder.map_or_else(|| "<unknown>".to_owned(), |h| h.node),
-                )
+                RunLockOutcome::HeldBy(holder.map_or_else(|| "<unknown>".to_owned(), |h| h.node))
             }
             Err(error) => RunLockOutcome::Unknown(error),
         }
@@ -259,7 +257,7 @@ impl OrchestratorCore {
             let name = if target.is_empty() { id.to_owned() } else { format!("{id}/{target}") };
             match locks.acquire(&name, ttl_of(&schedule), now_ns) {
                 RunLockOutcome::Acquired(held) => HostResult::LockAcquired(held),
-                RunLockOutcome::HeldByPeer(node) => {
+                RunLockOutcome::HeldBy(node) => {
                     tracing::debug!("schedule {id} skipped — lock held by peer {node}");
                     rejected(
                         AttemptOutcome::Skipped,

@@ -527,7 +527,7 @@ impl ShardsCore {
     }
 
     /// Transfers the node's primary roles and clears its registration, as far as `timeout` allows.
-    pub(super) fn leave(&self, timeout: Duration) {
+    pub(super) fn hand_over_and_deregister(&self, timeout: Duration) {
         if !self.started.load(SeqCst) || timeout.is_zero() {
             return;
         }

@@ -415,7 +415,7 @@ impl OpenShards {
             return;
         }
         let deadline = Deadline::after(timeout);
-        self.core.leave(timeout);
+        self.core.hand_over_and_deregister(timeout);
         if self.core.closed.swap(true, SeqCst) {
             return;
         }

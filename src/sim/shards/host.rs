@@ -177,7 +177,7 @@ impl Cluster {
     // ---- callbacks -----------------------------------------------------------------------------
 
     pub fn call_host(&mut self, pid: Pid, call: CallId, host_call: HostCall) {
-        let name = host_call.target().0;
+        let name = host_call.name_and_group().0;
         let fault = self.machines[pid.machine].callback_faults.get(name).copied();
         let fault = fault.or_else(|| self.random_callback_fault(&host_call));
         let extra_us = if let Some(CallbackFault::Slow(slow_us)) = fault { slow_us } else { 0 };

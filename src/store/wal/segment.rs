@@ -123,12 +123,12 @@ impl SegmentFactory {
         };
         let written = match recycled {
             Some(file) => file.write_at(0, &header.encode()).map(|()| file),
-            None => match self.zeroed(&header) {
+            None => match self.create_zero_filled(&header) {
                 Err(e)
                     if [Some(libc::EMFILE), Some(libc::ENFILE)].contains(&e.raw_os_error())
                         && slot.spare.take().is_some() =>
                 {
-                    self.zeroed(&header)
+                    self.create_zero_filled(&header)
                 }
                 result => result,
             },
@@ -155,7 +155,7 @@ impl SegmentFactory {
 
     /// Creates a zero-filled segment file. Without zero-filling, the first write to each block
     /// would require a file system journal commit.
-    fn zeroed(&self, header: &SegmentHeader) -> std::io::Result<Arc<dyn DiskFile>> {
+    fn create_zero_filled(&self, header: &SegmentHeader) -> std::io::Result<Arc<dyn DiskFile>> {
         match self.disk.remove(TEMPORARY_FILE) {
             Err(e) if e.kind() != ErrorKind::NotFound => return Err(e),
             _ => {}

@@ -71,7 +71,8 @@ fn header_layout_matches_the_library() {
         };
     }
     fields!("window", DeadlineWindow: soft hard limit last);
-    fields!("cell", GateCell: mode layout epoch boottime clock phase drain tsc kind fenced reason);
+    fields!("cell", GateCell: mode layout epoch boottime clock phase drain tsc kind
+        needs_memory_fence reason);
     fields!("cell", GateCell: idle lease_end injected epoch_seen);
     fields!("counters", PermitCounters: entered left left_remote closest);
     fields!("permit", RawPermit: epoch slot mode);

@@ -55,7 +55,7 @@ fn history(sim: &Simulation, id: &str) -> Vec<(i64, String, String, u64)> {
     lines.as_array().unwrap().iter().map(line).collect()
 }
 
-/// Returns the number of days to simulate and the expected journal hash. The Python simulations
+/// Returns the number of days to simulate and the expected history digest. The Python simulations
 /// (`test_orchestrator.py`, `bench/orchestrator`) check the same hash. `TENURE_YEAR=1` selects a
 /// year instead of a month.
 fn golden_journal() -> (u64, String) {
@@ -76,7 +76,7 @@ fn minutely_schedule_matches_the_golden_journal() {
         task.finish(Ok(()));
     }
     assert_eq!(count, days * 1440);
-    assert_eq!(format!("{:016x}", sim.orchestrator().journal().unwrap()), golden);
+    assert_eq!(format!("{:016x}", sim.orchestrator().history_digest().unwrap()), golden);
 }
 
 #[test]

@@ -61,7 +61,7 @@ pub fn run(args: Args, context: &Context) -> Result<Exit> {
     } else {
         statements.into_iter().map(Ok).try_for_each(execute)?;
     }
-    match session.block() {
+    match session.transaction_state() {
         None => Ok(Exit::SUCCESS),
         Some(_) => Err(Error::failed("transaction", "transaction discarded: COMMIT is missing")),
     }

@@ -22,12 +22,12 @@ use crate::signals;
 
 /// The channel that receives events. It is `None` until the job starts; until then, a signal or the
 /// guard's death interrupts the command.
-type Route = Mutex<Option<Sender<Event>>>;
+type EventSenderSlot = Mutex<Option<Sender<Event>>>;
 
 /// Runs one job.
 pub struct Supervisor {
     guard: UnixStream,
-    route: Arc<Route>,
+    route: Arc<EventSenderSlot>,
     policy: StopPolicy,
 }
 
@@ -116,7 +116,7 @@ impl Supervisor {
 /// Starts a thread that delivers `events`.
 fn dispatch(
     events: impl Iterator<Item = Event> + Send + 'static,
-    route: &Arc<Route>,
+    route: &Arc<EventSenderSlot>,
 ) -> io::Result<()> {
     let route = Arc::clone(route);
     let deliver = move |event| match (&*lock(&route), event) {

@@ -146,8 +146,10 @@ impl<'s> Session<'s> {
         // After an error in the extended protocol, messages are discarded until `Sync`.
         let mut awaits_sync = false;
         loop {
-            let deadline =
-                self.statements.block().map(|_| Instant::now() + IDLE_IN_TRANSACTION_TIMEOUT);
+            let deadline = self
+                .statements
+                .transaction_state()
+                .map(|_| Instant::now() + IDLE_IN_TRANSACTION_TIMEOUT);
             let message = self.channel.read(MAX_MESSAGE_BYTES, deadline)?;
             match message {
                 Frontend::Terminate(_) => return Ok(()),
@@ -216,7 +218,7 @@ impl<'s> Session<'s> {
                 self.channel.send(Backend::ParameterStatus(status))?;
             }
         }
-        let status = match self.statements.block() {
+        let status = match self.statements.transaction_state() {
             None => {
                 self.portals.clear();
                 TransactionStatus::Idle
@@ -264,7 +266,7 @@ impl<'s> Session<'s> {
         }
         let mut is_implicit = false;
         let outcome = texts.iter().try_for_each(|text| {
-            let is_in_block = self.statements.block().is_some();
+            let is_in_block = self.statements.transaction_state().is_some();
             is_implicit &= is_in_block;
             match verb(text).as_str() {
                 "CREATE" | "ALTER" | "DROP" if texts.len() > 1 && !is_in_block => {
@@ -286,7 +288,7 @@ impl<'s> Session<'s> {
             let mut portal = Portal { statement, parameters: Vec::new(), fields, result: None };
             self.fetch(&mut portal, usize::MAX)
         });
-        if is_implicit && self.statements.block().is_some() {
+        if is_implicit && self.statements.transaction_state().is_some() {
             self.command(if outcome.is_ok() { "COMMIT" } else { "ROLLBACK" })?;
         }
         outcome
@@ -366,7 +368,10 @@ impl<'s> Session<'s> {
         let is_new_command =
             matches!(*portal.statement, Statement::Command(..)) && portal.result.is_none();
         if !is_new_command
-            && self.statements.block().is_some_and(|stage| stage != TransactionState::Open)
+            && self
+                .statements
+                .transaction_state()
+                .is_some_and(|stage| stage != TransactionState::Open)
         {
             return Ok(self.statements.begin_query().map_err(SqlError::from)?);
         }

@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde_json::json;
 use tenure::base::NodeId;
 
-use self::x509::{Authority, Files, Summary};
+use self::x509::{CertificateAuthority, Files, Summary};
 use crate::context::Context;
 use crate::error::{Error, Exit, Result};
 use crate::name::Name;
@@ -152,7 +152,7 @@ fn create_ca(Request { dir, cluster, .. }: &Request, out: &Output) -> Result<()>
         )));
     }
     fs::create_dir_all(dir).map_err(|e| Error::io(format_args!("create {}", dir.display()), &e))?;
-    Authority::create(cluster, &files)?;
+    CertificateAuthority::create(cluster, &files)?;
     let (certificate, key) = (files.certificate.display(), files.key.display());
     let text = format!("{certificate}: CA certificate; private key in {key}");
     out.value(&json!({ "ca": certificate.to_string() }), text)
@@ -166,7 +166,7 @@ fn issue(request: &Request, out: &Output) -> Result<()> {
             path.display()
         )));
     }
-    let authority = Authority::read(&ca)?;
+    let authority = CertificateAuthority::read(&ca)?;
     for subject @ Subject { node, uri, files } in &request.subjects {
         authority.issue(uri, days, files)?;
         let config = write_settings(request, subject)?.display().to_string();

@@ -66,9 +66,9 @@ impl Files {
 }
 
 /// A certificate authority.
-pub struct Authority(Issuer<'static, KeyPair>);
+pub struct CertificateAuthority(Issuer<'static, KeyPair>);
 
-impl Authority {
+impl CertificateAuthority {
     /// Writes a new self-signed CA to `files`.
     pub fn create(cluster: &str, files: &Files) -> Result<()> {
         let mut params = parameters(&format!("{cluster} CA"), CA_DAYS)?;
@@ -79,7 +79,7 @@ impl Authority {
 
     /// Reads a CA. While a CA is being replaced, its file has several certificates, and this
     /// function selects the certificate that matches the private key.
-    pub fn read(files: &Files) -> Result<Authority> {
+    pub fn read(files: &Files) -> Result<CertificateAuthority> {
         let (key_path, path) = (files.key.display(), files.certificate.display());
         let key = KeyPair::from_pem(&read_text(&files.key)?).map_err(|error| {
             let cause = format_args!("{error}; expected an unencrypted PKCS #8 key");
@@ -92,7 +92,7 @@ impl Authority {
             return Err(invalid("issue certificates", cause));
         };
         Issuer::from_ca_cert_der(&pem.contents.into(), key)
-            .map(Authority)
+            .map(CertificateAuthority)
             .map_err(|error| invalid(format_args!("read {path}"), error))
     }
 
