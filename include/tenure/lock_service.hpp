@@ -108,7 +108,7 @@ struct ServiceCalls {
       if (!held) return held.error();
       if (held->node.empty()) return Error(Status::NotHolder);
       if (held->node.size() >= sizeof out->node)
-        return Error(Status::ServiceFailed, "the holder's node ID is too long");
+        return Error(Status::ServiceFailed, "cannot report the holder: its node ID is too long");
       out->node[held->node.copy(out->node, held->node.size())] = 0;
       out->token = held->token;
       if (held->remaining) out->remaining_ms = ms(*held->remaining);

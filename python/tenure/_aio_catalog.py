@@ -60,7 +60,8 @@ class Catalog(NonCopyable):
     def _sync(self) -> _SyncCatalog:
         if self._opened is None:
             raise MisuseError(
-                "the catalog is not open: use `async with node.catalog(...)` or `await` it"
+                "cannot use the catalog: it is not open; "
+                "use `async with node.catalog(...)` or `await` it"
             )
         return self._opened
 

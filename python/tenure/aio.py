@@ -149,7 +149,9 @@ class Node(LocksAndElections):
     @property
     def _sync(self) -> _sync.Node:  # type: ignore[override]
         if self._opened is None:
-            raise MisuseError("the node is not open: use `async with` or `await Node(...)`")
+            raise MisuseError(
+                "cannot use the node: it is not open; use `async with Node(...)` or `await` it"
+            )
         return self._opened
 
     @property

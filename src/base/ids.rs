@@ -35,7 +35,7 @@ impl NodeId {
         if let Some(c) = name.chars().find(|c| !c.is_ascii_graphic()) {
             return Err(Error::invalid(
                 argument,
-                format_args!("character {c:?} is not printable ASCII"),
+                format_args!("character {c:?} is not allowed; use printable ASCII without spaces"),
             ));
         }
         if name.contains('\\') {

@@ -179,7 +179,11 @@ impl JournalIndex {
         if position.index != self.end() {
             return Err(Error::new(
                 Status::Internal,
-                format!("cannot append entry {}: the log ends at {}", position.index, self.end()),
+                format!(
+                    "cannot append Raft log entry {}: the next index must be {}",
+                    position.index,
+                    self.end()
+                ),
             ));
         }
         self.total_bytes += record.len();

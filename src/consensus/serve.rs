@@ -182,7 +182,10 @@ async fn handle_request(
             PeerResponse::Done
         }
         PeerRequest::Relay { .. } | PeerRequest::Relayed if is_relayed => {
-            return Err(Error::new(Status::InvalidArgument, "a request was relayed twice"));
+            return Err(Error::new(
+                Status::InvalidArgument,
+                "cannot relay the request: another member has already relayed it",
+            ));
         }
         PeerRequest::Relay { to, lane, timeout_ms } => {
             let timeout = Duration::from_millis(timeout_ms);

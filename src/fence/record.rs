@@ -26,7 +26,7 @@ pub struct EpochAdmission {
 /// [`Status::InvalidArgument`] for an `epoch` outside `1..2^63`.
 pub(super) fn check_range(epoch: u64) -> Result<()> {
     if epoch == 0 || epoch >= EPOCH_END {
-        return Err(Error::invalid("epoch", format_args!("{epoch} is not in 1..2^63")));
+        return Err(Error::invalid("epoch", format_args!("{epoch} is not between 1 and 2^63 - 1")));
     }
     Ok(())
 }

@@ -492,7 +492,10 @@ impl Publisher {
     pub(super) fn check_epoch(&self, epoch: u64, is_external: bool) -> Result<()> {
         let seen = self.epoch_seen;
         if epoch == 0 || epoch >= EPOCH_END {
-            return Err(Error::invalid("epoch", format_args!("{epoch} is not in 1..2^63")));
+            return Err(Error::invalid(
+                "epoch",
+                format_args!("{epoch} is not between 1 and 2^63 - 1"),
+            ));
         }
         if epoch < seen && !mutant!("lower-epoch-accepted") {
             let text = format!("election version mismatch: local={seen}, received={epoch}");

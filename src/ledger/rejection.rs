@@ -106,8 +106,8 @@ impl From<Rejection> for Error {
             Rejection::Invalid(field) => Error::new(
                 Status::InvalidArgument,
                 match field {
-                    InvalidField::Ttl => "ttl: out of range",
-                    InvalidField::LockDelay => "lock_delay: out of range",
+                    InvalidField::Ttl => "ttl: must be between the minimum and maximum TTL",
+                    InvalidField::LockDelay => "lock_delay: must not exceed the maximum TTL",
                     InvalidField::Units => "units: must be between 1 and the semaphore limit",
                     InvalidField::SemaphoreLimit => {
                         "limit: the semaphore is in use with a different limit"
@@ -118,7 +118,7 @@ impl From<Rejection> for Error {
                     }
                     InvalidField::Name => "name: must be 1 to 64 bytes",
                     InvalidField::Reason => "reason: exceeds the limit of 256 bytes",
-                    InvalidField::ForceAfter => "force_after: out of range",
+                    InvalidField::ForceAfter => "force_after: must not exceed the maximum TTL",
                     InvalidField::Secret => "secret: must differ from the old session's secret",
                     InvalidField::Exclusive => "key: only an exclusive lock can be handed over",
                 },

@@ -19,7 +19,7 @@ pub fn explain(
 ) -> Vec<(String, String)> {
     if table.settings.frozen {
         let reason = "frozen after a cluster recovery, so no group has a primary; compare the \
-             routing table with the data on the servers, then run the confirm command";
+             routing table with the data on the servers, then run `tenure shard confirm`";
         return vec![("shards".to_owned(), reason.to_owned())];
     }
     let mut reasons = Vec::new();

@@ -64,7 +64,8 @@ impl Client {
     pub fn open(settings: &Settings) -> Result<Client> {
         if settings.get("connect").is_none() {
             return Err(Error::usage(
-                "no cluster address; pass --connect HOST:PORT,... or set TENURE_CONNECT",
+                "cannot connect: no cluster address is configured; pass --connect HOST:PORT,... \
+                 or set TENURE_CONNECT",
             ));
         }
         Ok(Client(open_node(settings)?))

@@ -76,7 +76,9 @@ class EpochGuard {
     if (rocksdb::Status read = batch->Iterate(&info); !read.ok()) return read;
     const uint64_t epoch = info.epoch.value_or(0);
     if (info.touched && (epoch == 0 || info.record != epoch)) {
-      return rocksdb::Status::Corruption("the batch's epoch record does not match its stamp");
+      return rocksdb::Status::Corruption(
+          "cannot replicate the batch: the epoch that it stores differs from the epoch that it is "
+          "stamped with");
     }
     {
       std::shared_lock<std::shared_mutex> shared(mutex_);
@@ -89,8 +91,10 @@ class EpochGuard {
     if (!admission) return rejected(admission.error());
     // The primary's first batch of an epoch contains the record. Without the record, the fence
     // would be gone after a restart.
-    if (admission->raised && !info.touched)
-      return rocksdb::Status::Corruption("the first batch of an epoch has no epoch record");
+    if (admission->raised && !info.touched) {
+      return rocksdb::Status::Corruption(
+          "cannot replicate the batch: it is the first of its epoch but does not store that epoch");
+    }
     return write_exclusive(options, batch, epoch, *admission);
   }
 

@@ -89,7 +89,10 @@ def _settings(args: argparse.Namespace) -> dict[str, str]:
     if args.connect:
         settings["connect"] = args.connect
     if "connect" not in settings:
-        raise ValueError("no cluster address; pass --connect HOST:PORT,... or set TENURE_CONNECT")
+        raise ValueError(
+            "cannot connect: no cluster address is configured; "
+            "pass --connect HOST:PORT,... or set TENURE_CONNECT"
+        )
     # Make the paths absolute, because the PostgreSQL server has a different working directory.
     paths = {name: os.path.realpath(settings[name]) for name in _FILE_SETTINGS if name in settings}
     return settings | paths

@@ -29,7 +29,11 @@ pub(super) fn check_op(op: &RouteOp) -> Result<()> {
                     | RouteCommand::Abort(_)
             );
             if !is_allowed || lock.key.as_bytes() != BALANCER_KEY {
-                return Err(Error::invalid("command", "not a valid rebalancer command"));
+                return Err(Error::invalid(
+                    "command",
+                    "the rebalancer may only migrate shards, change a replica, switch over or \
+                     abort a migration, and must use the rebalancer lock",
+                ));
             }
             check_command(command)
         }

@@ -496,9 +496,10 @@ impl From<OrchOutcome> for Error {
                     "schedules and runs: total size limit of {DEFINITION_BYTES_MAX} bytes reached"
                 ),
             ),
-            OrchOutcome::Limit { max } => {
-                Error::new(Status::Limit, format!("orchestrator limit of {max} reached"))
-            }
+            OrchOutcome::Limit { max } => Error::new(
+                Status::Limit,
+                format!("cannot add a schedule, run, budget or task kind: limit of {max} reached"),
+            ),
             other => Error::new(Status::Internal, format!("unexpected response: {other:?}")),
         }
     }

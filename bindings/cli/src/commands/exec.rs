@@ -63,7 +63,10 @@ pub fn run(args: Args, context: &Context) -> Result<Exit> {
     }
     match session.transaction_state() {
         None => Ok(Exit::SUCCESS),
-        Some(_) => Err(Error::failed("transaction", "transaction discarded: COMMIT is missing")),
+        Some(_) => Err(Error::failed(
+            "transaction",
+            "cannot apply the transaction: COMMIT is missing, so its statements were discarded",
+        )),
     }
 }
 

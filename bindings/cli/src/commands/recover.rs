@@ -61,7 +61,9 @@ fn data_dir(args: &Args, context: &Context) -> Result<PathBuf> {
         return Ok(path.clone());
     }
     let configured = context.member_settings()?.get("data_dir").map(PathBuf::from);
-    configured.ok_or_else(|| Error::usage("no data directory; pass --data-dir DIR"))
+    configured.ok_or_else(|| {
+        Error::usage("cannot recover: no data directory is configured; pass --data-dir DIR")
+    })
 }
 
 /// States the consequences of the recovery while the operator can still cancel it.
