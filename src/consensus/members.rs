@@ -83,7 +83,7 @@ pub(super) fn propose_bootstrap(core: &Arc<MemberCore>) {
     };
     let core = core.clone();
     drop(spawn(async move {
-        let last_token = core.options.first_token;
+        let last_token = core.options.previous_last_token;
         let token_written = match last_token {
             0 => Ok(()),
             _ => core.write_roster_change(&RosterChange::PredecessorToken { last_token }).await,

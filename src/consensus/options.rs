@@ -57,7 +57,7 @@ pub struct ConsensusOptions {
     pub tokens_required: bool,
     /// If this cluster replaces a lost one: the last fencing token known from the lost cluster. New
     /// tokens start above it. 0 otherwise.
-    pub first_token: u64,
+    pub previous_last_token: u64,
     /// Ledger parameters. They must be the same on all initial members.
     pub params: Params,
     /// Heartbeat and election timing.

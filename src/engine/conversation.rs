@@ -90,7 +90,7 @@ impl FuzzedMember {
             cluster: "c".into(),
             node: NodeId::new("m").unwrap(),
             member: Some(member),
-            first_token: 0,
+            previous_last_token: 0,
             params: Params::default(),
             timing: ElectionTiming {
                 heartbeat: ms(20),

@@ -64,7 +64,7 @@ pub struct RaftOptions {
     pub member: Option<MemberOptions>,
     /// If this cluster replaces a lost cluster, the last fencing token that the lost cluster is
     /// known to have issued. Otherwise 0.
-    pub first_token: u64,
+    pub previous_last_token: u64,
     /// The ledger's parameters, which must be the same on all initial members.
     pub params: Params,
     /// Heartbeat interval and election timeouts.
@@ -378,7 +378,7 @@ impl RaftEngine {
                 bootstrap_expect: 0,
                 join_token: None,
                 tokens_required: false,
-                first_token: options.first_token,
+                previous_last_token: options.previous_last_token,
                 params: options.params,
                 timing: options.timing,
                 timeout,

@@ -78,7 +78,7 @@ impl RaftTestCluster {
             cluster: "test".into(),
             node,
             member: Some(member),
-            first_token: 0,
+            previous_last_token: 0,
             params: Params::default(),
             timing: ElectionTiming {
                 heartbeat: scaled(Duration::from_millis(60)),

@@ -82,7 +82,7 @@ struct LockRecordImage {
     session: SessionId,
     key: Key,
     at: u64,
-    since: u64,
+    ttl_start_or_deadline: u64,
     req: u64,
     ttl: u32,
     delay: u32,
@@ -246,7 +246,7 @@ impl Ledger {
             session: self.common.sessions.at(stripe.lists[r.list].slot)?.id(),
             key: stripe.entries[r.entry].name.key()?,
             at: r.at(),
-            since: r.since,
+            ttl_start_or_deadline: r.ttl_start_or_deadline,
             req: r.req,
             ttl: r.ttl,
             delay: r.delay(),
@@ -471,15 +471,15 @@ impl Ledger {
             }
             let record =
                 stripe.restore_record(&mut cx, &requester, entry, image.id, image.at, terms);
-            stripe.records[record].set_since(image.since);
+            stripe.records[record].set_ttl_start_or_deadline(image.ttl_start_or_deadline);
             if image.flags & WAITING == 0 {
                 stripe.arm_grant_timer(&mut cx, record, slot);
                 if let Some(revocation) = image.revocation {
                     stripe.records[record].set_revocation(revocation);
                     stripe.arm(&mut cx, ExpiryTarget::Record(record), revocation.due());
                 }
-            } else if image.since != NEVER {
-                stripe.arm(&mut cx, ExpiryTarget::Record(record), image.since);
+            } else if image.ttl_start_or_deadline != NEVER {
+                stripe.arm(&mut cx, ExpiryTarget::Record(record), image.ttl_start_or_deadline);
             }
         }
         Ok(())

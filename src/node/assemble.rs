@@ -86,7 +86,7 @@ fn open_durable_or_cluster(
             cluster: config.get("cluster_id")?.to_owned(),
             node: id.clone(),
             member,
-            first_token: config.number("first_token")?,
+            previous_last_token: config.number("first_token")?,
             params: ledger_params(config)?,
             timing,
             timeout: Duration::from_millis(config.number("request_timeout_ms")?),

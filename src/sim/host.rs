@@ -226,7 +226,7 @@ impl Host {
             bootstrap_expect: 0,
             join_token: None,
             tokens_required: false,
-            first_token: 0,
+            previous_last_token: 0,
             params: Params {
                 expiry_batch_size: if world.short_logs {
                     1

@@ -459,7 +459,7 @@ impl ClusterRig {
             seeds,
             join_token: None,
             tokens_required: self.tokens_required,
-            first_token: 0,
+            previous_last_token: 0,
             params: Params::default(),
             timing: self.timing,
             timeout: self.timeout,

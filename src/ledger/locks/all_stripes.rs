@@ -437,7 +437,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
             }
             let r = &stripe.records[head];
             debug_assert!(r.is(GROUP), "a multi-key request has a ticket in each queue");
-            if r.since <= now {
+            if r.ttl_start_or_deadline <= now {
                 return self.abort_group(first, WaitAbortReason::Timeout);
             }
             if delayed || !stripe.is_compatible(entry, r.kind(), r.amount()) {

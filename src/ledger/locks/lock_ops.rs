@@ -347,7 +347,7 @@ impl Stripe {
         };
         let r = &mut self.records[record];
         r.ttl = ttl;
-        r.set_since(now);
+        r.set_ttl_start_or_deadline(now);
         self.arm_grant_timer(cx, record, slot);
         Outcome::Renewed { remaining_ms: self.remaining(cx, record, now), clock_ms: now }
     }
@@ -489,7 +489,7 @@ impl Stripe {
                 return Outcome::NoSuccessor;
             }
             let r = &self.records[waiter];
-            let is_waiting = !r.is(GROUP) && now < r.since;
+            let is_waiting = !r.is(GROUP) && now < r.ttl_start_or_deadline;
             if let Some(slot) =
                 self.slot_of(cx, waiter).filter(|slot| is_waiting && slot.is_alive(now))
                 && (slot.details().name == to || mutant!("handover-target-unchecked"))

@@ -147,8 +147,9 @@ impl Stripe {
         at = first;
         while at != NONE {
             let r = &self.records[at];
-            if let Some(slot) =
-                self.slot_of(cx, at).filter(|slot| slot.is_alive(now) && now < r.since)
+            if let Some(slot) = self
+                .slot_of(cx, at)
+                .filter(|slot| slot.is_alive(now) && now < r.ttl_start_or_deadline)
             {
                 info.waiters.push(WaiterView {
                     session: slot.id(),

@@ -231,7 +231,7 @@ impl Stripe {
             GrantTerms { flags: terms.flags | WAITING, ..terms },
         );
         let until = now.saturating_add(wait);
-        self.records[record].set_since(until);
+        self.records[record].set_ttl_start_or_deadline(until);
         if terms.limit != 0 {
             self.add_semaphore_user(entry, terms.limit);
         }
@@ -385,7 +385,7 @@ impl Stripe {
                 || slot.is_alive(now)
                 || cx.common.sessions.check_expiry(slot, now);
             let r = &self.records[first];
-            let (group, timed_out) = (r.is(GROUP), r.since <= now);
+            let (group, timed_out) = (r.is(GROUP), r.ttl_start_or_deadline <= now);
             // A multi-key request can have keys in other stripes (partitions of the lock table), so
             // defer the request to `process_groups`.
             if group
@@ -418,7 +418,7 @@ impl Stripe {
         let mut chosen: Option<(u32, &SessionSlot)> = None;
         while waiter != NONE {
             let (next, timed_out) =
-                (self.records[waiter].next(), self.records[waiter].since <= now);
+                (self.records[waiter].next(), self.records[waiter].ttl_start_or_deadline <= now);
             let Some(slot) = self.slot_of(cx, waiter) else { return true };
             let alive = slot.is_alive(now) || cx.common.sessions.check_expiry(slot, now);
             match cx.common.eligibility(&key, slot.id()) {

@@ -186,7 +186,7 @@ pub(crate) struct LockRecord {
     /// The grant's token or the waiter's ticket; 0 if the slot is vacant.
     pub(crate) id: u64,
     /// For a grant, the time from which its TTL is measured. For a waiter, its deadline.
-    pub(crate) since: u64,
+    pub(crate) ttl_start_or_deadline: u64,
     pub(crate) req: u64,
     /// The time of this slab slot's timer; 0 if there is none. The timer belongs to the slot. It
     /// stays in the stripe's timer heap when the record is freed, and the slot's next record can
@@ -205,7 +205,8 @@ pub(crate) struct LockRecord {
 /// Out-of-line fields, which a plain exclusive grant does not need.
 struct LockRecordDetails {
     meta: Box<[u8]>,
-    /// When the record was granted or queued; [`SAME_AS_SINCE`] if equal to [`LockRecord::since`].
+    /// When the record was granted or queued; [`AT_UNSET`] if equal to
+    /// [`LockRecord::ttl_start_or_deadline`].
     at: u64,
     delay: u32,
     revocation: Option<Revocation>,
@@ -233,8 +234,9 @@ impl Revocation {
     }
 }
 
-/// Sentinel for [`LockRecordDetails::at`], meaning "equal to [`LockRecord::since`]".
-const SAME_AS_SINCE: u64 = u64::MAX;
+/// Sentinel for [`LockRecordDetails::at`]: the time equals
+/// [`LockRecord::ttl_start_or_deadline`].
+const AT_UNSET: u64 = u64::MAX;
 
 impl SlabItem for LockRecord {
     fn next_vacant(&mut self) -> &mut u32 {
@@ -266,13 +268,13 @@ impl LockRecord {
     pub(crate) fn init(
         &mut self,
         id: u64,
-        since: u64,
+        ttl_start_or_deadline: u64,
         req: u64,
         entry: u32,
         list: u32,
         terms: &GrantTerms<'_>,
     ) {
-        (self.id, self.since, self.req) = (id, since, req);
+        (self.id, self.ttl_start_or_deadline, self.req) = (id, ttl_start_or_deadline, req);
         self.details = None;
         self.ttl = terms.ttl;
         self.amount_flags = terms.amount & AMOUNT_MAX | u32::from(terms.flags) << 24;
@@ -293,7 +295,7 @@ impl LockRecord {
         self.details.get_or_insert_with(|| {
             Box::new(LockRecordDetails {
                 meta: Box::default(),
-                at: SAME_AS_SINCE,
+                at: AT_UNSET,
                 delay: 0,
                 revocation: None,
                 next: NONE,
@@ -370,24 +372,28 @@ impl LockRecord {
 
     /// Returns when the record was granted or queued.
     pub(crate) fn at(&self) -> u64 {
-        self.details.as_ref().map(|r| r.at).filter(|at| *at != SAME_AS_SINCE).unwrap_or(self.since)
+        self.details
+            .as_ref()
+            .map(|r| r.at)
+            .filter(|at| *at != AT_UNSET)
+            .unwrap_or(self.ttl_start_or_deadline)
     }
 
-    /// Sets [`LockRecord::since`] without changing [`LockRecord::at`].
-    pub(crate) fn set_since(&mut self, since: u64) {
+    /// Sets [`LockRecord::ttl_start_or_deadline`] without changing [`LockRecord::at`].
+    pub(crate) fn set_ttl_start_or_deadline(&mut self, time: u64) {
         let at = self.at();
-        if at != since {
+        if at != time {
             self.details().at = at;
         }
-        self.since = since;
+        self.ttl_start_or_deadline = time;
     }
 
-    /// Resets both `since` and `at` to `now`.
+    /// Resets both `ttl_start_or_deadline` and `at` to `now`.
     pub(crate) fn restart(&mut self, now: u64) {
         if let Some(details) = &mut self.details {
-            details.at = SAME_AS_SINCE;
+            details.at = AT_UNSET;
         }
-        self.since = now;
+        self.ttl_start_or_deadline = now;
     }
 
     /// Returns the next record in the holder list or wait queue.
@@ -658,11 +664,11 @@ mod tests {
         let mut r = LockRecord::default();
         r.init(9, 100, 3, 1, 2, &terms);
         assert_eq!((r.at(), r.amount(), r.flags(), r.meta()), (100, AMOUNT_MAX, 0xff, &b"m"[..]));
-        r.set_since(150);
-        r.set_since(170);
-        assert_eq!((r.at(), r.since), (100, 170));
+        r.set_ttl_start_or_deadline(150);
+        r.set_ttl_start_or_deadline(170);
+        assert_eq!((r.at(), r.ttl_start_or_deadline), (100, 170));
         r.restart(200);
-        assert_eq!((r.at(), r.since), (200, 200));
+        assert_eq!((r.at(), r.ttl_start_or_deadline), (200, 200));
         r.clear(WAITING | GROUP);
         r.amount_flags = r.amount_flags & !AMOUNT_MAX | 5;
         assert_eq!((r.flags(), r.amount()), (!(WAITING | GROUP), 5));

@@ -148,7 +148,11 @@ impl Stripe {
             return (liveness.terminated_at(), termination_reasons(liveness).0);
         };
         let session_expiry = renewed + u64::from(slot.ttl()) + ROUNDING_MARGIN_MS;
-        let from = if record.is(MANUAL) { record.since } else { record.since.max(renewed) };
+        let from = if record.is(MANUAL) {
+            record.ttl_start_or_deadline
+        } else {
+            record.ttl_start_or_deadline.max(renewed)
+        };
         let own = from + u64::from(record.ttl) + ROUNDING_MARGIN_MS;
         let (at, reason) = if own < session_expiry {
             (own, TerminationReason::Expired)
@@ -428,7 +432,7 @@ impl Stripe {
             }
             slot.update_min_ttl(r.ttl);
         }
-        let own = r.since + u64::from(r.ttl) + ROUNDING_MARGIN_MS;
+        let own = r.ttl_start_or_deadline + u64::from(r.ttl) + ROUNDING_MARGIN_MS;
         self.arm(cx, ExpiryTarget::Record(record), own);
     }
 

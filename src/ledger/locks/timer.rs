@@ -45,7 +45,7 @@ impl Stripe {
                 if r.id == 0 {
                     None
                 } else if r.is(WAITING) {
-                    Some((r.since, r.id))
+                    Some((r.ttl_start_or_deadline, r.id))
                 } else {
                     let expiry = Stripe::deadline(r, self.slot_of(cx, record)?).0;
                     Some((r.revocation().map_or(expiry, |step| step.due().min(expiry)), r.id))

@@ -229,7 +229,7 @@ fn standalone_node(disk: &CrashDisk, clock: &VirtualClock) -> Node {
         cluster: "test".into(),
         node: node.clone(),
         member: None,
-        first_token: 0,
+        previous_last_token: 0,
         params: Default::default(),
         timing: Default::default(),
         timeout: TIMEOUT,
