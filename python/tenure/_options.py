@@ -227,13 +227,18 @@ class NodeOptions(TypedDict, total=False):
     is disconnected.
     """
     node_id: str | None
-    """Name of this node, unique in the cluster. Defaults to a random name, which is stored in
-    the data directory if there is one.
+    """Name of this node, unique in the cluster: 1 to 64 printable ASCII characters, except space
+    and backslash. Defaults to a random name, which is stored in the data directory if there
+    is one.
     """
     ops_listen: str | None
     """HTTP address for health probes, load balancers and monitoring; see
     `docs/operations/probes.md`. If the address is in use, the node starts anyway, logs a
     warning and retries every second. For `tenure node`, the default is 127.0.0.1:7080.
+    """
+    ops_read_token_file: Path | None
+    """Like `ops_token_file`, but the token allows only reading the status and metrics, not a
+    drain. Give this token to monitoring systems.
     """
     ops_token_file: Path | None
     """File that contains the bearer token for `ops_listen`: at least 16 bytes, inaccessible to
