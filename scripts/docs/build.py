@@ -46,6 +46,11 @@ def run_doxygen(output: Path) -> None:
     """Generates the C and C++ references from the headers."""
     config = f"{(HERE / 'Doxyfile').read_text()}HTML_OUTPUT = {output}\n"
     subprocess.run(["doxygen", "-"], input=config, text=True, cwd=ROOT, check=True)
+    # Doxygen 1.9 links to a class's list of nested classes even if it omits the list as private.
+    for page in output.glob("class*.html"):
+        html = page.read_text()
+        if 'name="nested-classes"' not in html:
+            page.write_text(html.replace('<a href="#nested-classes">Classes</a> &#124;', ""))
 
 
 def build(project: Path, worker_shim: Path) -> Path:
