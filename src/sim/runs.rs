@@ -1,6 +1,6 @@
 //! The simulator's test entry points, with their seeds and minimum coverage. IDs such as I-15 are
 //! defined in `docs/internals/testing.md`, F07 in `docs/internals/evidence.md`, and C2 in
-//! `docs/concepts/guarantees.md`.
+//! `docs/internals/tested-properties.md`.
 //!
 //! Environment variables:
 //!

@@ -3,7 +3,8 @@
 //! The *roster* is the replicated record of nodes and their data directories.
 //!
 //! An ID such as I-18 names an invariant in `docs/internals/testing.md`. C22 is a guarantee in
-//! `docs/concepts/guarantees.md`. F21 is a failure scenario in `docs/internals/evidence.md`.
+//! `docs/internals/tested-properties.md`. F21 is a failure scenario in
+//! `docs/internals/evidence.md`.
 
 use std::time::Duration;
 

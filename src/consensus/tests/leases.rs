@@ -2,7 +2,8 @@
 //! are those of `docs/concepts/guarantees.md`.
 //!
 //! An ID such as I-04 names an invariant in `docs/internals/testing.md`. C6 is a guarantee in
-//! `docs/concepts/guarantees.md`. F05 is a failure scenario in `docs/internals/evidence.md`.
+//! `docs/internals/tested-properties.md`. F05 is a failure scenario in
+//! `docs/internals/evidence.md`.
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Many sessions and many leader changes: a session that keeps renewing loses no lock.
 //!
-//! An ID such as C9 names a guarantee in `docs/concepts/guarantees.md`. F19 is a failure scenario
-//! in `docs/internals/evidence.md`.
+//! An ID such as C9 names a guarantee in `docs/internals/tested-properties.md`. F19 is a failure
+//! scenario in `docs/internals/evidence.md`.
 
 use std::time::Duration;
 
