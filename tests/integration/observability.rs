@@ -253,7 +253,7 @@ fn members_and_clients_report_unreachable_members() {
     }
     check_standard_metrics(&wait_until("the leader has counted a rejected connection", || {
         members.iter().map(|node| metrics(node, false)).find(|text| {
-            text.lines().any(|line| line == "tenure_raft_is_leader 1")
+            text.lines().any(|line| line == "tenure_raft_is_leader 1.0")
                 && text.contains("tenure_connections_rejected_total{reason=\"malformed\"}")
         })
     }));
