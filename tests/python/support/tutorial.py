@@ -82,10 +82,13 @@ def check_status_page(host: str) -> None:
 
     def is_complete() -> bool:
         status = json.loads(fetch(f"http://{host}:{port}/status?cluster"))
-        events = json.dumps(status["events"])
-        return len(status["members"]) == 3 and "lost the lock report" in events
+        return (
+            len(status["members"]) == 3
+            and "report" in json.dumps(status["locks"])
+            and "lost the lock report" in json.dumps(status["events"])
+        )
 
-    poll(is_complete, "the members and the lost lock in the status")
+    poll(is_complete, "the members, the held lock and the lost lock in the status")
 
 
 def follow_tutorial(directory: Path) -> None:
