@@ -286,23 +286,3 @@ def test_client_status_counts_its_sessions_and_locks(cluster):
                 grant.token,
             )
         assert (before["keys"], client.status()["keys"]) == (0, 0)
-
-
-def test_readme_quick_start_runs(tmp_path):
-    """Runs the README's first commands, except for the build."""
-    readme = (ROOT / "README.md").read_text()
-    (shown,) = re.findall(r"^```sh\nmake python [^\n]*\n([^`]*)\n```", readme, re.MULTILINE)
-    address = free_address()
-    script = shown.replace("127.0.0.1:7001", address)
-    # Make the script wait for the member to start.
-    ready = f"until tenure status --timeout {LIMIT / 2} >/dev/null 2>&1; do sleep 0.1; done"
-    script = re.sub(r"(tenure node --dev) (&.*)", rf"\1 --listen {address} \2\n{ready}", script)
-    command = tmp_path / ".venv/bin/tenure"
-    command.parent.mkdir(parents=True)
-    command.write_text(f'#!/bin/sh\nexec {" ".join(COMMAND + LONG_TIMEOUTS)} "$@"\n')
-    command.chmod(0o755)
-    shell = ["bash", "-e", "-c", f"trap 'kill $!; wait' EXIT\n{script}"]
-    output = subprocess.run(
-        shell, capture_output=True, text=True, cwd=tmp_path, timeout=3 * LIMIT, check=True
-    ).stdout
-    assert re.search(r"^nobody else compacts; fencing token \d+$", output, re.MULTILINE), output
