@@ -874,7 +874,7 @@ void tenure_orchestrator_free(struct tenure_orchestrator orchestrator);
  *   TENURE_ANY_REVISION.
  * @param out_revision Receives the new revision. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_FENCED if `expected` is not the current revision (`err->token`). Otherwise
+ * @return #TENURE_ERR_CONFLICT if `expected` is not the current revision (`err->token`). Otherwise
  *   #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
@@ -891,7 +891,7 @@ int32_t tenure_orchestrator_schedule(struct tenure_orchestrator orchestrator,
  * @param schedule Schedule ID.
  * @param expected The current revision, or TENURE_ANY_REVISION.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule; #TENURE_ERR_FENCED if `expected`
+ * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule; #TENURE_ERR_CONFLICT if `expected`
  *   is not the current revision. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */

@@ -386,8 +386,8 @@ class Orchestrator(NonCopyable):
         - ``expected``: the revision to replace, or 0 if the schedule must not exist yet.
         - ``fields``: the options below; see ``docs/guides/orchestrator.md`` for details.
 
-        Raises ``InvalidArgumentError`` naming an invalid field, and ``FencedError`` if ``expected``
-        is not the current revision.
+        Raises ``InvalidArgumentError`` naming an invalid field, and ``ConflictError`` if
+        ``expected`` is not the current revision.
         """
         return self._core.put(json.dumps(schedule_fields(schedule_id, tasks, fields)), expected)
 

@@ -176,7 +176,7 @@ pub extern "C" fn tenure_orchestrator_free(orchestrator: tenure_orchestrator) {
 ///   TENURE_ANY_REVISION.
 /// @param out_revision Receives the new revision. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_FENCED if `expected` is not the current revision (`err->token`). Otherwise
+/// @return #TENURE_ERR_CONFLICT if `expected` is not the current revision (`err->token`). Otherwise
 ///   #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
@@ -204,7 +204,7 @@ pub unsafe extern "C" fn tenure_orchestrator_schedule(
 /// @param schedule Schedule ID.
 /// @param expected The current revision, or TENURE_ANY_REVISION.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule; #TENURE_ERR_FENCED if `expected`
+/// @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule; #TENURE_ERR_CONFLICT if `expected`
 ///   is not the current revision. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]

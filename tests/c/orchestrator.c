@@ -119,7 +119,7 @@ int main(int argc, char **argv) {
   tenure_run_opts keyed = TENURE_RUN_OPTS_INIT;
   keyed.key = text("k");
   OK(tenure_orchestrator_schedule(orchestrator, &s, 0, &revision, err));
-  CHECK(tenure_orchestrator_schedule(orchestrator, &s, 0, &other, &e) == TENURE_ERR_FENCED);
+  CHECK(tenure_orchestrator_schedule(orchestrator, &s, 0, &other, &e) == TENURE_ERR_CONFLICT);
   CHECK(e.token == revision && other == 0);
   OK(tenure_orchestrator_run_now(orchestrator, text("s"), &keyed, &run, err));
   OK(tenure_orchestrator_run_now(orchestrator, text("s"), &keyed, &again, err));

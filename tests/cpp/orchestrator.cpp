@@ -73,7 +73,7 @@ int main() {
   nightly.cron = "0 3 * * *";
   CHECK(orchestrator.schedule(nightly, 0));
   auto stale = orchestrator.schedule(nightly, 0);
-  CHECK(!stale && stale.error().status() == tenure::Status::Fenced);
+  CHECK(!stale && stale.error().status() == tenure::Status::Conflict);
   auto run = orchestrator.run_now("nightly", {false, "", "by-hand", R"({"level":2})"});
   CHECK(run);
   WAIT_UNTIL(contains(orchestrator.run(*run), "\"succeeded\""));

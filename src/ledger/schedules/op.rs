@@ -468,7 +468,7 @@ impl From<OrchOutcome> for Error {
     fn from(outcome: OrchOutcome) -> Error {
         match outcome {
             OrchOutcome::StaleRevision { current } => Error::new(
-                Status::Fenced,
+                Status::Conflict,
                 format!("schedule revision mismatch: the current revision is {current}"),
             )
             .with_token(current),

@@ -120,7 +120,7 @@ impl Orchestrator {
     /// schedule does not exist, and `None` writes unconditionally.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`], naming the field; [`Status::Fenced`], with the current
+    /// [`Status::InvalidArgument`], naming the field; [`Status::Conflict`], with the current
     /// revision, if `expected` does not match.
     pub fn put(&self, schedule: &Schedule, expected: Option<u64>) -> Result<u64> {
         self.core()?;
@@ -177,7 +177,7 @@ impl Orchestrator {
     /// Removes a schedule and its history, and cancels its runs.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] if the schedule does not exist; [`Status::Fenced`] as for
+    /// [`Status::InvalidArgument`] if the schedule does not exist; [`Status::Conflict`] as for
     /// [`Orchestrator::put`].
     pub fn remove(&self, id: &str, expected: Option<u64>) -> Result<()> {
         match self.core()?.execute(OrchOp::Remove { schedule: id.to_owned(), expected })? {
@@ -200,7 +200,7 @@ impl Orchestrator {
             }
             schedule.enabled = enabled;
             match self.write(&schedule, Some(revision)) {
-                Err(e) if e.status() == Status::Fenced => {}
+                Err(e) if e.status() == Status::Conflict => {}
                 other => return other.map(drop),
             }
         }

@@ -76,7 +76,7 @@ impl Orchestrator {
     /// Applies a partial update in ThemisDB's JSON format and returns the schedule's revision.
     ///
     /// # Errors
-    /// As [`Orchestrator::replace_themis`]; [`Status::Fenced`] on a concurrent write.
+    /// As [`Orchestrator::replace_themis`]; [`Status::Conflict`] on a concurrent write.
     pub fn patch_themis(&self, id: &str, patch: &str) -> Result<u64> {
         let patch = json::parse_object("patch", patch)?;
         let ScheduleInfo { definition: schedule, revision, .. } = self.schedule(id)?;
