@@ -372,9 +372,9 @@ pub struct MigrationRow {
     pub from: String,
     /// Destination group or node.
     pub to: String,
-    /// Current step: 0 plan, 1 add learner, 2 copy, 3 promote, 4 fence source, 5 cut over,
-    /// 6 clean up.
-    pub step: u32,
+    /// Current step: `copy`, `fence` or `cleanup` for shards, and `catch_up`, `replace` or
+    /// `rollback` for a replica.
+    pub step: &'static str,
     /// Progress of the step, from 0 to 1.
     pub progress: f64,
     /// Milliseconds since the migration was requested.

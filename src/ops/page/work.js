@@ -52,28 +52,36 @@ export function schedules(all, now) {
   }));
 }
 
-const STEPS = ["Plan", "Add learner", "Copy", "Promote", "Fence source", "Cut over", "Clean up"];
-/** Index in `STEPS` of the cutover, after which a migration cannot be aborted. */
-const POINT_OF_NO_RETURN = 5;
+const STEP_NAMES = {
+  copy: "Copy", fence: "Fence source", cleanup: "Clean up",
+  catch_up: "Catch up", replace: "Replace", rollback: "Roll back",
+};
+/** The steps of a shard migration, of a replica migration, and of an aborted replica migration. */
+const PLANS = [["copy", "fence", "cleanup"], ["catch_up", "replace"], ["catch_up", "rollback"]];
 
-const step = (migration, name, i) => {
-  const now = i === migration.step;
-  const last = i === POINT_OF_NO_RETURN;
+const step = (migration, name, i, current) => {
+  const now = i === current;
+  const cutover = name === "cleanup";
   const progress = migration.stuck ? ", stalled"
     : migration.progress == null ? "" : `, ${Math.floor(migration.progress * 100)} %`;
-  return html`${last ? html`<li class="edge" aria-hidden="true"></li>` : nothing}<li
-    class=${i < migration.step ? "done" : now ? "now" : ""}
+  return html`${cutover ? html`<li class="edge" aria-hidden="true"></li>` : nothing}<li
+    class=${i < current ? "done" : now ? "now" : ""}
     aria-current=${now ? "step" : nothing}>${
-      name}${now ? progress : ""}${
-      last ? html`<span class="sub">point of no return</span>` : nothing}</li>`;
+      STEP_NAMES[name]}${now ? progress : ""}${
+      cutover ? html`<span class="sub">after the cutover</span>` : nothing}</li>`;
 };
 
-const migrationRow = (migration) => html`<div class="move"><div class="head">
-    <h3>Shard ${migration.shard} migrating from <bdi>${migration.from}</bdi> to <bdi>${
-      migration.to}</bdi></h3>
+function migrationRow(migration) {
+  const plan = PLANS.find((names) => names.includes(migration.step)) ?? [];
+  const subject = migration.shard === "replica" ? "Replica" : `Shard ${migration.shard}`;
+  const end = (word, name) => name ? html` ${word} <bdi>${name}</bdi>` : nothing;
+  return html`<div class="move"><div class="head">
+    <h3>${subject} migrating${end("from", migration.from)}${end("to", migration.to)}</h3>
     <span class="soft grow">${migration.text}</span>
     <span class="soft nowrap">for ${duration(migration.for_ms)}</span></div>
-  <ol class="steps">${STEPS.map((name, i) => step(migration, name, i))}</ol></div>`;
+  <ol class="steps">${
+    plan.map((name, i) => step(migration, name, i, plan.indexOf(migration.step)))}</ol></div>`;
+}
 
 /** Renders one node's row of the shard map. */
 function nodeRow(map, m, down) {

@@ -39,6 +39,7 @@ def test_headline_tracks_member_failures(tmp_path: Path) -> None:
         browser.get(f"http://{address}/")
         browser.wait("#locks", HOSTILE.replace("'", r"\x27"))
         browser.wait("#shards h3", "Shard 0-7 migrating from g1 to g2")
+        browser.wait("#shards [aria-current=step]", "Copy")
         assert browser.execute_script("return document.images.length") == 0
         leader = cluster.leader()
         first = cluster.others(leader)[0]
