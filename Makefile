@@ -51,19 +51,22 @@ demo-sql: python ## a cluster under load, queried with psql
 
 ##@ Test tiers
 
-.PHONY: check test test-all
+.PHONY: check test test-without-lints test-all
 check: verify python ## format, lints, unit, virtual-time and in-process Python tests
 	@scripts/rust-tests.sh check
 	@$(PYTEST) --suite unit
 	@echo "make check: passed"
 
-# The Python tests leave about half of the CPU idle, so the lints and the build of the Rust tests
-# run at the same time.
-test: server redis-module ## `check`, plus C, C++, the simulator and real processes
-	@$(SETUP) etcd
-	@scripts/alongside.sh "verify rust-test-programs" $(PYTEST) --suite unit,integration
-	@scripts/rust-tests.sh test
+# The build and the Python tests often leave a core idle. The lints and the build of the Rust tests
+# use that time.
+test: ## `check`, plus C, C++, the simulator and real processes
+	@$(SETUP) native etcd
+	@scripts/alongside.sh verify $(MAKE) test-without-lints
 	@echo "make test: passed"
+
+test-without-lints: server redis-module
+	@scripts/alongside.sh rust-test-programs $(PYTEST) --suite unit,integration
+	@scripts/rust-tests.sh test
 
 PARTS ?= test test-slow test-faults test-etcd test-sql test-browser test-valgrind test-asan \
   test-tsan test-dist test-upgrade test-sim test-mutants test-fuzz test-bench test-redis \
