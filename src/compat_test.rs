@@ -56,7 +56,8 @@ fn entry(request: Request) -> LogEntry {
     LogEntry { stamp: Stamp { term: 1, instance_id: 2, ticks_ms: 3 }, ops: vec![request] }
 }
 
-/// Returns setup requests, followed by every operation that has a variable-length field.
+/// Returns the requests that populate a test ledger, followed by one request for each
+/// variable-length field of an operation.
 fn requests() -> Vec<Request> {
     let fields = FIELDS.iter().map(|field| session_request((field.op)(1)));
     setup_requests().into_iter().chain(fields).collect()
@@ -206,7 +207,7 @@ fn samples_from_earlier_releases_are_readable() {
             );
             seen.insert(name.to_owned());
         }
-        assert!(seen.len() >= 8, "{}: only {seen:?}", path.display());
+        assert!(seen.len() >= 8, "{}: some kinds are missing: {seen:?}", path.display());
     }
     assert!(releases > 0, "no release is recorded in tests/compat");
 }

@@ -1,10 +1,10 @@
 //! Fuzz targets for every decoder of external input. `make fuzz` runs them under a fuzzer, and the
 //! unit tests run each one briefly with a seeded generator.
 //!
-//! A target must accept or reject any input. A panic, an infinite loop or a disproportionate
-//! allocation is a bug (I-30). Where a checksum would reject random bytes, the target wraps them in
-//! a valid *envelope* (the header with the message kind, length and checksum), so that the bytes
-//! reach the decoder.
+//! A target must handle every input, by either accepting or rejecting it. A panic, an infinite loop
+//! or a disproportionate allocation is a bug (I-30). Where a checksum would reject random bytes,
+//! the target wraps the bytes in a valid *envelope* (the header with the message kind, length and
+//! checksum), so that the bytes reach the decoder.
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
 
@@ -223,7 +223,8 @@ fn sealers() -> [DatagramSealer; 2] {
     })
 }
 
-/// Opens the input as a raw datagram, then round-trips it as the payload of a sealed datagram.
+/// Tries to decrypt the input as a datagram. Then encrypts the input as a payload, and checks that
+/// decryption restores it.
 fn datagram(data: &[u8]) {
     let [mut sender, mut receiver] = sealers();
     if let Ok(message) = receiver.open(&mut data.to_vec()) {
@@ -362,7 +363,8 @@ fn program_seeds() -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// Restores a ledger from the raw input, then from the input split into valid envelopes.
+/// Tries to restore a ledger from the raw input. Then splits the input into parts, wraps each part
+/// in a valid envelope, and tries again.
 fn snapshot(data: &[u8]) {
     let mut plain = Restore::new();
     if plain.push(data).is_ok() {

@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-/// Factor for every TTL and timeout of the real-time tests. Raise it on slow machines or under
+/// Multiplier for every TTL and timeout of the real-time tests. Raise it on slow machines or under
 /// sanitizers.
 static TIME_SCALE: LazyLock<f64> = LazyLock::new(|| {
     std::env::var("TENURE_TEST_TIME_SCALE").map_or(1.0, |scale| scale.parse().unwrap())
@@ -71,7 +71,7 @@ pub fn wait_until<R: PollResult>(what: &str, mut condition: impl FnMut() -> R) -
 }
 
 /// Like [`wait_until`], for a tokio runtime whose clock is paused. Polls every millisecond, so
-/// callers can assert when the condition became true. Panics after [`VIRTUAL_LIMIT`].
+/// callers can measure how long the wait took. Panics after [`VIRTUAL_LIMIT`].
 pub async fn wait_until_virtual<R: PollResult>(
     what: &str,
     condition: impl FnMut() -> R,
@@ -79,7 +79,8 @@ pub async fn wait_until_virtual<R: PollResult>(
     wait_within(VIRTUAL_LIMIT, what, condition).await
 }
 
-/// Like [`wait_until_virtual`], with an explicit limit on tokio's clock, whether paused or not.
+/// Like [`wait_until_virtual`], but panics after `limit`. The limit is measured on tokio's clock,
+/// which need not be paused.
 pub async fn wait_within<R: PollResult>(
     limit: Duration,
     what: &str,

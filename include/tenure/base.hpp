@@ -61,7 +61,7 @@ inline void set_message(tenure_error* err, std::string_view text) noexcept {
 
 }  // namespace detail
 
-/// An error of the library or of a host callback. It does not allocate.
+/// An error of the library or of a host callback. An Error never allocates memory.
 class Error {
  public:
   explicit Error(const tenure_error& raw) noexcept : raw_(raw) {}
@@ -88,12 +88,12 @@ class Error {
   bool maybe_applied() const noexcept {
     return tenure_status_is(raw_.status, TENURE_IS_MAYBE_APPLIED);
   }
-  /// Returns whether the object is no longer usable.
+  /// Returns whether the object that reported the error is no longer usable.
   bool fatal() const noexcept { return tenure_status_is(raw_.status, TENURE_IS_FATAL); }
   /// Returns the fencing token or epoch concerned, or 0.
   uint64_t token() const noexcept { return raw_.token; }
   int os_errno() const noexcept { return raw_.os_errno; }
-  /// Returns the time until a retry can succeed after Status::TooEarly; otherwise zero.
+  /// For Status::TooEarly, returns the time until a retry can succeed. Otherwise returns zero.
   milliseconds retry_after() const noexcept { return detail::from_ms(raw_.retry_after_ms); }
 
  private:
@@ -129,7 +129,7 @@ namespace detail {
 #endif
 }
 
-// Whether `if (result)` could be misread as a test of the value.
+// Whether `if (result)` could be misread as a test of the contained value instead of success.
 template <class T>
 inline constexpr bool is_ambiguous = std::is_same_v<T, bool>;
 template <class T>

@@ -14,7 +14,7 @@
 
 namespace tenure {
 
-/// See #tenure_catalog_effect. The views are valid only during the callback.
+/// See #tenure_catalog_effect. The string views are valid only during the callback.
 struct CatalogEffect {
   CatalogAction action;
   uint64_t id;
@@ -64,7 +64,8 @@ struct CommittedChange {
   std::string pending_hosts;
 };
 
-/// An object as a lease sees it. The views are valid until the lease ends.
+/// A catalog object, in the version that a lease has read. The string views are valid
+/// until the lease ends.
 struct CatalogObject {
   uint64_t id;
   uint64_t version;
@@ -201,7 +202,8 @@ class Catalog {
       tenure_catalog_lease_replaced(handle_.get(), &replaced, nullptr);
       return replaced;
     }
-    /// Ends the lease. Call it after the transaction takes effect, and acknowledge only on success.
+    /// Ends the lease. Call it after the transaction takes effect. Acknowledge the transaction only
+    /// if this call succeeds.
     Result<void> finish() {
       return detail::call(tenure_catalog_lease_finish, handle_.get());
     }

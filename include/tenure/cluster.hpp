@@ -25,14 +25,14 @@ struct Peer {
   bool breaker_open;
 };
 
-/// See #tenure_peer_change. The view is valid only during the callback.
+/// See #tenure_peer_change. The string view is valid only during the callback.
 struct PeerChange {
   PeerState old, current;
   uint64_t incarnation;
   std::string_view node;
 };
 
-/// An operator's SQL session, which holds the effects of `SET`.
+/// An operator's SQL session. It remembers the parameters that `SET` has changed.
 class Statements {
  public:
   /// Takes ownership of a handle.

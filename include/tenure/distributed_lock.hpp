@@ -30,8 +30,8 @@ namespace detail {
 // holder's lock.
 class SessionLock : public DistributedLock {
  public:
-  /// The lock is not renewed. Also returns false if the TTL is not in 100 ms to 24 h, or if the
-  /// outcome is unknown, for example without a quorum.
+  /// Acquires the lock and never renews it. Returns false if the lock is held, if the TTL is not
+  /// between 100 ms and 24 h, or if the outcome is unknown, for example without a quorum.
   bool tryAcquire(const std::string& key, int64_t ttl_ms) override {
     LockOptions options;
     options.ttl = milliseconds(ttl_ms);
@@ -54,7 +54,7 @@ class SessionLock : public DistributedLock {
       tenure_session_release_later(session_.get(), bytes(key), entry.mapped());
   }
 
-  /// Also returns an empty string if the holder is unknown.
+  /// Returns the holder, or an empty string if the lock is free or the query fails.
   std::string getHolderNodeId(const std::string& key) const override {
     const auto holder = session_.holder(key);
     return holder.has_value() && *holder ? (*holder)->node : std::string();
@@ -114,7 +114,7 @@ class InProcessLock final : public detail::SessionLock {
 class ClusterLock final : public detail::SessionLock {
  public:
   /// @param node Must outlive the lock.
-  /// @param name The holder ID that others see. Use a different one in each process.
+  /// @param name The holder ID that others see. Use a different ID in each process.
   static Result<std::unique_ptr<ClusterLock>> open(const Node& node, std::string name) {
     auto session = node.open_session(name, session_ttl);
     if (!session) return session.error();

@@ -1,5 +1,8 @@
 /// @file
 /// Epoch fences: a resource rejects writes whose epoch is below the highest one it has admitted.
+///
+/// A transactional resource stores that highest epoch with its data, as a short byte string called
+/// the record. Other resources use a fence file.
 #ifndef TENURE_FENCE_HPP
 #define TENURE_FENCE_HPP
 
@@ -28,7 +31,7 @@ inline Result<EpochAdmission> admit_epoch(std::string_view stored, uint64_t epoc
   return out;
 }
 
-/// Returns the epoch in a stored record; 0 for an empty one.
+/// Returns the epoch in a stored record, or 0 if `stored` is empty.
 inline Result<uint64_t> read_epoch(std::string_view stored) {
   return detail::get<uint64_t>(tenure_epoch_read, stored);
 }

@@ -77,7 +77,7 @@ class SharedGate {
   void* memory_;
 };
 
-/// A write gate, which its destructor closes. Pass it to the write path as a GateRef.
+/// A write gate. The destructor shuts the gate down. Pass the gate to the write path as a GateRef.
 class Gate : public GateRef {
  public:
   /// Takes ownership of a handle.
@@ -121,8 +121,8 @@ class Gate : public GateRef {
   Result<void> preempt(std::string_view record) {
     return detail::call(tenure_gate_preempt, get(), record);
   }
-  /// Makes this process the owner of `shared`, whose memory must stay mapped until the process
-  /// exits.
+  /// Makes this process the owner of `shared`: the workers then write under this gate's lease. The
+  /// shared memory must stay mapped until the process exits.
   Result<void> share(SharedGate shared) {
     return detail::call(tenure_gate_share, get(), shared.memory());
   }
@@ -130,7 +130,8 @@ class Gate : public GateRef {
   Result<uint64_t> wait(milliseconds timeout = forever) const {
     return detail::get<uint64_t>(tenure_gate_wait, get(), timeout);
   }
-  /// Returns the lease holder, if one is known. It may be stale: use it only to redirect clients.
+  /// Returns the lease holder, if one is known. The result may be stale: use it only to redirect
+  /// clients.
   Result<std::optional<Leader>> leader() const {
     return detail::get_optional(&from_c, tenure_gate_leader, get());
   }
@@ -150,9 +151,10 @@ class Gate : public GateRef {
   /// Issues a nonce for the controller to echo in its next heartbeat. That heartbeat's TTL counts
   /// from now, so a delayed heartbeat cannot extend the lease.
   Result<uint64_t> next_nonce() { return detail::get<uint64_t>(tenure_gate_next_nonce, get()); }
-  /// Reports that the host is alive, for the `watchdog_timeout_ms` setting.
+  /// Reports that the host is alive. With the `watchdog_timeout_ms` setting, the host must call
+  /// this function at least that often.
   void ping_watchdog() noexcept { tenure_gate_ping_watchdog(get(), nullptr); }
-  /// Reports another node's epoch. The gate closes if that epoch is higher than its own.
+  /// Reports another node's epoch. The gate closes if that epoch is higher than the gate's epoch.
   Result<void> observe(uint64_t epoch, std::string_view holder) {
     return detail::call(tenure_gate_observe, get(), epoch, holder);
   }

@@ -8,7 +8,7 @@
 
 namespace tenure {
 
-/// A heartbeat, and the holder that must pass it to Gate::heartbeat().
+/// A heartbeat and the node to send it to. That node passes the heartbeat to Gate::heartbeat().
 struct LeaseGrant {
   std::string holder;
   Heartbeat heartbeat;
@@ -41,7 +41,7 @@ class Granter {
     tenure_granter_term(get(), &term, nullptr, nullptr);
     return term;
   }
-  /// Returns whether the granter still holds its lock, by its own clock.
+  /// Returns whether the granter still holds its lock, according to its local deadline.
   bool is_leader() const noexcept {
     uint64_t term = 0;
     bool held = false;

@@ -35,7 +35,7 @@ struct LockOptions {
   }
 };
 
-/// A held lock. Its destructor releases it in the background.
+/// A held lock. The destructor releases the lock in the background.
 class Grant {
  public:
   Grant(tenure_session session, std::string key, uint64_t token) noexcept
@@ -56,8 +56,9 @@ class Grant {
   const std::string& key() const noexcept { return key_; }
   /// Returns the fencing token. Pass it to the resource that the lock protects.
   uint64_t token() const noexcept { return token_; }
-  /// Returns the time for which the holder can rely on the grant; zero if it is lost or its state
-  /// is unknown. For a manually renewed grant this queries the ledger, which blocks in a cluster.
+  /// Returns the time for which the holder can rely on the grant. Returns zero if the grant is lost
+  /// or its state is unknown. For a manually renewed grant, the call queries the ledger. In a
+  /// cluster, that query blocks.
   milliseconds remaining() const noexcept {
     uint64_t remaining_ms = 0;
     if (token_ != 0)
@@ -74,7 +75,7 @@ class Grant {
   Result<LossReason> loss_reason() const {
     return detail::get<LossReason, int32_t>(tenure_session_loss_reason, session_, token_);
   }
-  /// Replaces the metadata that others see with the holder.
+  /// Replaces the grant's metadata, which Session::holder() and watches report.
   Result<void> annotate(std::string_view metadata) {
     return detail::call(tenure_session_annotate, session_, key_, token_, metadata);
   }
@@ -272,7 +273,7 @@ class Session {
     if (!done) return done.error();
     return secret;
   }
-  /// Returns the locks inherited by Node::take_over(). Each is returned only once.
+  /// Returns the locks inherited by Node::take_over(). Later calls return an empty list.
   Result<std::vector<Grant>> inherited() {
     const auto convert = [&](const tenure_grant& g) {
       return Grant(get(), detail::copy(g.key), g.token);

@@ -32,7 +32,7 @@ class LockService {
   virtual ~LockService() = default;
   /// Returns this node's name in the service. Called once.
   virtual std::string node_id() const = 0;
-  /// Called once.
+  /// Returns the features that the service supports. Called once.
   virtual Capabilities capabilities() const { return {}; }
   /// Acquires the lock and returns its token, or 0 if the service has no fencing tokens. If the
   /// lock is held, fails with Status::Busy. That error should carry the holder's token if the token

@@ -14,7 +14,7 @@ namespace tenure {
 /// Settings as name-value pairs. docs/reference/configuration.md lists them.
 using Settings = std::vector<std::pair<std::string, std::string>>;
 
-/// See #tenure_event. The views are valid only during the callback.
+/// See #tenure_event. The string views are valid only during the callback.
 struct Event {
   EventKind kind;
   uint64_t session, token;
@@ -112,7 +112,8 @@ class Subscription {
   using Cancel = int32_t (*)(tenure_node, uint64_t, tenure_error*);
   Subscription(tenure_node node, uint64_t id, Cancel cancel, std::shared_ptr<void> listener)
       : node_(node), id_(id), cancel_(cancel), listener_(std::move(listener)) {}
-  // Keeps the listener until the process exits, in a list so that leak checkers can reach it.
+  // Keeps the listener alive until the process exits. A global list points to the listener, so that
+  // leak checkers do not report it.
   void retain_listener() noexcept {
     struct Retained {
       std::shared_ptr<void> listener;
@@ -210,7 +211,8 @@ class Node {
     return detail::get_list<std::vector<LockInfo>, tenure_lock_info>(
         convert, tenure_node_locks, get(), prefix, after, limit);
   }
-  /// Claims one tick of a job and returns a fencing token. All other callers get Status::Busy.
+  /// Claims one tick of a job and returns a fencing token. Only one caller can claim a tick; all
+  /// other callers get Status::Busy.
   /// @param job Job name.
   /// @param tick Scheduled time, which must be the same for all callers.
   Result<uint64_t> once(std::string_view job, std::chrono::system_clock::time_point tick) const {
@@ -276,7 +278,7 @@ inline Result<Node> connect(std::string_view addresses, const Settings& settings
 namespace detail {
 
 inline Result<void> replace_log(LogLevel level, tenure_log_fn deliver, std::shared_ptr<void> next) {
-  // Never destroyed, because the log thread may run during static destruction.
+  // `current` is never destroyed, because the log thread may run during static destruction.
   static auto* current = new std::shared_ptr<void>();
   const auto done = call(tenure_log_set, static_cast<int32_t>(level), deliver, next.get());
   if (!done) return done.error();

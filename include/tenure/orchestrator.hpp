@@ -49,7 +49,8 @@ class Task {
     return static_cast<StopReason>(reason);
   }
   bool cancelled() const noexcept { return stop_reason() != StopReason::None; }
-  /// Returns the remaining lease time, or Status::Expired. Call it before and after every write.
+  /// Returns the remaining time of the attempt's lease, or Status::Expired. Call it before and
+  /// after every write.
   Result<milliseconds> check() const {
     return detail::get<milliseconds, uint64_t>(tenure_task_check, task_);
   }
@@ -61,7 +62,8 @@ class Task {
   }
   /// Returns the latest checkpoint from any attempt.
   Result<std::string> checkpoint() const { return detail::get_text(tenure_task_checkpoint, task_); }
-  /// Saves up to 64 KiB. Fails with Status::Fenced if this is no longer the current attempt.
+  /// Saves a checkpoint of up to 64 KiB for later attempts. Fails with Status::Fenced if this
+  /// attempt is no longer the run's current attempt.
   Result<void> save_checkpoint(std::string_view data) const {
     return detail::call(tenure_task_save_checkpoint, task_, data);
   }
@@ -132,7 +134,8 @@ class Orchestrator {
   Result<void> task(std::string_view kind, TaskHandler handler) {
     return add_handler(kind, std::move(handler), 0);
   }
-  /// Registers a handler that only starts its task. Any thread then calls Task::finish().
+  /// Registers a handler that starts its task and returns without waiting for it. When the task is
+  /// done, the host must call Task::finish(), on any thread.
   Result<void> task_deferred(std::string_view kind, TaskHandler handler) {
     return add_handler(kind, std::move(handler), TENURE_TASK_DEFERRED);
   }
@@ -153,7 +156,7 @@ class Orchestrator {
           tenure_orchestrator_set_topology, get(), &list_targets, user, &detail::destroy<Topology>);
     });
   }
-  /// Sets a lock to acquire around each run on this node. Null removes it.
+  /// Sets a lock to acquire around each run on this node. Null removes the lock.
   Result<void> set_distributed_lock(std::shared_ptr<LockService> lock) {
     const auto install = [&](const tenure_lock_service* table) {
       return detail::call(tenure_orchestrator_set_distributed_lock, get(), table);
@@ -198,7 +201,8 @@ class Orchestrator {
     opts.tick_ms = options.tick_ms;
     return detail::get<uint64_t>(tenure_orchestrator_run_now, get(), id, &opts);
   }
-  /// Requests a run for each tick in an inclusive range of Unix ms, and returns the number of runs.
+  /// Requests a run for each tick from `first_ms` to `last_ms` inclusive, both in Unix ms. Returns
+  /// the number of runs.
   Result<uint64_t> backfill(std::string_view id, int64_t first_ms, int64_t last_ms,
                             std::string_view target = {}) {
     return detail::get<uint64_t>(

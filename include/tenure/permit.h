@@ -17,10 +17,10 @@
  * @endcode
  *
  * Ownership. A cell is the block of memory that holds a gate's state for these functions. The
- * library owns it. It remains readable for the lifetime of the process, and rejects all writes
- * after tenure_gate_close() or tenure_gate_free(). The caller owns the permit, and must release it
- * exactly once, with tenure_gate_finish() or tenure_gate_leave(). Releasing it again, or releasing
- * a zeroed permit, is harmless and yields #TENURE_VERDICT_UNCERTAIN.
+ * library owns the cell. The cell remains readable for the lifetime of the process, and rejects all
+ * writes after tenure_gate_close() or tenure_gate_free(). The caller owns the permit, and must
+ * release it exactly once, with tenure_gate_finish() or tenure_gate_leave(). Releasing it again, or
+ * releasing a zeroed permit, is harmless and yields #TENURE_VERDICT_UNCERTAIN.
  *
  * Threads. Any thread may use any cell. No function blocks, locks or allocates. After a thread's
  * first use of a gate, the fast path calls only the kernel's clock. A permit belongs to one thread
@@ -68,10 +68,11 @@ extern "C" {
 #define TENURE_GATE_CLOCK_BOOTTIME 7
 
 /* Deadlines on one clock. New writes are admitted until `soft`. A finished write may be
-   acknowledged until `last`. The fast path gives that verdict only until the earlier deadline
-   `hard`, and leaves later writes to the slow path. A deadline counts as in the future if
-   `deadline - now`, in unsigned arithmetic, is below `limit`. That one comparison also fails if the
-   clock has jumped back by more than `limit`. */
+   acknowledged until `last`. `hard` is earlier than `last`: the fast path handles writes
+   that finish before `hard`, and the slow path decides the verdict of later writes.
+
+   A deadline counts as in the future if `deadline - now`, in unsigned arithmetic, is below `limit`.
+   The same comparison also fails if the clock has jumped back by more than `limit`. */
 typedef struct tenure_gate_window {
   uint64_t soft;
   uint64_t hard;
@@ -194,8 +195,9 @@ const char *tenure_reason_name(int32_t reason);
 #define TENURE_GATE_RDTSC() TENURE_GATE_FAILED_READ
 #endif
 
-/* With this TLS model, even a shared object reads the variable without a call. glibc reserves
-   space for such variables in modules loaded by dlopen(), but musl rejects the module. */
+/* With the initial-exec model, even a shared object reads a thread-local variable without a
+   function call. The model is used only with glibc, which reserves space for such variables in
+   modules loaded by dlopen(). musl would reject such a module. */
 #ifdef __GLIBC__
 #define TENURE_GATE_TLS __attribute__((tls_model("initial-exec"), unused))
 #else
@@ -206,8 +208,9 @@ const char *tenure_reason_name(int32_t reason);
    no private slot. Each translation unit has its own copy, with the same value. */
 static __thread uint32_t tenure_gate_tls_slot TENURE_GATE_TLS;
 
-/* Without optimization, GCC emits unused static functions unless they are inline. A program that
-   loads the library with dlopen() would then fail to link. */
+/* Without optimization, GCC emits unused static functions unless they are inline. These functions
+   reference the library's symbols, so a program that only loads the library with dlopen() would
+   then fail to link. */
 #ifdef __OPTIMIZE__
 #define TENURE_GATE_COLD static __attribute__((noinline, cold, unused))
 #else
@@ -228,7 +231,7 @@ TENURE_GATE_INLINE tenure_gate_counters *tenure_gate_counters_at(const tenure_ga
 }
 
 /* Address of the clock function for shared gates; 0 before the first lookup. The shared memory
-   cannot hold the address, because it differs between processes. */
+   cannot hold the address, because the address differs between processes. */
 static uint64_t tenure_gate_local_clock __attribute__((unused));
 
 /* Reads the clock of `mode`. */
@@ -266,7 +269,8 @@ TENURE_GATE_INLINE int tenure_gate_enter_uncounted(const tenure_gate_cell *cell,
   return TENURE_REASON_NONE;
 }
 
-/* Returns whether a permit passes without any check. Such a permit must never reach the library: it
+/* Returns whether a permit gets TENURE_VERDICT_HELD without a lease check, because its batch is
+   empty or its gate is disabled. Such a permit must never be passed to the slow path: the permit
    may come from a null tenure::GateRef, whose cell the library did not create. */
 TENURE_GATE_INLINE int tenure_gate_is_unchecked(const tenure_gate_permit *permit) {
   return permit->mode == TENURE_CELL_MODE_EMPTY ||
@@ -274,8 +278,8 @@ TENURE_GATE_INLINE int tenure_gate_is_unchecked(const tenure_gate_permit *permit
           __atomic_load_n(&permit->cell->mode, __ATOMIC_RELAXED) == TENURE_CELL_MODE_DISABLED);
 }
 
-/* tenure_gate_enter() for a constant mode. Returns 1 if the write is admitted, and otherwise 0,
-   with the counters unchanged. */
+/* tenure_gate_enter() for a constant mode. Returns 1 if the write is admitted. Otherwise returns 0
+   and leaves the counters unchanged. */
 TENURE_GATE_INLINE int tenure_gate_enter_as(const tenure_gate_cell *cell,
                                             tenure_gate_permit *permit, uint32_t mode) {
   const tenure_gate_window *const window = tenure_gate_window_of(cell, mode);
@@ -288,7 +292,7 @@ TENURE_GATE_INLINE int tenure_gate_enter_as(const tenure_gate_cell *cell,
   permit->cell = cell;
   permit->slot = offset;
   permit->mode = mode;
-  /* Count the write before reading the deadline. A drain then either sees the count, or this thread
+  /* Count the write before reading the deadline. Then either a drain sees the count, or this thread
      sees that the gate is closed. A compiler fence is enough here, because the drain issues a
      process-wide memory barrier with membarrier(2). */
   __atomic_store_n(&counters->entered, __atomic_load_n(&counters->entered, __ATOMIC_RELAXED) + 1,

@@ -48,8 +48,8 @@ class Permit {
   explicit operator bool() const noexcept { return reason_ == TENURE_REASON_NONE; }
   DenialReason reason() const noexcept { return static_cast<DenialReason>(reason_); }
   const char* reason_name() const noexcept { return to_string(reason()); }
-  /// Returns the epoch to store with the write, or 0 if it was admitted without a lease. Store such
-  /// a write without an epoch, because replicas would reject a write that carries an old epoch.
+  /// Returns the epoch to store with the write, or 0 if the write was admitted without a lease. In
+  /// that case store no epoch. Do not reuse an earlier epoch: replicas would reject it as stale.
   uint64_t epoch() const noexcept { return raw_.epoch; }
   /// Returns whether an irrevocable step may proceed; call it before each such step. Once true, the
   /// result stays true, because stopping would leave a partial transaction. A false result releases
@@ -165,12 +165,13 @@ class GateRef {
 ///
 /// A thread's outermost scope takes the permit, and nested scopes share that permit. If the
 /// outermost scope was rejected, so are the nested scopes. The storage layer can therefore open a
-/// scope for every write. Its scope also protects writes that have no enclosing scope, such as
-/// those of background work.
+/// scope for every write. The storage layer's scope also protects writes that have no enclosing
+/// scope, such as those of background work.
 ///
 /// A scope that names no WriteClass inherits the class of the enclosing scope. A scope that names a
 /// class never shares a Replication or Bootstrap permit, because those classes do not require the
-/// lease. It takes its own permit, and gets its own verdict.
+/// lease. Inside such a permit's scope, the nested scope takes its own permit and gets its own
+/// verdict.
 ///
 /// With shards, the outermost scope names every shard that the command may write. Neither a
 /// switchover nor a cutover can then interrupt the command. A nested scope for any other shard is
@@ -190,9 +191,9 @@ class Scope {
   /// requests a permit of `write_class`.
   explicit Scope(GateRef gate, WriteClass write_class) noexcept
       : Scope(gate, write_class, find_leased(gate.cell())) {}
-  /// Shares the permit of an enclosing scope of the shard's group, or else requests one for a
-  /// client write to the shard. Nested scopes of the group's gate share it too. Requires
-  /// tenure/route.hpp.
+  /// If an enclosing scope has a permit for the shard's group, shares that permit. Otherwise
+  /// requests a permit for a client write to the shard. Nested scopes that are created from the
+  /// group's gate share the permit too. Requires tenure/route.hpp.
   inline Scope(RouteRef routes, uint32_t shard) noexcept;
   /// Like the previous constructor, for `count` shards of one group. The array must outlive the
   /// scope. Without any shard, the scope behaves like an empty batch().
@@ -218,7 +219,7 @@ class Scope {
   bool nested() const noexcept { return outer_ != nullptr; }
   /// See Permit::epoch().
   uint64_t epoch() const noexcept { return permit().epoch(); }
-  /// See Permit::precommit(). The result is shared by all scopes of the permit.
+  /// See Permit::precommit(). All scopes that share the permit get the same result.
   bool precommit() noexcept { return permit().precommit(); }
   /// Finishes the scope. Only the scope that owns the permit releases it, and only its verdict
   /// allows an acknowledgement. If nested(), Verdict::Held means that the caller may continue.

@@ -282,7 +282,8 @@ class Replica {
                                   std::move(done));
   }
 
-  /// Returns the primary, if one is known. It may be stale: use it only to redirect clients.
+  /// Returns the primary, if one is known. The result may be stale: use it only to redirect
+  /// clients.
   Result<std::optional<Location>> primary() const {
     return detail::get_optional(&detail::location_from_c, tenure_replica_primary, get());
   }
@@ -292,8 +293,8 @@ class Replica {
   Result<std::string> resign(std::string_view to, milliseconds timeout) {
     return detail::get_text(tenure_replica_resign, get(), to, timeout);
   }
-  /// Shuts this replica down gracefully. A primary switches over first, so keep serving replicas
-  /// until this returns.
+  /// Shuts this replica down gracefully. A primary switches over first, and its successor must
+  /// catch up, so keep sending the log to replicas until this call returns.
   Result<void> close(milliseconds timeout = default_close_timeout) {
     return detail::call(tenure_replica_close, get(), timeout);
   }

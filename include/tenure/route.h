@@ -33,9 +33,10 @@ extern "C" {
 
 /* Memory layout shared with the library. Hosts must not use it directly.
 
-   Each shard has one 64-bit routing entry, or word. Bits 0 to 29 hold the index of its gate, bits
-   30 and 31 its state, and the upper 32 bits a version. The states are 0 (unknown), 1 (away: served
-   elsewhere), 2 (open) and 3 (frozen: writes are paused for a cutover). */
+   Each shard has one 64-bit routing entry, or word. Bits 0 to 29 hold the shard's gate index.
+   Bits 30 and 31 hold the shard's state, and the upper 32 bits hold a version. The states are
+   0 (unknown), 1 (away: served elsewhere), 2 (open) and 3 (frozen: writes are paused for a
+   cutover). */
 
 #define TENURE_ROUTE_GATE_BITS 30u
 #define TENURE_ROUTE_GATE_MASK ((1u << TENURE_ROUTE_GATE_BITS) - 1u)
@@ -99,7 +100,7 @@ TENURE_GATE_INLINE int tenure_route_enter_gate(const tenure_routes *routes, uint
     if (TENURE_GATE_UNLIKELY(word == 0)) return reason;
     reason = tenure_gate_enter(tenure_route_gate(routes, word), permit);
     if (TENURE_GATE_UNLIKELY(reason != TENURE_REASON_NONE)) return reason;
-    /* Count the write before rereading the entry. A cutover then either sees the count and waits
+    /* Count the write before rereading the entry. Then either a cutover sees the count and waits
        for this write, or this thread sees the changed entry and retries. */
     __atomic_signal_fence(__ATOMIC_SEQ_CST);
     if (TENURE_GATE_LIKELY(__atomic_load_n(&routes->words[shard], __ATOMIC_ACQUIRE) == word))

@@ -39,7 +39,7 @@ inline constexpr tenure_routes null_routes{};
 }  // namespace detail
 
 /// A copyable reference to a node's routing table, from Shards::routes(). It never dangles: after
-/// the shards have been closed, it rejects all writes. A null reference also rejects all writes.
+/// Shards::close(), the reference rejects all writes. A null reference also rejects all writes.
 class RouteRef {
  public:
   /// @param table A table from tenure_shards_routes(), or null.
@@ -54,7 +54,7 @@ class RouteRef {
   DenialReason check(uint32_t shard, uint64_t* stamp) const noexcept {
     return static_cast<DenialReason>(tenure_route_check(table_, shard, stamp));
   }
-  /// Returns the table for tenure/route.h, which is never null.
+  /// Returns the table, for the functions of tenure/route.h. The result is never null.
   const tenure_routes* table() const noexcept { return table_; }
 
  private:

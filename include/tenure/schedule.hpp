@@ -58,7 +58,7 @@ void borrow(const std::vector<T>& items, const T*& first, size_t& count) noexcep
   count = items.size();
 }
 
-// The C form of a schedule, which borrows from the schedule.
+// The C form of a Schedule. It points into the Schedule, which must therefore outlive it.
 class RawSchedule : public tenure_schedule {
  public:
   explicit RawSchedule(const Schedule& s)

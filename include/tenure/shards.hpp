@@ -17,7 +17,7 @@ namespace tenure {
 
 using ShardRange = tenure_shard_range;
 
-/// See #tenure_shard_copy. The views are valid only during the callback.
+/// See #tenure_shard_copy. The string views are valid only during the callback.
 struct ShardCopy {
   uint64_t id;
   std::vector<ShardRange> ranges;
@@ -123,8 +123,8 @@ class CopyPermit {
   uint64_t epoch() const noexcept { return epoch_; }
   /// Returns the name of the target group.
   const std::string& group() const noexcept { return group_; }
-  /// Ends the batch, which is in the local log up to `offset`, and waits until it would survive a
-  /// failover. Confirm the batch to the source only after Verdict::Held.
+  /// Ends the batch, and waits until the batch would survive a failover. `offset` is the end of the
+  /// batch in the local log. Confirm the batch to the source only after Verdict::Held.
   [[nodiscard]] Verdict finish_at(uint64_t offset, milliseconds timeout) noexcept {
     return detail::verdict_of(
         tenure_copy_permit_finish_at(handle_.get(), offset, detail::ms(timeout), nullptr));
@@ -227,7 +227,7 @@ inline RouteGroup route_group_from_c(const tenure_route_group& g) {
 
 }  // namespace detail
 
-/// A node's shards. Destroy them before their node.
+/// A node's sharding service. Destroy this object before its node.
 ///
 /// No callback runs before start(). The destructor calls close(), waits for running callbacks and
 /// releases the host. No callback runs after the destructor returns. See tenure_shards_free().
@@ -265,7 +265,8 @@ class Shards {
   /// @name Writes
   /// @{
 
-  /// Returns the routing table, for `Scope(routes, shard)`. It is null without a host.
+  /// Returns the routing table, for `Scope(routes, shard)`. The reference is null if open() was
+  /// called without a host.
   RouteRef routes() const noexcept { return routes_; }
   /// Requests a permit for a client write to a shard.
   RoutePermit enter(uint32_t shard) const noexcept { return routes_.enter(shard); }
@@ -332,7 +333,7 @@ class Shards {
   /// @name Routing
   /// @{
 
-  /// Returns a shard's primary. A server that has rejected a request uses redirect() instead.
+  /// Returns a shard's primary. To find where to send a rejected request, use redirect() instead.
   Result<Location> locate(uint32_t shard) const {
     detail::Owned<tenure_location> out;
     const auto done = detail::call(tenure_shards_locate, get(), shard, &out.data);
@@ -388,7 +389,7 @@ class Shards {
                                  milliseconds timeout) {
     return detail::get_text(tenure_shards_switchover, get(), group, to, timeout);
   }
-  /// Like switchover(), but called on the primary, so that it needs no `admin` permission.
+  /// Like switchover(), but only the group's primary can call it. It needs no `admin` permission.
   Result<std::string> resign(std::string_view group, std::string_view to, milliseconds timeout) {
     return detail::get_text(tenure_shards_resign, get(), group, to, timeout);
   }
@@ -425,7 +426,7 @@ class Shards {
     return ReadDecision{static_cast<ReadAction>(action), {position.epoch, position.offset}};
   }
   /// Builds a read-index request, which queries how far the log of the primary `peer` extends. Send
-  /// one every 200 ms over the host's replication link.
+  /// such a request every 200 ms over the host's replication link.
   Result<std::string> read_index_request(std::string_view peer) const {
     return detail::get_text(tenure_shards_read_index_request, get(), peer);
   }
@@ -437,14 +438,14 @@ class Shards {
   Result<void> read_index_receive(std::string_view response) {
     return detail::call(tenure_shards_read_index_receive, get(), response);
   }
-  /// Returns a group's closed timestamp: no write at or before that time, in Unix ms, is still in
+  /// Returns a group's closed timestamp in Unix ms: no write at or before that time is still in
   /// flight. Returns 0 if the timestamp is unknown.
   Result<uint64_t> closed_time(std::string_view group) const {
     return detail::get<uint64_t>(tenure_shards_closed_time, get(), group);
   }
 
-  /// Shuts this node's replicas down gracefully. Primaries switch over first, so keep serving
-  /// replicas until this returns.
+  /// Shuts this node's replicas down gracefully. Primaries switch over first, and their successors
+  /// must catch up, so keep sending the log to replicas until this call returns.
   Result<void> close(milliseconds timeout = default_close_timeout) {
     return detail::call(tenure_shards_close, get(), timeout);
   }

@@ -2,9 +2,11 @@
 /// The maintenance orchestrator API of the ThemisDB database, on top of Tenure's orchestrator. In
 /// ThemisDB's terms, an entry is a schedule's definition, and a job is one run of a schedule.
 ///
-/// Differences from ThemisDB: the host chooses schedule IDs, entries and jobs are JSON text with
-/// ThemisDB's field names, and task types are strings. Schedules belong to the cluster, and each
-/// tick runs once, with or without a lock.
+/// This API differs from ThemisDB's in four ways:
+/// - The host chooses schedule IDs.
+/// - Entries and jobs are JSON text with ThemisDB's field names.
+/// - Task types are strings.
+/// - Schedules belong to the cluster, so each tick runs once even without setDistributedLock().
 ///
 /// @warning Experimental: this API may change in any release.
 #ifndef TENURE_THEMIS_HPP
@@ -56,7 +58,7 @@ class DatabaseMaintenanceOrchestrator {
   }
   bool isRunning() const noexcept { return running() != nullptr; }
 
-  /// Returns the stored entry. Fails with Status::Fenced if the ID is in use.
+  /// Creates a schedule and returns the stored entry. Fails with Status::Fenced if the ID is taken.
   Result<std::string> createSchedule(std::string_view id, std::string_view entry) {
     return write(id, tenure_themis_put, entry, uint64_t{0});
   }
@@ -67,7 +69,7 @@ class DatabaseMaintenanceOrchestrator {
   Result<std::string> listSchedules(std::string_view tenant_id = {}) const {
     return read(tenure_themis_schedules, tenant_id);
   }
-  /// Replaces a schedule. It keeps its ID, whatever the entry contains.
+  /// Replaces a schedule. The schedule keeps its ID, even if `entry` contains another ID.
   Result<std::string> updateSchedule(std::string_view id, std::string_view entry) {
     return write(id, tenure_themis_replace, id, entry);
   }
@@ -82,7 +84,8 @@ class DatabaseMaintenanceOrchestrator {
     return with_running([&](Orchestrator& o) { return o.enable(id, enabled); });
   }
 
-  /// Returns the ID of the new job. `force` ignores only the schedule's window.
+  /// Requests an immediate job and returns its ID. With `force`, the job may start outside the
+  /// schedule's time window; all other conditions still apply.
   Result<std::string> triggerNow(std::string_view schedule_id, bool force = false) {
     auto run = with_running([&](Orchestrator& o) { return o.run_now(schedule_id, {force}); });
     if (!run) return run.error();

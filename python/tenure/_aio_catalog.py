@@ -46,10 +46,10 @@ class CatalogChange(ChangeSteps):
 
 
 class Catalog(NonCopyable):
-    """A node's catalog. As an async context manager, it closes the catalog.
+    """A node's catalog. Leaving an ``async with`` block closes the catalog.
 
-    ``async with node.catalog(...)`` and ``await node.catalog(...)`` open it on a worker thread. See
-    :class:`tenure.catalog.Catalog`.
+    ``async with node.catalog(...)`` and ``await node.catalog(...)`` open the catalog on a worker
+    thread. See :class:`tenure.catalog.Catalog`.
     """
 
     def __init__(self, open_: Callable[[], _SyncCatalog]) -> None:

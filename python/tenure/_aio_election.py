@@ -36,7 +36,7 @@ from tenure.types import DEFAULT_TTL, Duration, Key, Leader
 
 
 class Stop(NonCopyable):
-    """Event that is set when the leader must stop: it is no longer leader, or is shutting down."""
+    """Event that is set when the leader must stop, because leadership ended or shutdown began."""
 
     def __init__(self, grant: Grant, is_stopping: Callable[[], bool]) -> None:
         self._grant = grant
@@ -63,7 +63,7 @@ class Stop(NonCopyable):
 
 
 class Leadership(NonCopyable):
-    """Leadership of an election. An async context manager that resigns.
+    """Leadership of an election. Leaving an ``async with`` block calls :meth:`resign`.
 
     See :class:`tenure.Leadership`.
     """
@@ -156,7 +156,7 @@ class Election(NonCopyable):
     def start(self, work: Callable[[Leadership], Awaitable[object]]) -> Candidate:
         """Like :meth:`run`, but in a background task: ``async with election.start(work):``.
 
-        It ignores SIGTERM, and campaigns again if ``work`` raises. See
+        The task does not handle SIGTERM, and campaigns again if ``work`` raises. See
         :meth:`tenure.Election.start`.
         """
         return Candidate(self, work)
@@ -216,11 +216,14 @@ class Election(NonCopyable):
 
 
 _campaigns: set[asyncio.Task[None]] = set()
-"""Running candidates. The event loop holds only weak references to its tasks."""
+"""Keeps the candidates' tasks alive, because the event loop references its tasks only weakly."""
 
 
 class Candidate(NonCopyable):
-    """Background campaign from :meth:`Election.start`. An async context manager that stops it."""
+    """A campaign that runs in the background, returned by :meth:`Election.start`.
+
+    Leaving an ``async with`` block calls :meth:`stop`.
+    """
 
     def __init__(self, election: Election, work: Callable[[Leadership], Awaitable[object]]) -> None:
         self._name = election._name

@@ -40,7 +40,7 @@ async def _wait_in_slices(wait: Callable[..., _T], timeout: Duration | None) -> 
 
 
 class Gate(NonCopyable):
-    """A write gate. An async context manager that closes the gate permanently.
+    """A write gate. Leaving an ``async with`` block calls :meth:`close`.
 
     Methods that may block are coroutines. The body of ``with gate.write():`` may contain ``await``.
     See :class:`tenure.Gate`.
@@ -57,7 +57,7 @@ class Gate(NonCopyable):
 
     @property
     def mode(self) -> GateMode:
-        """How a closed gate treats writes. It can be changed while the gate is in use.
+        """How a closed gate treats writes. The mode can be changed while the gate is in use.
 
         See :attr:`tenure.Gate.mode`.
         """
@@ -174,11 +174,14 @@ class Gate(NonCopyable):
         await to_thread(self._sync.preempt, record)
 
     async def share(self, shared: SharedGate) -> None:
-        """Makes this process the owner of ``shared``. See :meth:`tenure.Gate.share`."""
+        """Makes this process the owner of ``shared``, whose workers then use this gate's lease.
+
+        See :meth:`tenure.Gate.share`.
+        """
         await to_thread(self._sync.share, shared)
 
     def leader(self) -> Leader | None:
-        """Returns the holder of the lease passed to :meth:`hold`, which may be this node.
+        """Returns the holder of the lease passed to :meth:`hold`. The holder may be this node.
 
         See :meth:`tenure.Gate.leader`.
         """

@@ -29,7 +29,7 @@ from tenure.types import Duration, Key
 T = TypeVar("T")
 
 _callback_tasks: set[asyncio.Task[object]] = set()
-"""Running coroutine callbacks. The event loop holds only weak references to its tasks."""
+"""Keeps the callbacks' tasks alive, because the event loop references its tasks only weakly."""
 
 
 def on_loop(
@@ -135,7 +135,7 @@ class Lost(NonCopyable):
 
 
 class Grant(BaseGrant):
-    """A held lock. An async context manager that releases the lock.
+    """A held lock. Leaving an ``async with`` block releases the lock.
 
     Garbage collection does not release the lock; see :class:`tenure.Grant`.
     """
@@ -144,7 +144,7 @@ class Grant(BaseGrant):
 
     @property
     def lost(self) -> Lost:  # type: ignore[override]
-        """Event that is set when the lock is lost. It stays set after the grant is released."""
+        """Event that is set when the lock is lost. Releasing the grant does not clear it."""
         return Lost(self._lost_event())
 
     async def release(self) -> None:
@@ -229,7 +229,7 @@ async def release(grant: BaseGrant) -> None:
 
 
 class Grants(tuple[Grant, ...]):
-    """Tuple of grants acquired atomically. An async context manager that releases them all."""
+    """Tuple of grants acquired atomically. Leaving an ``async with`` block releases them all."""
 
     __slots__ = ()
 

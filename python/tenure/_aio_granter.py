@@ -15,9 +15,9 @@ from tenure.types import Duration, Key
 
 
 class Granter(NonCopyable):
-    """Issues leases to other nodes for a controller. An async context manager that resigns.
+    """Issues leases to other nodes for a controller.
 
-    See :class:`tenure.Granter`.
+    Leaving an ``async with`` block calls :meth:`resign`. See :class:`tenure.Granter`.
     """
 
     def __init__(self, granter: _SyncGranter) -> None:
@@ -54,9 +54,10 @@ class Granter(NonCopyable):
         return await to_thread(self._sync.heartbeat, key, ttl=ttl, nonce=nonce)
 
     async def acknowledge(self, key: Key, epoch: int) -> None:
-        """Records that the holder has stepped down from ``epoch``, as after ``gate.drain()``.
+        """Records that the holder has stopped writing in ``epoch``.
 
-        See :meth:`tenure.Granter.acknowledge`.
+        Call it, for example, once the holder reports that its ``gate.drain()`` has succeeded. See
+        :meth:`tenure.Granter.acknowledge`.
         """
         await to_thread(self._sync.acknowledge, key, epoch)
 
@@ -68,7 +69,7 @@ class Granter(NonCopyable):
         return await to_thread(self._sync.issued_lease, key)
 
     async def resign(self) -> None:
-        """Releases the granter's lock. Leases that it has issued remain valid.
+        """Releases the granter's lock. Leases that the granter has issued remain valid.
 
         See :meth:`tenure.Granter.resign`.
         """

@@ -258,8 +258,8 @@ class Lock(_locks.BaseLock[Grant]):
 
     It is also an async context manager that yields the grant, and a decorator for coroutine
     functions. A re-entrant lock belongs to the task that acquired it. Child tasks are different
-    owners, and before Python 3.12 ``asyncio.wait_for`` runs its argument in a child task. To limit
-    a wait, pass ``timeout`` instead of using ``wait_for``.
+    owners. Before Python 3.12, ``asyncio.wait_for`` runs its argument in a child task, which would
+    then own the lock. To limit a wait, pass ``timeout`` instead of using ``wait_for``.
     """
 
     __slots__ = ("_owner",)

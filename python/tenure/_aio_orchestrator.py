@@ -80,7 +80,7 @@ def on_loop(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 class Orchestrator(NonCopyable):
-    """A node's orchestrator. An async context manager that closes it.
+    """A node's orchestrator. Leaving an ``async with`` block calls :meth:`close`.
 
     Coroutine functions passed to ``task``, ``add_precondition`` and ``set_topology`` run on the
     loop that registered them. Other functions run on dedicated threads. See
@@ -245,7 +245,7 @@ class Orchestrator(NonCopyable):
         await self._run(self._sync.pause, schedule_id, note, until)
 
     async def unpause(self, schedule_id: str | None = None) -> None:
-        """Resumes a paused schedule. Its misfire policy applies to the ticks that it missed.
+        """Resumes a paused schedule. Its ``misfire`` policy decides whether missed ticks run.
 
         See :meth:`tenure.orchestrator.Orchestrator.unpause`.
         """
@@ -314,7 +314,7 @@ class Orchestrator(NonCopyable):
         return await self._run(self._sync.themis_job, run)
 
     async def status(self) -> OrchestratorStatus:
-        """Returns workers, budgets, counters, start lags, and the node that assigns runs.
+        """Returns workers, budgets, counters, run start delays, and the node that assigns runs.
 
         See :meth:`tenure.orchestrator.Orchestrator.status`.
         """
@@ -330,9 +330,9 @@ class Orchestrator(NonCopyable):
 
     @property
     def history_digest(self) -> str:
-        """Digest of the sequence of all run starts and completions.
+        """A hash of all run starts and completions, in the order in which they happened.
 
-        It is a hash, not a log. See :attr:`tenure.orchestrator.Orchestrator.history_digest`.
+        See :attr:`tenure.orchestrator.Orchestrator.history_digest`.
         """
         return self._sync.history_digest
 

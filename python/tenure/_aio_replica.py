@@ -32,7 +32,7 @@ class Host:
 
 
 class BasePermit(NonCopyable):
-    """A write that must end with ``finish_at`` or ``leave``."""
+    """Permission for one write. The caller must end it with ``finish_at`` or ``leave``."""
 
     def __init__(self, permit: _permits.BasePermit) -> None:
         self._sync = permit
@@ -118,7 +118,9 @@ class CopyPermit(BasePermit):
 
 
 class Replica(NonCopyable):
-    """This node's replica of one group. An async context manager that starts and closes it.
+    """This node's replica of one group.
+
+    Entering an ``async with`` block calls :meth:`start`, and leaving it calls :meth:`close`.
 
     Methods that may block are coroutines. The host's methods may be coroutine functions, which run
     on the loop that opened the replica. See :class:`tenure.replica.Replica`.
@@ -148,9 +150,9 @@ class Replica(NonCopyable):
         return self._sync.check()
 
     def confirmed(self, replica_id: int, position: Position) -> None:
-        """Records, on the primary of a ``sync`` group, that a replica has the log to ``position``.
+        """Records that a replica has the log up to ``position``.
 
-        See :meth:`tenure.replica.Replica.confirmed`.
+        Call it on the primary of a ``sync`` group. See :meth:`tenure.replica.Replica.confirmed`.
         """
         self._sync.confirmed(replica_id, position)
 

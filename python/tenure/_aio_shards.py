@@ -30,7 +30,9 @@ _CLOSE_CHECK_S = 0.2
 
 
 class Shards(NonCopyable):
-    """A node's sharding service. An async context manager that starts and closes it.
+    """A node's sharding service.
+
+    Entering an ``async with`` block calls :meth:`start`, and leaving it calls :meth:`close`.
 
     Methods that may block are coroutines. The host's methods may be coroutine functions, which run
     on the loop that opened the service. See :class:`tenure.shards.Shards`.
@@ -78,9 +80,9 @@ class Shards(NonCopyable):
         return CopyPermit(await open_in_thread(enter, lambda permit: permit.leave()))
 
     def confirmed(self, group: str, replica_id: int, position: Position) -> None:
-        """Records, on the primary of a ``sync`` group, that a replica has the log to ``position``.
+        """Records that a replica has the log up to ``position``.
 
-        See :meth:`tenure.replica.Replica.confirmed`.
+        Call it on the primary of a ``sync`` group. See :meth:`tenure.replica.Replica.confirmed`.
         """
         self._sync.confirmed(group, replica_id, position)
 
@@ -97,9 +99,9 @@ class Shards(NonCopyable):
         return await to_thread(self._sync.locate, shard)
 
     def redirect(self, shard: int | Key) -> ShardLocation | None:
-        """Returns where to send a request that this node has rejected, or ``None`` to hold it.
+        """Returns where to send a request that this node has rejected.
 
-        To hold a request is to delay it until the routing version changes. See
+        If the result is ``None``, delay the request until the routing version changes. See
         :meth:`tenure.shards.Shards.redirect`.
         """
         return self._sync.redirect(shard)
@@ -151,9 +153,10 @@ class Shards(NonCopyable):
         return await to_thread(self._sync.may_read, read, shard, applied)
 
     async def read_index_request(self, peer: str) -> bytes:
-        """Returns a read-index request for :meth:`read_index_respond` on ``peer``.
+        """Builds a read-index request, which queries how far the primary ``peer``'s log extends.
 
-        See :meth:`tenure.shards.Shards.read_index_request`.
+        ``peer`` passes the request to :meth:`read_index_respond`. See
+        :meth:`tenure.shards.Shards.read_index_request`.
         """
         return await to_thread(self._sync.read_index_request, peer)
 
@@ -205,9 +208,9 @@ class Shards(NonCopyable):
         return await to_thread(self._sync.switchover, group, to, timeout=timeout)
 
     async def resign(self, group: str, to: str | None = None, *, timeout: Duration = 30.0) -> str:
-        """Like :meth:`switchover`, but called on the primary, so it needs no ``admin`` permission.
+        """Like :meth:`switchover`, but only the group's primary can call it.
 
-        See :meth:`tenure.shards.Shards.resign`.
+        It needs no ``admin`` permission. See :meth:`tenure.shards.Shards.resign`.
         """
         return await to_thread(self._sync.resign, group, to, timeout=timeout)
 
@@ -255,7 +258,7 @@ class Shards(NonCopyable):
         return await to_thread(self._sync.migrations)
 
     async def explain(self, name: str = "", migration: int = 0) -> list[dict[str, Any]]:
-        """Explains why operations are blocked. Each reason has a ``subject``.
+        """Returns the reasons why operations are blocked. Each reason has a ``subject`` field.
 
         See :meth:`tenure.shards.Shards.explain`.
         """

@@ -81,7 +81,7 @@ os.register_at_fork(after_in_child=_after_fork_in_child)
 
 
 async def to_thread(call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
-    """Awaits a blocking call, which runs on a worker thread in the caller's context."""
+    """Awaits a blocking call, which runs on a worker thread with the caller's ``contextvars``."""
     context, bound = contextvars.copy_context(), functools.partial(call, *args, **kwargs)
     return await asyncio.wrap_future(_pool.submit(lambda: context.run(bound)))
 

@@ -83,8 +83,8 @@ class BaseWatch(NonCopyable, Generic[State]):
 class Watch(BaseWatch[LockState]):
     """Reports changes to the holder of a lock, or of all locks under a prefix.
 
-    An async iterator, and an async context manager that closes the watch. Only one task at a time
-    may wait on it. See :class:`tenure.Watch`.
+    The watch is an async iterator. Leaving an ``async with`` block closes the watch. Only one task
+    at a time may wait on it. See :class:`tenure.Watch`.
     """
 
     def __init__(self, node: object, core: _core.Watch) -> None:
@@ -94,8 +94,8 @@ class Watch(BaseWatch[LockState]):
 class PeerWatch(BaseWatch[PeerChange]):
     """Reports changes to the states of a node's peers.
 
-    An async iterator, and an async context manager that closes the watch. Only one task at a time
-    may wait on it. See :class:`tenure.watch.PeerWatch`.
+    The watch is an async iterator. Leaving an ``async with`` block closes the watch. Only one task
+    at a time may wait on it. See :class:`tenure.watch.PeerWatch`.
     """
 
     def __init__(self, node: object, core: _core.PeerWatch) -> None:
@@ -105,7 +105,7 @@ class PeerWatch(BaseWatch[PeerChange]):
 class LeaderWatch(NonCopyable):
     """Reports changes to an election's leader or its published value.
 
-    An async iterator, and an async context manager that closes the watch. See
+    The watch is an async iterator. Leaving an ``async with`` block closes the watch. See
     :class:`tenure.watch.LeaderWatch`.
     """
 
@@ -113,7 +113,10 @@ class LeaderWatch(NonCopyable):
         self._watch = watch
 
     async def next(self, *, timeout: Duration | None = None) -> tuple[Leader | None] | None:
-        """Waits for the next state and returns ``(leader,)``, or ``None`` after ``timeout``."""
+        """Waits for the next state and returns ``(leader,)``, or ``None`` after ``timeout``.
+
+        The tuple distinguishes a timeout from ``(None,)``, which means that there is no leader.
+        """
         state = await self._watch.next(timeout=timeout)
         return None if state is None else (leader_of(state),)
 

@@ -27,10 +27,10 @@ class _Grant(Protocol):
 
 _InboxItem: TypeAlias = (
     tuple[Literal["done"], int, Claim | None, Error | None]  # request tag, granted locks, error
-    | tuple[Literal["event"], int, dict[str, Any]]  # node, fields
+    | tuple[Literal["event"], int, dict[str, Any]]  # tag of a node, event fields
     | tuple[Literal["ready"], int]  # tag of a watch that has a new state
-    | tuple[Literal["task"], int, Task]  # orchestrator, task to run
-    | tuple[Literal["request"], int, HostRequest]  # tag of a precondition or topology, request
+    | tuple[Literal["task"], int, Task]  # tag of an orchestrator, task to run
+    | tuple[Literal["request"], int, HostRequest]  # tag of an orchestrator's callback, call to it
 )
 _HolderFields: TypeAlias = tuple[str, int, int, float, float, LockMode, int, int, bytes, int]
 _WaiterFields: TypeAlias = tuple[str, int, float, LockMode, int, int, bytes]
@@ -135,7 +135,7 @@ class EpochFence:
 
 @final
 class EpochPass:
-    """A write in progress at a fenced resource. A context manager that calls :meth:`leave`."""
+    """A write in progress at a fenced resource. Leaving a ``with`` block calls :meth:`leave`."""
 
     @property
     def epoch(self) -> int:
@@ -355,7 +355,7 @@ class CatalogLease:
     """The catalog lease of one transaction, returned by ``catalog.lease()``. It is thread-safe.
 
     The lease reads objects in the versions that were current when it was opened. An object can
-    change at most once while the lease is open: a second change waits for its release.
+    change at most once while the lease is open: a second change waits for the lease's release.
 
     As a context manager, it calls :meth:`finish` on exit. If the block raises, the lease is
     released without validation.
@@ -365,21 +365,22 @@ class CatalogLease:
         """Returns an object: ``lease["collection", "orders"]``.
 
         Raises ``NotFoundError`` if it does not exist, and ``ExpiredError`` if the session has
-        expired. Raises ``ReplacedError`` if it has changed since the lease was opened: restart the
-        transaction in that case.
+        expired. Raises ``ReplacedError`` if the object has changed since the lease was opened:
+        restart the transaction in that case.
         """
 
     @property
     def replaced(self) -> bool:
         """Whether an object read through this lease has since changed.
 
-        The lease remains valid, but further changes wait for its release.
+        The lease remains valid, but further changes to that object wait for the lease's release.
         """
 
     def finish(self) -> None:
         """Releases the lease. Call it after the transaction takes effect, before acknowledging it.
 
-        If it raises, do not acknowledge the transaction: the objects may have changed twice.
+        If it raises, do not acknowledge the transaction. The lease may have ended early, so the
+        objects may be more than one version ahead of those that the transaction read.
         """
 
     def __enter__(self) -> CatalogLease: ...
@@ -403,7 +404,7 @@ class CatalogObject:
 
     @property
     def version(self) -> int:
-        """Object version, starting at 1. A change to a child also increments it."""
+        """Object version, starting at 1. A change to a child object also increments the version."""
 
     @property
     def payload(self) -> bytes:

@@ -54,7 +54,7 @@ class Event(Protocol):
 
 
 class Stop(NonCopyable):
-    """Event that is set when the leader must stop: it is no longer leader, or is shutting down.
+    """Event that is set when the leader must stop, because leadership ended or shutdown began.
 
     It has the read-only methods of ``threading.Event``.
     """
@@ -89,7 +89,7 @@ class Stop(NonCopyable):
 
 
 class Leadership(NonCopyable):
-    """Leadership of an election. A context manager that resigns."""
+    """Leadership of an election. Leaving a ``with`` block calls :meth:`resign`."""
 
     def __init__(self, grant: Grant, stopping: Callable[[], bool] = lambda: False) -> None:
         self.grant = grant
@@ -250,10 +250,10 @@ class Election(NonCopyable):
 
 
 class Candidate(NonCopyable):
-    """A background campaign, from :meth:`Election.start`. A context manager that stops it.
+    """A campaign that runs on a daemon thread, returned by :meth:`Election.start`.
 
-    The thread is a daemon. If the process exits without :meth:`stop`, the node is closed and the
-    leadership passes on without waiting for ``work``.
+    Leaving a ``with`` block calls :meth:`stop`. If the process exits without :meth:`stop`, the node
+    is closed. Another candidate can then be elected even if ``work`` has not returned.
     """
 
     def __init__(self, election: Election, work: Callable[[Leadership], object]) -> None:

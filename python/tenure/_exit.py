@@ -1,7 +1,8 @@
 """Tenure's ``atexit`` hook.
 
-It is registered by ``import tenure``, not on first use. Hooks run in reverse order, so every hook
-that the application registers after the import still sees its nodes open.
+It is registered by ``import tenure``, not on first use. The hook closes all nodes. ``atexit`` runs
+hooks in reverse order of registration, so the nodes are still open in every hook that the
+application registers after the import.
 """
 
 import atexit

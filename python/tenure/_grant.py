@@ -1,8 +1,8 @@
 """Grants (held locks) and loss notification.
 
 A grant is *released* if its holder gives it up, and *lost* if it ends in any other way, such as by
-expiry. A grant object is created before its lock is requested, so a ``_token`` of 0 means that the
-lock has not been granted yet.
+expiry. A grant object is created before its lock is requested. Its ``_token`` is 0 until the lock
+is granted.
 
 The *core* is the native extension, ``tenure._core``. The *inbox thread* is the Python thread that
 delivers the core's results and events; see ``tenure._inbox``.
@@ -349,8 +349,8 @@ class BaseGrant(NonCopyable):
         """Seconds until the grant expires, according to the holder's local deadline.
 
         It is 0 if the grant was lost or released, its session was closed, or the time cannot be
-        determined. An automatically renewed grant sends no request. With ``renew="manual"`` this
-        may query the ledger, which in a cluster can take as long as a read.
+        determined. For an automatically renewed grant, reading the property sends no request. With
+        ``renew="manual"`` it may query the ledger, which in a cluster takes a network round trip.
         """
         return 0.0 if self._released else self._owner._core.remaining(self._key, self._token)
 
@@ -370,7 +370,7 @@ class BaseGrant(NonCopyable):
 
     @property
     def lost(self) -> Lost:
-        """Event that is set when the lock is lost. It stays set after the grant is released."""
+        """Event that is set when the lock is lost. Releasing the grant does not clear it."""
         return self._lost_event()
 
     def _lost_event(self) -> Lost:
@@ -462,7 +462,7 @@ class BaseGrant(NonCopyable):
         return f"<{public_name(type(self))} {self._key!r} token={self._token}>"
 
     def __del__(self, _is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
-        # The attribute is missing if the constructor was interrupted.
+        # `_released` is missing if the constructor was interrupted.
         if not hasattr(self, "_released") or _is_finalizing():
             return
         self._unpin()
@@ -492,7 +492,7 @@ class BaseGrant(NonCopyable):
 
 
 class Grant(BaseGrant):
-    """A held lock. A context manager that releases the lock. Any thread may use it.
+    """A held lock. Leaving a ``with`` block releases the lock. Any thread may use the grant.
 
     The lock is held until it is released or lost, or its session closes. Garbage collection does
     not release it: a dropped grant emits a ``RuntimeWarning``, and ``node.release(key)`` can still
@@ -550,7 +550,10 @@ class Grant(BaseGrant):
         self._exit_block(error)
 
     def _exit_block(self, error: BaseException | None) -> None:
-        """Releases at the end of a ``with`` block. The block's ``error`` takes precedence."""
+        """Releases the lock at the end of a ``with`` block.
+
+        If the block raised ``error``, a failure of the release is suppressed.
+        """
         if self._released:
             return
         try:
@@ -575,7 +578,7 @@ def release_grant(grant: BaseGrant) -> None:
 
 
 class Grants(tuple[Grant, ...]):
-    """Tuple of grants that were acquired atomically. A context manager that releases them all."""
+    """Tuple of grants that were acquired atomically. Leaving a ``with`` block releases them all."""
 
     __slots__ = ()
 

@@ -22,7 +22,7 @@ LOCK_OPTIONS = """\
   most 1 h. A release causes no delay. Default 0.
 - ``reentrant``: lets the same thread (in asyncio, the same task) acquire the lock again,
   like ``threading.RLock``. Nested grants share one token, and each must be released. Pass
-  it on every acquisition. Default ``False``.
+  the option on every acquisition. Default ``False``.
 - ``metadata``: up to 1024 bytes that ``holder()`` and watches report.
 """
 
@@ -33,12 +33,13 @@ REPLICA_OPTIONS = """\
 - ``lag``: the lag limit. A replica that lags further is removed from the in-sync set.
   Default 1 s in ``sync`` groups and 5 s in ``async`` groups. In a ``sync`` group, writes wait up to
   this long for a lagging replica.
-- ``callback_timeout``: deadline of a callback, including its repetitions after
+- ``callback_timeout``: time limit of a callback, including the repeated calls after it raises
   ``AgainError``. Default 10 s.
 - ``switchover_timeout``: a switchover is cancelled if the successor has not caught up within
   this time. Default 5 s.
 - ``unreachable``: time after which a migration to an unreachable node is aborted. Default 30 s.
-- ``replace_after``: time after which a replica without a session is replaced. Default 5 min.
+- ``replace_after``: a replica is replaced after its node has had no session for this long.
+  Default 5 min.
 """
 
 SHARD_OPTIONS = f"""\
@@ -79,13 +80,13 @@ SCHEDULE_FIELDS = """\
   Default ``auto``.
 - ``windows``, ``blackouts``: lists of times in which runs may, or may not, start:
   ``("22:00", "04:00")`` or ``("22:00", "04:00", ["sat"])``.
-- ``on_window_close``: ``cancel`` (default), ``finish`` or ``checkpoint`` a run whose window
-  closes.
+- ``on_window_close``: what happens to an active run when its window closes: ``cancel``
+  (default), ``finish`` or ``checkpoint``.
 - ``misfire``: policy for missed ticks (scheduled fire times): ``run_once`` (default),
   ``skip`` or ``{"run_all": n}``.
 - ``start_deadline``: delay after which a tick counts as missed. Default: until the next
   tick.
-- ``overlap``: policy for a tick while a run is active: ``skip`` (default),
+- ``overlap``: policy for a tick that is due while a run is active: ``skip`` (default),
   ``cancel_other``, ``{"buffer": n}`` or ``{"allow": n}``.
 - ``jitter``: maximum deterministic delay of a start. Default 0.
 - ``budgets``: units that a run takes from each named budget. A budget is a cluster-wide

@@ -51,7 +51,7 @@ def to_json(fields: Mapping[str, Any], durations: frozenset[str]) -> str:
 class HostRunner(CallRunner):
     """Thread pool that calls a host. Subclasses convert the arguments and the results."""
 
-    # A limit on threads would let slow callbacks delay the others. The pool is still bounded,
+    # A limit on threads would let slow callbacks delay other callbacks. The pool is still bounded,
     # because the core limits the concurrent calls for each replica group.
     _max_threads = math.inf
 

@@ -62,8 +62,8 @@ class Inbox:
         self._completions: dict[int, Completion] = {}
         self._listeners: dict[int, weakref.ref[Any]] = {}
         self._ids = itertools.count(1)
-        # Each list holds one thread's main function. If racing callers start duplicate threads,
-        # only the thread that pops the function runs it.
+        # Maps each thread's name to a list that holds only its main function. Racing callers may
+        # start the same thread twice. `list.pop` is atomic, so only one thread gets the function.
         self._unstarted = {"tenure-inbox": [self._run], "tenure-log": [_log.run]}
         self._exited = {name: Flag() for name in self._unstarted}
         # Ident of the inbox thread, or 0 until that thread runs.
@@ -80,7 +80,7 @@ class Inbox:
             if pending:
                 start(self._serve, name, name)
         if self._worker_setup and _is_forked_worker():
-            with contextlib.suppress(IndexError):  # Another thread may have popped it.
+            with contextlib.suppress(IndexError):  # Another thread may have run the setup.
                 self._worker_setup.pop()()
 
     def _close_at_worker_exit(self) -> None:

@@ -2,7 +2,7 @@
 
 A grant object is created with token 0 before its lock is requested, and the native extension
 (``_core``) stores the real token in it. The lock can therefore still be released if a signal
-handler raises just after it was granted. An *owner ID* identifies the thread that holds a
+handler raises just after the lock was granted. An *owner ID* identifies the thread that holds a
 re-entrant lock, and is 0 for other locks.
 """
 
@@ -58,7 +58,7 @@ class Locks(GrantOwner):
     ) -> Grant | None:
         """Acquires the lock if it is available. Otherwise returns ``None``.
 
-        Keep the grant and release it: the lock stays held even if the grant is dropped.
+        Keep the grant and release it: the lock stays held even if the grant is garbage-collected.
 
         Raises ``InvalidArgumentError``, ``LimitError``, ``ClosedError`` or ``ForkedError``.
         """
@@ -158,7 +158,9 @@ class Locks(GrantOwner):
         return Lock(self, key, ttl, timeout, options)
 
     def release(self, key: Key) -> None:
-        """Releases this session's most recent grant of ``key``, for example one that was dropped.
+        """Releases this session's most recent grant of ``key``, without needing the grant object.
+
+        Use it, for example, if that object was garbage-collected.
 
         A re-entrant grant can be released this way only by the thread that acquired it. Raises
         ``NotHolderError`` if there is no such grant, and the exceptions of ``Grant.release``.
@@ -219,8 +221,8 @@ class Locks(GrantOwner):
     def secret(self) -> bytes:
         """Secret that proves ownership of this session. Keep it confidential.
 
-        A successor process needs it for :meth:`Node.take_over`. It changes when a lost session is
-        reopened.
+        A successor process needs it for :meth:`Node.take_over`. The secret changes when a lost
+        session is reopened.
         """
         return self._core.secret()
 
@@ -292,7 +294,7 @@ class BaseLock(NonCopyable, Generic[G]):
 
     @property
     def grant(self) -> G | None:
-        """The grant that ``release()`` would release, with its fencing token, or ``None``."""
+        """The grant that ``release()`` would release, or ``None``. It carries the fencing token."""
         caller, other = self._caller(), None
         for grant, holder in reversed(self._held.copy().items()):
             if holder == caller:
@@ -302,7 +304,7 @@ class BaseLock(NonCopyable, Generic[G]):
         return other
 
     def _pop(self) -> G:
-        """Removes and returns :attr:`grant`. It has no effect if it raises."""
+        """Removes and returns :attr:`grant`. If the call raises, nothing was removed."""
         while (grant := self.grant) is not None:
             # Use `del` rather than `dict.pop()`. Python may run a signal handler after a call, and
             # an exception there would leave the grant removed but not returned. No handler can run

@@ -54,7 +54,7 @@ def due(
         raise InvalidArgumentError("due: expected either every or cron")
     period = 0 if every is None else milliseconds("every", every)
     if every is not None and period == 0:
-        raise InvalidArgumentError("every: shorter than a millisecond")
+        raise InvalidArgumentError("every: the interval is shorter than a millisecond")
     at_ms = tick_ms(time.time() if now is None else now)
     due_ms = _core.due_tick(cron or "", zone, period, at_ms)
     if due_ms is None:

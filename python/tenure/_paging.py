@@ -13,7 +13,7 @@ PAGE_SIZE = 1000
 
 
 class Listing(Iterator[T]):
-    """Iterator that fetches pages on demand. ``bool()`` of it is true while items remain.
+    """Iterator that fetches pages on demand. It is truthy while items remain.
 
     ``len()`` fetches all remaining items and counts them.
     """

@@ -49,7 +49,7 @@ def enclosing_scopes(shards: _core.Shards) -> Iterator[WritePermit]:
 
 
 class BasePermit(NonCopyable):
-    """A write that must end with ``finish_at`` or ``leave``."""
+    """Permission for one write. The caller must end it with ``finish_at`` or ``leave``."""
 
     def __init__(
         self, shards: _core.Shards, core: _core.Permit | _core.CopyPermit | None, epoch: int
@@ -69,7 +69,7 @@ class BasePermit(NonCopyable):
 
         The write must be in the local log up to ``offset``, and on disk if the group is durable. In
         a ``sync`` group, the call waits until every in-sync replica has confirmed that offset. In
-        an ``async`` group, only a batch that a migration has copied waits.
+        an ``async`` group, the call waits only if the write is a batch copied by a migration.
 
         Raises ``UncertainError`` after ``timeout``, or if the lease was lost. The write may then
         have taken effect, but must not be acknowledged. Raises ``MisuseError`` on a second call.
@@ -135,7 +135,8 @@ class BasePermit(NonCopyable):
         return UncertainError(message, token=self._epoch)
 
     def _finish_cooperatively(self, offset: int, timeout: Duration) -> None:
-        # A native wait would also block the greenlet that receives the replicas' confirmations.
+        # Wait in Python: a wait in the core would also block the gevent or eventlet greenlet
+        # that receives the replicas' confirmations.
         arrived = Flag()
         errors: list[Error] = []
 
@@ -220,7 +221,10 @@ class WritePermit(BasePermit):
             )
 
     def _nest(self, shards: tuple[int, ...] = ()) -> WritePermit | None:
-        """Returns a permit that shares this one, or ``None`` if another group owns the shards."""
+        """Returns a permit for a nested write, which shares this permit.
+
+        Returns ``None`` if this permit cannot be shared, or if another group owns the shards.
+        """
         if self._permit is None or self._covered is None:
             return None
         # Check only the shards that the permit does not cover yet. The covered shards stay

@@ -21,10 +21,10 @@ from tenure.errors import UnsupportedError
 
 
 def _loopback_host() -> str:
-    """Returns an address derived from this process's PID, if the system has more than one.
+    """Returns a loopback address: one derived from the PID on Linux, and 127.0.0.1 elsewhere.
 
-    A member's port is unbound while the member is not running. On a private address, other test
-    processes cannot take that port.
+    A member's port is unbound while the member is not running. Other test processes use other
+    addresses on Linux, so they cannot take that port in the meantime.
     """
     high, middle, low = os.getpid().to_bytes(3, "big")
     return f"127.{128 + high}.{middle}.{low}" if sys.platform == "linux" else "127.0.0.1"
@@ -46,7 +46,10 @@ def _spawn(target: Callable[..., None], *args: object) -> None:
 
 
 def _socket_links(source_port: int, target_port: int) -> set[str]:
-    """Returns the ``/proc/PID/fd`` link targets of the connecting end of a local connection."""
+    """Identifies the caller's socket of a local connection, as ``socket:[INODE]`` strings.
+
+    The links in ``/proc/PID/fd`` point to strings of that form.
+    """
     rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:])
     return {
         f"socket:[{row[9]}]"
@@ -66,7 +69,7 @@ def _open_files(pid: int) -> set[str]:
 
 
 class Network:
-    """One proxy per member."""
+    """The network of a test cluster, which runs one proxy per member."""
 
     def __init__(self, names: Iterable[str]) -> None:
         host = _loopback_host()
@@ -96,7 +99,10 @@ class Network:
             self._changed.notify_all()
 
     def stall(self, links: Iterable[tuple[str, str]]) -> None:
-        """Stalls only the connections of these (caller, callee) pairs, instead of earlier ones."""
+        """Stalls the connections of these (caller, callee) pairs.
+
+        The pairs of an earlier call are no longer stalled.
+        """
         _require_linux()
         with self._changed:
             self._stalled = frozenset(links)

@@ -74,7 +74,7 @@ class CallRunner:
     def close(self, timeout: float = EXIT_TIMEOUT_S) -> bool:
         """Fails all further calls, and waits up to ``timeout`` for the pool's threads to exit.
 
-        Returns whether they all exited. It does not wait for the calling thread.
+        Returns whether they all exited. If the caller is a pool thread, that thread is not counted.
         """
         self._calls.close()
         current, deadline = native("get_ident")(), now() + timeout

@@ -52,7 +52,8 @@ def gets_signals() -> bool:
     """Returns whether this is the main thread, which runs Python's signal handlers.
 
     It compares kernel thread IDs, because gevent gives each greenlet its own ident. After a fork,
-    ``main_thread().native_id`` is still the parent's, so the PID is checked as well.
+    ``main_thread().native_id`` is still the parent's, so the thread ID is also compared with the
+    PID. On Linux, the main thread's ID equals the PID.
     """
     return threading.get_native_id() in (os.getpid(), threading.main_thread().native_id)
 
@@ -66,7 +67,10 @@ def greenlets() -> bool:
 
 
 owner_ids = itertools.count(1)
-"""Source of owner IDs. Unlike thread IDs, they are not reused after a thread exits."""
+"""Source of the IDs that identify the owners of re-entrant locks.
+
+Unlike thread IDs, these IDs are not reused after a thread exits.
+"""
 
 _local = threading.local()
 

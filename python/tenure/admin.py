@@ -62,7 +62,7 @@ class Admin(NonCopyable):
         ``gate`` is a lease key or a gate name. The lease goes to the node ``to``, or by default to
         the next candidate. The holder drains its gate first, so the successor need not wait for the
         lease to expire. The former holder then campaigns again. ``timeout`` covers the whole
-        operation; a request that the holder has not started by then is discarded.
+        operation; if the holder has not started the transfer by then, the request is discarded.
 
         These exceptions mean that nothing was changed:
 
@@ -72,7 +72,7 @@ class Admin(NonCopyable):
         - ``MisuseError``: the lease belongs to a shard group.
         - ``ForbiddenError``: the client lacks the ``admin`` permission.
 
-        ``CancelledError`` means that the holder kept the lease, and gives the reason.
+        ``CancelledError`` means that the holder kept the lease. Its message gives the reason.
         ``OperationTimeout`` means that the holder did not respond.
         """
         key, holder, epoch, downtime = self._node._open.switchover(gate, to, timeout)
@@ -110,7 +110,7 @@ class Admin(NonCopyable):
         Each line is ``CLIENT PREFIX PERMISSION...`` or ``CLIENT quota PERCENT%``; see
         ``docs/operations/security.md``. An empty string removes the ACL.
 
-        Raises ``InvalidArgumentError`` naming an invalid line, or if the client would remove its
+        Raises ``InvalidArgumentError`` if a line is invalid, or if the client would remove its
         own ``admin`` permission. Raises ``ForbiddenError`` if the client lacks that permission.
         """
         self._node._open.set_acl(text)
@@ -126,7 +126,9 @@ class Admin(NonCopyable):
     def gossip_key(self, action: GossipKeyAction, key: int = 0) -> int:
         """Manages the keys that protect gossip datagrams. Returns the key ID.
 
-        The cluster generates and rotates keys automatically; use this if a key may be compromised.
+        The cluster generates and rotates keys automatically; call this method if a key may be
+        compromised.
+
         ``install`` adds a new key, ``use`` makes ``key`` the active key, and ``remove`` deletes
         ``key``. ``rotate`` performs all three steps for a new key within a day.
 
@@ -145,7 +147,10 @@ class Admin(NonCopyable):
         """
         result = self.statements().execute(statement)
         if result.tag == "BEGIN":
-            raise MisuseError("cannot execute BEGIN here: use node.admin.statements() for a block")
+            raise MisuseError(
+                "cannot execute BEGIN here: execute() keeps no transaction between calls; "
+                "use node.admin.statements()"
+            )
         return result
 
     def statements(self) -> Statements:

@@ -64,7 +64,7 @@ from tenure.types import (
 _MAX_CANCELLED_CLAIMS = 64
 """Maximum number of cancelled ``Node.once`` calls whose results are kept.
 
-A cancelled call may still claim its tick. Its result is kept so that a retry can run the job.
+A cancelled call may still claim its tick. The result is kept so that a retry can run the job.
 """
 
 __all__ = [
@@ -99,7 +99,7 @@ __all__ = [
 
 
 class Session(LocksAndElections):
-    """An additional session on a node. An async context manager that closes the session.
+    """An additional session on a node. Leaving an ``async with`` block closes the session.
 
     See :class:`tenure.Session`.
     """
@@ -131,7 +131,7 @@ class Session(LocksAndElections):
 
 @with_options(NODE_SETTINGS)
 class Node(LocksAndElections):
-    """A Tenure node embedded in this process. An async context manager that closes the node.
+    """A Tenure node embedded in this process. Leaving an ``async with`` block closes the node.
 
     Open it with ``async with Node(...)`` or ``await Node(...)``. Opening can be slow, so it runs on
     a worker thread. See :class:`tenure.Node`.
@@ -374,7 +374,7 @@ class Node(LocksAndElections):
         )
 
     async def status(self) -> NodeStatus:
-        """Returns the node's engine, state, counters, gates and unsafe options.
+        """Returns the node's kind, state, counters, gates and unsafe options.
 
         See :meth:`tenure.Node.status`.
         """
@@ -383,7 +383,7 @@ class Node(LocksAndElections):
     async def ops(
         self, target: str, method: str = "GET", headers: Mapping[str, str] | None = None
     ) -> OpsResponse:
-        """Handles an operations request. See :meth:`tenure.Node.ops`."""
+        """Handles a health or monitoring request. See :meth:`tenure.Node.ops`."""
         return await to_thread(self._sync.ops, target, method, headers)
 
     def on_event(self, callback: Callable[[Event], object]) -> Callable[[], None]:
@@ -477,7 +477,7 @@ class Admin(NonCopyable):
         return await to_thread(self._node._sync.admin.execute, statement)
 
     def statements(self) -> Statements:
-        """Returns a statement session, which keeps ``SET`` parameters and transaction blocks."""
+        """Returns a statement session. It keeps ``SET`` values and transactions between calls."""
         return Statements(self._node._sync.admin.statements())
 
 

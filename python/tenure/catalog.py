@@ -59,11 +59,11 @@ class CatalogEffect:
     former_name: str | None
     """Previous name if the object was renamed, otherwise ``None``."""
     parent: int
-    """For ``create``, the ID of the object's parent, or 0 if it has none. 0 for other actions."""
+    """ID of the parent of a created object. 0 if there is no parent, and for other actions."""
     version: int
     """Version of the object, starting at 1. 0 for a dropped object."""
     payload: bytes | None
-    """Definition of the object. ``None`` if it is unchanged or the object was dropped."""
+    """Definition of the object. ``None`` if the definition is unchanged, or after a drop."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -268,9 +268,9 @@ class CheckRunner(CallRunner):
 
 
 class Catalog(NonCopyable):
-    """A node's catalog, from ``node.catalog()``. A context manager that closes it.
+    """A node's catalog, from ``node.catalog()``. It is thread-safe.
 
-    It is thread-safe.
+    Leaving a ``with`` block closes the catalog.
     """
 
     def __init__(
@@ -309,8 +309,8 @@ class Catalog(NonCopyable):
     def close(self, *, timeout: Duration = 5.0) -> None:
         """Closes the catalog.
 
-        Open catalog leases no longer delay changes, and finishing such a lease fails. The call
-        waits up to ``timeout`` for a running host callback.
+        Catalog leases that are still open stop delaying changes, and finishing such a lease fails.
+        The call waits up to ``timeout`` for a running host callback.
         """
         self._core.close(timeout)
         mark_closed(self._node, self)

@@ -52,7 +52,7 @@ class Parties:
         default_factory=lambda: Capabilities(fencing=True, renew=True, linearizable_reads=True)
     )
     ttl: float = 1.0
-    """TTL of grants that are meant to expire, in seconds. At least the service's minimum TTL."""
+    """TTL of grants that are meant to expire, in seconds. It must meet the service's minimum."""
 
     @property
     def all(self) -> tuple[Node | Session, ...]:
@@ -116,9 +116,9 @@ def free_lock_is_acquired_and_released(p: Parties, key: str) -> None:
         grant = party.try_acquire(key)
         _expect(grant is not None, "a free lock could not be acquired")
         if grant is not None:
-            _expect(grant.held and grant.remaining > 0, "a fresh grant is not held")
+            _expect(grant.held and grant.remaining > 0, "a new grant is already lost")
             grant.release()
-            _expect(not grant.held, "a released grant is held")
+            _expect(not grant.held, "a grant is still held after its release")
 
 
 @_behaviour()
@@ -138,7 +138,7 @@ def keys_are_independent(p: Parties, key: str) -> None:
     names: list[Key] = [key, f"{key}/2", (key.encode() + b"\x00\xff\xfe").ljust(1024, b"\x80")]
     grants = [p.a.acquire(name, timeout=TIMEOUT_S) for name in names]
     for name in names:
-        _expect(p.b.try_acquire(name) is None, f"{name!r} is not held")
+        _expect(p.b.try_acquire(name) is None, f"a second session acquired the held lock {name!r}")
     for grant in grants:
         grant.release()
 
@@ -193,9 +193,10 @@ def holder_is_linearizable(p: Parties, key: str) -> None:
             with party.lock(key, timeout=TIMEOUT_S):
                 holder = other.holder(key)
                 _expect(
-                    holder is not None and holder.node == p.name(party), f"stale read: {holder}"
+                    holder is not None and holder.node == p.name(party),
+                    f"stale read: holder() returned {holder} instead of the current holder",
                 )
-            _expect(other.holder(key) is None, "stale read after a release")
+            _expect(other.holder(key) is None, "stale read: a released lock still has a holder")
 
 
 @_behaviour("fencing")
@@ -204,7 +205,7 @@ def tokens_increase(p: Parties, key: str) -> None:
     last = 0
     for party in p.all * 5:
         with party.lock(key, timeout=TIMEOUT_S) as grant:
-            _expect(grant.token > last, f"token {grant.token} after {last}")
+            _expect(grant.token > last, f"token {grant.token} does not exceed earlier token {last}")
             last = grant.token
     expired = p.a.acquire(key, ttl=p.ttl, timeout=TIMEOUT_S, renew="manual")
     with p.b.lock(key, timeout=TIMEOUT_S) as grant:
@@ -224,7 +225,7 @@ def grant_expires(p: Parties, key: str) -> None:
     before = time.monotonic()
     grant = p.a.acquire(key, ttl=p.ttl, timeout=TIMEOUT_S, renew="manual")
     next_grant = p.b.acquire(key, timeout=TIMEOUT_S)
-    _expect(not grant.held, "two holders at once")
+    _expect(not grant.held, "another session acquired the lock before the old grant expired")
     _expect(time.monotonic() - before >= p.ttl * 0.9, "the grant expired early")
     with _expect_error(NotHolderError, "releasing an expired grant"):
         grant.release()
@@ -284,7 +285,7 @@ def waiter_times_out(p: Parties, key: str) -> None:
     with p.a.lock(key, timeout=TIMEOUT_S):
         with _expect_error(LockTimeout, "waiting for a held lock"):
             p.b.acquire(key, timeout=0.3)
-        with _expect_error(LockTimeout, "not waiting for a held lock"):
+        with _expect_error(LockTimeout, "acquiring a held lock with timeout=0"):
             p.b.acquire(key, timeout=0)
     p.c.acquire(key, timeout=TIMEOUT_S).release()
     _wait_until(lambda: p.a.holder(key) is None, "the lock to be free after a timeout")
@@ -305,7 +306,7 @@ def loss_is_reported_once(p: Parties, key: str) -> None:
     stop()
     _expect(
         [(e.token, e.reason) for e in events] == [(grant.token, "expired")],
-        f"unexpected events: {events}",
+        f"expected exactly one loss event, for the expired grant, but got {events}",
     )
 
 
@@ -316,7 +317,7 @@ def closing_a_session_releases_its_locks(p: Parties, key: str) -> None:
     grant = session.acquire(key, ttl=600.0, timeout=TIMEOUT_S)
     _expect(p.b.try_acquire(key) is None, "another session acquired a held lock")
     session.close()
-    _expect(not grant.held, "a closed session holds a lock")
+    _expect(not grant.held, "a session still holds its lock after close()")
     p.b.acquire(key, timeout=TIMEOUT_S).release()
 
 
@@ -370,7 +371,7 @@ def one_concurrent_attempt_succeeds(p: Parties, key: str) -> None:
             thread.start()
         for thread in threads:
             thread.join(TIMEOUT_S)
-        _expect(len(won) == 1, f"{len(won)} of 6 attempts on a free lock succeeded")
+        _expect(len(won) == 1, f"{len(won)} of 6 attempts acquired a free lock; expected 1")
         for grant in won:
             grant.release()  # type: ignore[attr-defined]
 
@@ -379,7 +380,7 @@ def one_concurrent_attempt_succeeds(p: Parties, key: str) -> None:
 def invalid_ttl_is_rejected(p: Parties, key: str) -> None:
     """An out-of-range TTL is rejected, and the lock stays free."""
     for ttl in (0.01, 25 * 3600.0):
-        with _expect_error(InvalidArgumentError, f"a TTL of {ttl} s"):
+        with _expect_error(InvalidArgumentError, f"acquiring with a TTL of {ttl} s"):
             p.a.try_acquire(key, ttl=ttl)
     p.b.acquire(key, timeout=TIMEOUT_S).release()
 
@@ -390,7 +391,7 @@ def gate_epoch_is_the_lock_token(p: Parties, key: str) -> None:
     # The maximum refresh window keeps the gate open if a busy machine stalls this process.
     gate = p.a._node.gate(f"conformance-{secrets.token_hex(4)}", refresh_window=10.0)
     try:
-        _expect(not gate.check(), "a gate without a lease is open")
+        _expect(not gate.check(), "the gate opened before it had a lease")
         gate.hold(key)
         _wait_until(gate.check, "the gate to open")
         holder = p.b.holder(key)
@@ -400,7 +401,7 @@ def gate_epoch_is_the_lock_token(p: Parties, key: str) -> None:
         )
         _expect(p.b.try_acquire(key) is None, "another session acquired the gate's lock")
         gate.resign(timeout=TIMEOUT_S)
-        _expect(not gate.check(), "a gate that has resigned is open")
+        _expect(not gate.check(), "the gate is still open after resign()")
         with p.b.lock(key, timeout=TIMEOUT_S) as grant:
             _expect(
                 holder is not None and grant.token > holder.token,

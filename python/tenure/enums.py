@@ -150,7 +150,7 @@ class DenialReason(_StrEnum):
 
 
 class CopyOutcome(_StrEnum):
-    """How a copy of shards ended.
+    """How a copy of shards from a source group to a target group ended.
 
     - ``COMPLETED``: the target owns the shards.
     - ``ABORTED``: the migration was aborted, and the source keeps the shards.
@@ -186,13 +186,13 @@ class HeartbeatRejection(_StrEnum):
 class EventKind(_StrEnum):
     """Kind of a :class:`tenure.Event`.
 
-    - ``AT_RISK``: a grant was not renewed in time and expires in ``remaining`` seconds.
+    - ``AT_RISK``: a grant's renewal is overdue, and the grant expires in ``remaining`` seconds.
     - ``LOST``: a lock was lost; ``reason`` is a :class:`LossReason`.
     - ``REVOKE_REQUESTED``: the session ``by`` requests the lock, giving ``reason``. If
       ``remaining`` is set, the lock is forcibly released after that time.
     - ``POISONED``: a failure disabled the node.
     - ``GATE_GRANTED``: a gate obtained a lease.
-    - ``GATE_AT_RISK``: a gate's lease was not renewed in time.
+    - ``GATE_AT_RISK``: the renewal of a gate's lease is overdue, but the lease is still valid.
     - ``GATE_LOST``: a gate lost its lease; ``reason`` is a :class:`DenialReason`.
     - ``GATE_STEPPING_DOWN``: a gate is giving up its lease.
     - ``GATE_DRAINED``: a drain completed.
@@ -201,8 +201,8 @@ class EventKind(_StrEnum):
       reads ``CLOCK_BOOTTIME``.
     - ``GATE_REJECTED``: a periodic count of rejected writes.
     - ``SHARD_MIGRATION_RESUMED``: a new primary resumed the migration with ID ``token``.
-    - ``SHARD_MIGRATION_CLEANED_UP``: the migration completed.
-    - ``SHARD_MIGRATION_ABORTED``: the migration was rolled back; ``reason`` has the details.
+    - ``SHARD_MIGRATION_CLEANED_UP``: a migration completed.
+    - ``SHARD_MIGRATION_ABORTED``: a migration was rolled back; ``reason`` has the details.
     - ``ROUTING_CHANGED``: a shard was paused, resumed or migrated, a group changed its primary, or
       a group's gate on this node opened or closed. Retry the requests that were waiting for such a
       change.

@@ -18,7 +18,7 @@ from tenure.enums import DenialReason, LossReason
 class Error(Exception):
     """Base class of all Tenure exceptions.
 
-    Class attributes describe the kind of failure, and instance attributes the occurrence.
+    Class attributes describe the kind of failure. Instance attributes describe one occurrence.
     """
 
     #: Status code, as in the C API. 0 for this base class.
@@ -111,7 +111,7 @@ class LibraryError(Error):
 def from_status(
     code: int, message: str, os_errno: int, token: int, reason: str, retry_after: float = 0.0
 ) -> Error:
-    """Returns the exception for a status of the core. An unknown code gives :class:`Error`."""
+    """Returns the exception for a native status code. An unknown code gives :class:`Error`."""
     cls = BY_CODE.get(code, Error)
     denial = DenialReason(reason) if reason else None
     return cls(message, os_errno=os_errno, token=token, reason=denial, retry_after=retry_after)

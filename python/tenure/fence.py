@@ -24,7 +24,7 @@ class EpochAdmission(NamedTuple):
     """Result of :func:`admit_epoch`."""
 
     record: bytes
-    """Record to store in the same transaction as the write."""
+    """The resource's epoch record, to store in the same transaction as the write."""
     raised: bool
     """``True`` if the epoch increased, in which case ``record`` must be stored."""
 
@@ -49,8 +49,8 @@ def read_epoch(stored: bytes | None) -> int:
 class EpochFence(NonCopyable):
     """File that records the highest epoch of each non-transactional resource.
 
-    It is a thread-safe context manager that closes the file. Only one process at a time can open
-    the file.
+    The object is thread-safe, and leaving a ``with`` block closes the file. Only one process at a
+    time can open the file.
 
     Raises ``DataLostError`` if the file does not exist. The file is never created implicitly,
     because an empty file would admit writes from old epochs; use :meth:`create`.

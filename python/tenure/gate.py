@@ -50,8 +50,8 @@ class SharedGate:
     def write(self, slot: int) -> Permit:
         """Admits a write and returns its permit: ``with shared.write(slot) as permit:``.
 
-        Raises ``DeniedError``, with a ``reason``, if the gate is closed. Otherwise see
-        :meth:`Gate.write`.
+        Raises ``DeniedError``, with a ``reason``, if the gate is closed. In other respects, the
+        method behaves like :meth:`Gate.write`.
         """
         return self._core.enter(slot)
 
@@ -78,7 +78,7 @@ class SharedGate:
 
 
 class Gate(NonCopyable):
-    """A write gate. A context manager that closes the gate permanently.
+    """A write gate. Leaving a ``with gate:`` block shuts the gate down permanently.
 
     The gate rejects writes until it obtains a lease through :meth:`heartbeat` or :meth:`hold`. It
     is thread-safe. :meth:`write` and :meth:`check` never block.
@@ -135,8 +135,8 @@ class Gate(NonCopyable):
     def require(self) -> int:
         """Returns the epoch under which a write would be admitted now.
 
-        Raises the same exceptions as :meth:`write` if the gate is closed. It takes no permit, so a
-        drain does not wait for the caller.
+        Raises the same exceptions as :meth:`write` if the gate is closed. The call takes no permit,
+        so a drain does not wait for the caller.
         """
         return self._core.check()
 
@@ -175,12 +175,13 @@ class Gate(NonCopyable):
     def observe(self, epoch: int, holder: str) -> None:
         """Notifies the gate that the node ``holder`` holds the lease in ``epoch``.
 
-        A higher epoch held by another node closes the gate immediately.
+        The gate closes immediately if ``holder`` is another node and ``epoch`` is higher than every
+        epoch that the gate has seen.
         """
         self._core.observe(epoch, holder)
 
     def reset(self) -> None:
-        """Drops and releases the lease, for a server that is becoming a replica.
+        """Gives up the lease and closes the gate. Call it when the server becomes a replica.
 
         Other nodes can acquire the lease once no writes are in flight. The gate remembers the
         epochs that it has seen, so it still rejects lower ones.
@@ -253,7 +254,7 @@ class Gate(NonCopyable):
         self._core.set_record(epoch, record)
 
     def preempt(self, record: Key) -> None:
-        """Deposes the holder of the lease passed to :meth:`campaign`, unless that is this node.
+        """Deposes the holder of the lease passed to :meth:`campaign`, if another node holds it.
 
         The lease passes to the next candidate only after the holder's gate has closed or the lease
         has expired. The holder campaigns again.
@@ -275,9 +276,9 @@ class Gate(NonCopyable):
     def leader(self) -> Leader | None:
         """Returns the holder of the lease passed to :meth:`hold`, which may be this node.
 
-        Its ``value`` is the holder's ``metadata``. The result is this node's local view and may be
-        stale: use it for redirects, never for safety decisions. Returns ``None`` if the lease is
-        free, the holder is unknown, or the node uses a lock service.
+        The result's ``value`` is the holder's ``metadata``. The result comes from this node's local
+        state and may be stale: use it for redirects, never for safety decisions. Returns ``None``
+        if the lease is free, the holder is unknown, or the node uses an external lock service.
         """
         fields = self._core.leader()
         return None if fields is None else Leader(*fields)
@@ -338,7 +339,7 @@ class Gate(NonCopyable):
         return _gate_status(json.loads(self._core.status()))
 
     def close(self) -> None:
-        """Closes the gate permanently. Its name can then be reused."""
+        """Shuts the gate down permanently. Its name can then be reused."""
         self._core.close()
         mark_closed(self._node, self)
 

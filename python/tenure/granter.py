@@ -58,7 +58,9 @@ class IssuedLease(NamedTuple):
 
 
 class Granter(NonCopyable):
-    """Issues leases to other nodes for a controller. A context manager that resigns.
+    """Issues leases to other nodes for a controller.
+
+    Leaving a ``with`` block calls :meth:`resign`, which releases the granter's own lock.
 
     Once the granter has lost or released its own lock, its methods raise ``FencedError``. Issued
     leases are recorded in the ledger, and the next granter honors them. A granter is thread-safe.
@@ -100,9 +102,10 @@ class Granter(NonCopyable):
         return LeaseGrant(*self._core.heartbeat(key, ttl, nonce))
 
     def acknowledge(self, key: Key, epoch: int) -> None:
-        """Records that the holder has stepped down from ``epoch``, as after ``gate.drain()``.
+        """Records that the holder of the lease ``key`` has stopped writing in ``epoch``.
 
-        The lease can then be reassigned immediately.
+        Call it once the holder has confirmed that it stepped down, for example after its
+        ``gate.drain()`` has returned. The lease can then be reassigned immediately.
         """
         self._core.acknowledge(key, epoch)
 
@@ -112,7 +115,7 @@ class Granter(NonCopyable):
         return None if fields is None else IssuedLease(*fields)
 
     def resign(self) -> None:
-        """Releases the granter's lock. Leases that it has issued remain valid."""
+        """Releases the granter's lock. The leases that the granter has issued remain valid."""
         try:
             self._core.resign()
         finally:

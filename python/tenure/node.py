@@ -88,8 +88,8 @@ class PeerSubscription:
 class Session(LocksAndElections):
     """An additional session on a node. It holds locks under its own name until it is closed.
 
-    Create it with :meth:`Node.session`. It is a context manager that closes the session. Garbage
-    collection closes a session only if it holds no locks.
+    Create it with :meth:`Node.session`. Leaving a ``with`` block closes the session. Garbage
+    collection closes a session only if the session holds no locks.
     """
 
     _node: Node
@@ -140,7 +140,7 @@ class Session(LocksAndElections):
 
 @with_options(NODE_SETTINGS)
 class Node(LocksAndElections, BaseNode):
-    """A Tenure node embedded in this process. A context manager that closes the node.
+    """A Tenure node embedded in this process. Leaving a ``with`` block closes the node.
 
     By default the node is in-memory, and its locks are private to this process. Creating such a
     node warns if ``TENURE_CONNECT`` is set, because :func:`connect` was probably intended. With
@@ -162,8 +162,8 @@ class Node(LocksAndElections, BaseNode):
 
     A node is thread-safe. In a forked child its methods raise ``ForkedError``; the child can open
     its own nodes. A node that is still open at interpreter exit is closed, which releases its
-    locks. Garbage collection closes a node only if it holds no locks and no object obtained from it
-    is still in use.
+    locks. Garbage collection does not close a node that holds locks, or whose sessions, gates or
+    other objects are still in use.
 
     Raises ``UnknownOptionError`` or ``InvalidArgumentError`` for a bad setting, and ``IoError`` for
     an I/O failure. An unusable data directory raises ``DataLostError``, ``DataCorruptError``,
@@ -305,8 +305,8 @@ class Node(LocksAndElections, BaseNode):
         """Becomes the lease granter: ``with node.granter("controller") as granter:``.
 
         The granter holds the lock ``key``. The call waits up to ``timeout`` for that lock, or
-        indefinitely if it is ``None``. Raises ``LockTimeout``, or ``BusyError`` if ``timeout`` is
-        0.
+        indefinitely if ``timeout`` is ``None``. Raises ``LockTimeout`` if the wait times out, and
+        ``BusyError`` if the lock is held and ``timeout`` is 0.
         """
         try:
             return Granter(self, self._open.granter(key, ttl, timeout))
@@ -485,7 +485,7 @@ class Node(LocksAndElections, BaseNode):
         return tenure.catalog.open_catalog(self, position, kinds, apply, check)
 
     def status(self) -> NodeStatus:
-        """Returns the node's engine, state, counters, gates and unsafe options.
+        """Returns the node's kind, state, counters, gates and unsafe options.
 
         It works in every state, including after :meth:`close`.
         """
@@ -494,7 +494,7 @@ class Node(LocksAndElections, BaseNode):
     def ops(
         self, target: str, method: str = "GET", headers: Mapping[str, str] | None = None
     ) -> OpsResponse:
-        """Handles an operations request, for applications that run their own HTTP server.
+        """Handles a health or monitoring request, for applications with their own HTTP server.
 
         ``target`` is a path from ``docs/operations/probes.md`` with its query string, as in
         ``node.ops("/health/ready")``. ``headers`` are the request headers. The application is
@@ -526,9 +526,9 @@ class Node(LocksAndElections, BaseNode):
         This releases the node's locks and stops its threads. No callback runs after it returns.
         Closing a closed node does nothing.
 
-        Raises ``OperationTimeout`` if closing the sessions is not committed within ``timeout``. The
-        sessions then expire on their own. The same error is raised if a callback of a replica host
-        or a shard host is still running after a further ``timeout``.
+        Raises ``OperationTimeout`` if the ledger does not confirm within ``timeout`` that the
+        sessions are closed. The sessions then expire on their own. The same error is raised if a
+        callback of a replica host or a shard host is still running after a further ``timeout``.
         """
         if self._closed:
             return

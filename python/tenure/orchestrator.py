@@ -85,14 +85,14 @@ HandlerT = TypeVar("HandlerT", bound=TaskHandler)
 
 
 class _HandlerScope:
-    """The orchestrator of a running handler. It is cleared when the handler returns."""
+    """Refers to the orchestrator of a running handler, until that handler returns."""
 
     def __init__(self, orchestrator: Orchestrator | None) -> None:
         self.orchestrator = orchestrator
 
 
 _CURRENT_HANDLER: ContextVar[_HandlerScope | None] = ContextVar("tenure_handler", default=None)
-"""Set while a handler runs, also in the coroutines that it awaits."""
+"""The scope of the running handler. The coroutines that the handler awaits see it too."""
 
 
 def _to_datetime(ms: int) -> datetime:
@@ -298,9 +298,9 @@ def _query_topology(topology: Topology, request: _core.HostRequest) -> None:
 
 
 class Orchestrator(NonCopyable):
-    """A node's orchestrator, from ``node.orchestrator()``. A context manager that closes it.
+    """A node's orchestrator, from ``node.orchestrator()``. It is thread-safe.
 
-    It is thread-safe.
+    Leaving a ``with`` block closes the orchestrator.
     """
 
     def __init__(
@@ -446,8 +446,8 @@ class Orchestrator(NonCopyable):
         """Requests a run and returns its ID. It can be called on any node.
 
         ``key`` is an idempotency key: repeated requests return the same run as long as that run is
-        in the schedule's history. ``force`` ignores the schedule's time windows. Blackouts, pauses,
-        the overlap policy, budgets and locks still apply.
+        in the schedule's history. ``force`` ignores the schedule's time windows. Blackouts (periods
+        in which no run may start), pauses, the overlap policy, budgets and locks still apply.
         """
         text = params if params is None or isinstance(params, str) else json.dumps(params)
         return self._core.run_now(
@@ -497,7 +497,7 @@ class Orchestrator(NonCopyable):
         self._core.reset(schedule_id)
 
     def set_distributed_lock(self, lock: LockService | BaseNode | None) -> None:
-        """Sets the lock that is held during each run on this node.
+        """Sets where this node acquires the additional lock that it holds during each run.
 
         ``lock`` is a :class:`tenure.plug.LockService`, a node whose locks are used, or ``None``. A
         run that cannot acquire the lock is skipped, and its history entry names the holder. Each
@@ -562,7 +562,7 @@ class Orchestrator(NonCopyable):
         return cast("dict[str, Any] | None", self._query("themis_job", "", run))
 
     def status(self) -> OrchestratorStatus:
-        """Returns workers, budgets, counters, start lags, and the node that assigns runs."""
+        """Returns a status report that covers workers, budgets, counters and start delays."""
         return cast("OrchestratorStatus", self._query("status", "", 0))
 
     @property
@@ -612,7 +612,7 @@ class Orchestrator(NonCopyable):
     def _deliver(self, core: _core.Task) -> None:
         handler = self._handlers.get(core.kind)
         if handler is None:
-            core.finish(f"no handler for {core.kind}")
+            core.finish(f"this node has no handler for {core.kind}")
             return
         start(_run_handler, f"tenure-{core.kind}"[:15], self, handler, core)
 

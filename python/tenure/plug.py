@@ -36,7 +36,7 @@ class Capabilities:
     fair: bool = False
     """``acquire`` serves waiters in FIFO order across all nodes."""
     linearizable_reads: bool = False
-    """``holder`` reflects every completed call. Otherwise its result may be stale."""
+    """``holder`` reflects all completed acquisitions and releases. Otherwise it may be stale."""
     ttl_granularity: Duration = 0.001
     """Resolution of the service's TTLs. Tenure rounds each TTL up to a multiple of it."""
     ttl_min: Duration = 0.001
@@ -123,7 +123,8 @@ class Runner(CallRunner):
         for method, claimed in (("renew", caps.renew), ("acquire", caps.wait)):
             if claimed and not callable(getattr(service, method, None)):
                 raise TypeError(
-                    f"lock_service: {type(service).__name__} claims {method} but has no such method"
+                    f"lock_service: {type(service).__name__} claims {method} in its capabilities, "
+                    "but has no such method"
                 )
         self._service: Any = service
         self.plug = _core.Plug(

@@ -29,8 +29,8 @@ def tenure_cluster(
 ) -> Iterator[tenure.testing.Cluster]:
     """A three-member :class:`tenure.testing.Cluster`, killed after the test.
 
-    ``TENURE_CONNECT`` points to it, so ``tenure.connect()`` works in the code under test and in
-    its subprocesses.
+    ``TENURE_CONNECT`` points to the cluster, so ``tenure.connect()`` works in the code under test
+    and in its subprocesses.
     """
     with tenure.testing.Cluster(tmp_path_factory.mktemp("tenure")) as cluster:
         monkeypatch.setenv("TENURE_CONNECT", cluster.address)

@@ -27,7 +27,7 @@ class Survivor(TypedDict):
     cluster: str
     """Name of the cluster."""
     last_term: int
-    """Term of the last log entry."""
+    """Raft term of the last log entry."""
     log_end: int
     """Index after the last log entry."""
     committed_end: int

@@ -135,7 +135,7 @@ class CallbackError(TypedDict):
     """The group for which the callback was called; empty if none."""
     message: str
     is_failing: bool
-    """``False`` if the callback has succeeded for that group since."""
+    """``False`` if the callback has succeeded for that group since the error."""
 
 
 class ReplicaStatus(TypedDict):
@@ -144,7 +144,10 @@ class ReplicaStatus(TypedDict):
     node: str
     address: str
     state: Literal["primary", "in sync", "syncing", "unproven", "learner", "down", "unknown"]
-    """``syncing`` until its first synchronization completes; ``unknown`` without a position."""
+    """A ``syncing`` replica is in the in-sync set, but is empty or resynchronizing.
+
+    The state is ``unknown`` if the replica's position is not known.
+    """
     alive: bool
     """Whether the node has a session."""
     unreachable: bool
@@ -176,7 +179,7 @@ class GroupStatus(TypedDict):
     floor: PositionStatus | None
     """No replica behind this position is elected automatically."""
     max_loss_ms: int
-    """Upper bound on the writes that are lost if the primary fails, as a time span."""
+    """Longest time span of writes that can be lost if the primary fails, in milliseconds."""
     successor: str | None
     """Target of the pending switchover."""
     shards: int
@@ -222,8 +225,9 @@ class ReplicaHost(Protocol):
         This method is called several times a second, so it must be cheap. Raise an exception if the
         storage is unusable. A primary steps down once this method has failed for one lease TTL.
 
-        A shard host that belongs to no group is called with an empty ``group``. Such a host may
-        return ``EMPTY`` only if its local data may be overwritten when it joins a group.
+        A :class:`tenure.shards.ShardHost` that belongs to no group is called with an empty
+        ``group``. By returning ``EMPTY``, such a host allows its local data to be overwritten when
+        it joins a group.
         """
 
     def follow(self, group: str, primary: Upstream | None, epoch: int) -> None:
@@ -240,8 +244,8 @@ class ReplicaHost(Protocol):
         """Becomes the primary. The group's gate opens afterwards.
 
         Stop following, apply everything received, write a record in ``epoch`` without a permit, and
-        start serving replicas. From then on, ``position`` must return ``epoch``. Do not wait for
-        replicas: their ``follow`` is called only after this has returned.
+        start serving replicas. From then on, ``position`` must return a position in ``epoch``. Do
+        not wait for replicas: their ``follow`` is called only after ``promote`` has returned.
 
         After any exception but ``AgainError``, this node steps down and another can be elected.
         """
@@ -288,7 +292,7 @@ class Replica(NonCopyable):
         return self._core.group
 
     def start(self) -> None:
-        """Registers the node and starts calling the host. No callback runs before this."""
+        """Registers the node and starts calling the host. No callback runs before this call."""
         self._shards.start()
 
     def write(self, *, empty: bool = False) -> WritePermit:
@@ -312,12 +316,12 @@ class Replica(NonCopyable):
         return self._core.is_open()
 
     def confirmed(self, replica_id: int, position: Position) -> None:
-        """Records, on the primary of a ``sync`` group, that a replica has the log to ``position``.
+        """Records that a replica has confirmed the log up to ``position``.
 
-        ``replica_id`` comes from the replica's :class:`Upstream`. Call this method for every
-        confirmation from a replica. Also call it when a replica connects, after verifying that the
-        replica's log is a prefix of the primary's log. The ``finish_at`` calls that were waiting
-        for this confirmation then complete.
+        ``replica_id`` comes from the replica's :class:`Upstream`. On the primary of a ``sync``
+        group, call this method for every confirmation from a replica. Also call it when a replica
+        connects, after verifying that the replica's log is a prefix of the primary's log. The
+        ``finish_at`` calls that were waiting for this confirmation then complete.
         """
         self._shards.confirmed(self.group, replica_id, position)
 

@@ -203,7 +203,7 @@ class Routing(NamedTuple):
 
 
 class ShardRead(NamedTuple):
-    """A replica read in progress, from :meth:`Shards.begin_read`."""
+    """A read that is in progress on a replica, from :meth:`Shards.begin_read`."""
 
     started_us: int
     level: str
@@ -259,10 +259,11 @@ class ShardHost(ReplicaHost, Protocol):
         """
 
     def drop_shards(self, group: str, shards: tuple[range, ...]) -> None:
-        """Deletes the data of shards that the group does not own, through the group's log.
+        """Deletes the data of shards that the group does not own.
 
-        This method is called on the primary; see :meth:`Shards.enter_group`. During the call, no
-        migration copies data into these shards.
+        This method is called on the primary. Write the deletions to the group's log, with a permit
+        from :meth:`Shards.enter_group`. During the call, no migration copies data into these
+        shards.
         """
 
     def drop_group(self, group: str) -> None:
@@ -328,7 +329,7 @@ class Shards(NonCopyable):
             keep_open(node, self)
 
     def start(self) -> None:
-        """Registers the node and starts calling the host. No callback runs before this.
+        """Registers the node and starts calling the host. No callback runs before this call.
 
         Raises ``MisuseError`` if the service was opened without a host.
         """
@@ -386,9 +387,9 @@ class Shards(NonCopyable):
         return CopyPermit(self._core, self._core.enter_copy(migration, epoch, timeout))
 
     def confirmed(self, group: str, replica_id: int, position: Position) -> None:
-        """Records, on the primary of a ``sync`` group, that a replica has the log to ``position``.
+        """Records that a replica has confirmed the log up to ``position``.
 
-        See :meth:`tenure.replica.Replica.confirmed`.
+        Call it on the primary of a ``sync`` group. See :meth:`tenure.replica.Replica.confirmed`.
         """
         self._core.confirmed(group, replica_id, position)
 
@@ -470,8 +471,8 @@ class Shards(NonCopyable):
         """Decides whether this replica may serve a read.
 
         ``applied`` is the position up to which the replica has applied the primary's log. Take the
-        read's snapshot before this call, or call it again after the read. Otherwise the shard could
-        migrate away and be deleted in between.
+        read's snapshot before calling this method, or call the method again after the read.
+        Otherwise the shard could migrate away and be deleted between the call and the read.
         """
         action, position = self._core.may_read(read.started_us, read.level, shard, applied)
         return ReadDecision(action, None if position is None else Position(*position))
@@ -558,8 +559,8 @@ class Shards(NonCopyable):
     def evacuate(self, node: str, *, timeout: Duration | None = 60.0) -> None:
         """Moves all primaries off a node and waits for completion. :meth:`restore` undoes it.
 
-        The node keeps its replicas. Raises ``OperationTimeout`` with the remaining groups and the
-        reasons; the evacuation then continues.
+        The node keeps its replicas. After ``timeout``, the call raises ``OperationTimeout``, which
+        lists the remaining groups and why each has not moved. The evacuation then continues.
         """
         self.execute(evacuate=node)
         self.wait_node(node, timeout=timeout)
@@ -584,7 +585,7 @@ class Shards(NonCopyable):
     def wait_node(self, node: str, *, timeout: Duration | None = None) -> None:
         """Waits until the evacuation or decommission of a node is complete.
 
-        Raises ``OperationTimeout`` with the remaining groups and the reasons.
+        Raises ``OperationTimeout``, which lists the remaining groups and why each has not moved.
         """
         self._core.wait_node(node, timeout)
 
@@ -595,8 +596,8 @@ class Shards(NonCopyable):
     def groups(self) -> list[GroupStatus]:
         """Returns the status of all groups, with each replica's position, lag and callback errors.
 
-        The positions are read from the ledger. While the ledger is unavailable, they are
-        ``unreported``.
+        The positions are read from the ledger. While the ledger is unavailable, each replica's
+        ``data`` is ``unreported``.
         """
         result: list[GroupStatus] = json.loads(self._core.query("groups", "", 0))
         return result

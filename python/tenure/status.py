@@ -82,7 +82,7 @@ class ClockStatus(TypedDict):
     suspends: int
     wall_jumps: int
     slews: int
-    """Periods in which ``CLOCK_BOOTTIME`` ran over 2% faster or slower than the hardware clock."""
+    """How often the rates of ``CLOCK_BOOTTIME`` and the hardware clock differed by over 2%."""
     restores: int
 
 
@@ -130,7 +130,7 @@ class ClusterStatus(TypedDict):
     log: LogStatus
     pending: dict[str, int]
     rejected_by: dict[str, str]
-    """The members that reject this member, each with its reason. Normally empty."""
+    """Maps each member that rejects this member to the reason. Normally empty."""
     persisted_log_ends: dict[str, int]
     waiting_reason: str | None
     """Why this node has not yet bootstrapped or joined a cluster."""
@@ -192,7 +192,7 @@ class OrchestratorStatus(TypedDict):
     clocks: dict[str, int]
     """Offset of each node's wall clock from cluster time (the median clock), in milliseconds."""
     future_watermarks: dict[str, int]
-    """Schedules whose watermark is far in the future, each with that watermark in Unix ms."""
+    """Maps each schedule whose watermark is far in the future to that watermark, in Unix ms."""
     history_digest: str
     """Digest of the sequence of all run starts and completions."""
     node: str

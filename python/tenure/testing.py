@@ -65,9 +65,9 @@ def lose_lease(
     set with the reason ``FORCED``, and the event's callbacks have run. Callbacks of the asyncio API
     run at the next ``await``.
 
-    A gate is notified of a higher epoch, as after a failover. It then rejects new writes, and
-    writes in flight become uncertain. It stays closed until the next ``hold()`` or a heartbeat with
-    a higher epoch.
+    A gate is notified of a higher epoch, which simulates a failover. The gate then rejects new
+    writes, and writes in flight become uncertain. The gate stays closed until the next ``hold()``
+    or a heartbeat with a higher epoch.
 
     Raises ``NotHolderError`` if there is no lease to lose.
     """
@@ -81,7 +81,7 @@ def lose_lease(
 
 
 def lose_lock(holder: node.Node | node.Session | aio.Node | aio.Session, key: Key) -> None:
-    """Like :func:`lose_lease`, but finds the grant by key, for tests that cannot access it."""
+    """Like :func:`lose_lease`, but takes a key, for tests that cannot access the grant."""
     owner = holder if isinstance(holder, (node.Node, node.Session)) else holder._sync
     grants = [grant for grant in owner._unreleased(key) if grant.held]
     if not grants:
@@ -114,7 +114,7 @@ def _supersede(gate: Gate) -> None:
         )
     finally:
         unsubscribe()
-    # Otherwise a gate that campaigns with `hold()` would win the lease again at once.
+    # Without the reset, a gate that campaigns with `hold()` would win the lease again at once.
     gate.reset()
 
 
@@ -129,7 +129,7 @@ def _poll(condition: Callable[[], T | None], what: str, timeout: Duration = _TIM
 
 @with_options(NODE_SETTINGS)
 class Cluster:
-    """A local cluster with one process per member. A context manager that kills them.
+    """A local cluster with one process per member. Leaving a ``with`` block kills the members.
 
     The members are named ``n1``, ``n2`` and so on. They use free loopback ports, keep their data
     and logs in ``directory``, and get ``options`` as their settings. The constructor waits until
@@ -169,7 +169,7 @@ class Cluster:
         return client
 
     def leader(self, *, timeout: Duration = _TIMEOUT_S) -> str:
-        """Waits until a quorum of connected, running members follows a leader; returns its name.
+        """Returns the leader's name, once a quorum of connected, running members follows it.
 
         Raises ``OperationTimeout`` after ``timeout``, and ``tenure.Error`` if a member has crashed.
         """

@@ -57,7 +57,7 @@ def _convert(record: object, field: str, enum: type[str]) -> None:
 
 @dataclasses.dataclass(frozen=True)
 class Holder:
-    """Holder of a lock. Times are in seconds on the ledger clock, as of the read."""
+    """Holder of a lock. Times are in seconds on the ledger clock, at the time of the query."""
 
     node: str
     """Name of the holder's session. For a node's own session, this is the node ID."""
@@ -246,7 +246,7 @@ class ClientUsage:
     """One client's resource usage."""
 
     name: str
-    """Name of the client's sessions. With TLS it is the name in its certificate."""
+    """Name of the client's sessions. With TLS, this is the name in the client's certificate."""
     sessions: int
     locks: int
     """Number of locks that the client holds or is waiting for."""
@@ -285,7 +285,7 @@ class Event:
     """Name of the session that requested the revocation."""
     gate: str | None = None
     phase: Literal["open", "draining", "closed"] | None = None
-    """For gate events: the phase after the change. ``reason`` is set unless it is ``open``."""
+    """For gate events: the phase after the change. ``reason`` is set unless the gate is open."""
     epoch: int | None = None
     in_flight: int | None = None
     """Number of writes that were in flight when their lease ended."""
@@ -294,8 +294,8 @@ class Event:
     rejected: dict[str, int] | None = None
     """Counts of writes rejected since the last ``gate_rejected`` event, by reason.
 
-    The keys ``passed`` and ``uncertain`` count writes that were admitted in log-only mode and
-    writes whose outcome was uncertain.
+    Two keys are not reasons. ``passed`` counts writes that were admitted only because of log-only
+    mode. ``uncertain`` counts writes whose outcome was uncertain.
     """
     version: int | None = None
     """For ``routing_changed``: the new routing version."""

@@ -62,9 +62,9 @@ class BaseWatch(NonCopyable, Generic[State]):
     def next(self, *, timeout: Duration | None = None) -> State | None:
         """Waits up to ``timeout`` for the next state. Returns ``None`` on timeout.
 
-        Ctrl-C interrupts the wait. Raises ``ClosedError`` if the watch or its node is closed,
-        ``ForbiddenError`` if the client has lost permission to read the locks, ``PoisonedError`` or
-        ``ForkedError``.
+        Ctrl-C interrupts the wait. Raises ``ClosedError`` if the watch or its node is closed, and
+        ``ForbiddenError`` if the client has lost permission to read the locks. Raises
+        ``PoisonedError`` if a failure has disabled the node, and ``ForkedError`` in a forked child.
         """
         fields = self._core.next(timeout)
         return None if fields is None else self._convert(fields)
@@ -94,10 +94,11 @@ class BaseWatch(NonCopyable, Generic[State]):
 class Watch(BaseWatch[LockState]):
     """Reports changes to the holder of a lock, or of all locks under a prefix.
 
-    It is an iterator, and a context manager that closes the watch. It yields the current state
-    first (for a prefix, each held lock), then the changes, in order for each lock. A slow reader
-    may miss intermediate states but always receives the latest one. The watch does not poll.
-    Iteration stops when the watch or its node is closed.
+    The watch is an iterator. It first yields the current state of the lock, or of each held lock
+    under the prefix. It then yields the changes, in order for each lock. A slow reader may miss
+    intermediate states but always receives the latest one. The watch does not poll.
+
+    Leaving a ``with`` block closes the watch. Iteration stops when the watch or its node is closed.
     """
 
     def __init__(self, node: object, core: _core.Watch) -> None:

@@ -169,7 +169,7 @@ fn decommission_rows(name: &str, plan: &ShardPlan) -> Vec<Row> {
     rows
 }
 
-/// Returns a lock's current holders. Call this before the command that removes the holders.
+/// Returns one row per current holder of a lock. Call this before releasing or revoking the lock.
 fn holders(node: &Node, key: &[u8]) -> Result<Vec<Row>> {
     let holders = node.session().contenders(key)?.holders.into_iter().map(|holder| {
         vec![SqlValue::bytes(key), SqlValue::integer(holder.token.0), SqlValue::text(holder.node)]

@@ -70,7 +70,7 @@ impl TransactionBlock {
         if self.savepoints.len() >= MAX_SAVEPOINTS {
             let text = format!(
                 "cannot create savepoint: the limit is {MAX_SAVEPOINTS} per transaction; \
-                 RELEASE one"
+                 run RELEASE SAVEPOINT first"
             );
             return Err(StatementError::new(SqlState::ProgramLimitExceeded, text));
         }
@@ -194,8 +194,8 @@ pub(super) fn commit(
         return Ok(None);
     }
     let creates = change.creates_objects();
-    // A change submitted without a quorum could still commit later. Probe with a read first, so
-    // that the caller gets a definite failure instead of an unknown outcome.
+    // A change submitted without a quorum could still commit later. Check for a quorum with a read
+    // first, so that the caller gets a definite failure instead of an unknown outcome.
     if !change.may_have_committed()
         && let Err(error) = node.catalog_changes(0)
         && error.status() == Status::Unavailable

@@ -75,7 +75,7 @@ impl StatementResult {
 #[derive(Default)]
 struct StatementState {
     parameters: ParameterValues,
-    /// Staleness of the oldest read in the last query.
+    /// Staleness of the last query's result: the maximum over all reads in that query.
     read_age: Duration,
     block: Option<TransactionBlock>,
 }
@@ -149,8 +149,8 @@ impl Statements {
             self.check(&statement)?;
             self.execute_parsed(&node, &statement)
         });
-        // A parse error also aborts the transaction, which could otherwise commit without the
-        // statement.
+        // A parse error also aborts the transaction. Otherwise the transaction could commit without
+        // the malformed statement.
         if result.is_err() {
             self.fail_block();
         }
@@ -435,7 +435,7 @@ impl Statements {
 fn check_block(block: Option<&TransactionBlock>) -> Result<(), StatementError> {
     let text = match block.map(|block| block.state) {
         Some(TransactionState::Failed) => {
-            "current transaction is aborted; run ROLLBACK and retry it"
+            "current transaction is aborted; run ROLLBACK and retry the transaction"
         }
         Some(TransactionState::InDoubt) => definitions::IN_DOUBT,
         Some(TransactionState::Open) | None => return Ok(()),

@@ -66,8 +66,8 @@ pub(super) fn rows(
             let name = row.get(at);
             matches!(name, Some(SqlValue::Text(name)) if name.as_bytes().starts_with(prefix))
         };
-        // Lock tables are exempt: the ledger has already filtered their keys. A binary key is
-        // hex-encoded in its row, so it would not match the prefix here.
+        // Skip this filter for `locks` and `waiters`, whose keys the ledger has already filtered. A
+        // binary key is hex-encoded in its row, so it would not match the prefix here.
         rows.retain(|row| matches!(table, Table::Locks | Table::Waiters) || has_prefix(row));
     }
     rows.truncate(limit);
@@ -82,8 +82,9 @@ pub(super) fn rows(
 /// Returns the route for a key or a shard.
 ///
 /// # Errors
-/// [`SqlState::UndefinedObject`] if the shard does not exist; [`SqlState::FeatureNotSupported`] for
-/// a key if the shard count differs from Redis Cluster's, because only the host can then map keys.
+/// [`SqlState::UndefinedObject`] if the shard does not exist. [`SqlState::FeatureNotSupported`] if
+/// the argument is a key and the shard count differs from Redis Cluster's. Tenure knows only Redis
+/// Cluster's mapping from keys to shards.
 pub(super) fn routing(
     reader: &LevelReader<'_>,
     key: &RoutingKey,

@@ -82,7 +82,7 @@ pub struct StatementError {
 }
 
 impl StatementError {
-    /// Creates a caller error, with the status `InvalidArgument`.
+    /// Creates an error with the status `InvalidArgument`, for a mistake by the caller.
     pub(super) fn new(sqlstate: SqlState, text: impl Into<String>) -> StatementError {
         let text: String = text.into();
         StatementError { sqlstate, error: Error::new(Status::InvalidArgument, text) }

@@ -24,7 +24,7 @@ pub struct RowFilter {
 /// Argument of `SHOW ROUTING`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RoutingKey {
-    /// A key. Requires a database that uses the 16 384 hash slots of Redis Cluster.
+    /// A key. Routing by key requires a database that uses the 16 384 hash slots of Redis Cluster.
     Key(Vec<u8>),
     /// A shard number.
     Shard(u32),

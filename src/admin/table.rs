@@ -306,7 +306,7 @@ const CALLBACK_ERRORS: &[Column] = &[
     text("node", "node on which the callback failed"),
     text("callback", "callback name, such as `follow` or `drop_shards`"),
     text("group_id", "group for which the callback was called; null if none"),
-    boolean("failing", "false if the callback has succeeded since"),
+    boolean("failing", "false if the callback has succeeded since the error"),
     text("message", "error message"),
 ];
 
@@ -348,10 +348,14 @@ const REPLICAS: &[Column] = &[
     boolean("proven", "false from a restart, resync or rollback until the replica has caught up"),
     text("data", "`known`, `empty`, `resyncing`, `unknown` (no offset) or `unreported`"),
     integer("log_epoch", "epoch of the last record; null unless `data` is `known`"),
-    integer("log_offset", "offset of the end of the log, in the host's unit"),
+    integer("log_offset", "offset of the end of the log, in a unit that the host chooses"),
     integer("lag_ms", "how long the replica has been behind the primary; null if unknown"),
     integer("lag_offset", "the primary's offset minus the replica's; null if unknown"),
-    text("state", "`primary`, `in sync`, `syncing`, `unproven`, `learner`, `down` or `unknown`"),
+    text(
+        "state",
+        "`primary`, `in sync`, `syncing` (in the in-sync set, but empty or resyncing), \
+         `unproven`, `learner` (outside the in-sync set), `down` or `unknown`",
+    ),
 ];
 
 const GATES: &[Column] = &[
@@ -364,7 +368,7 @@ const GATES: &[Column] = &[
     text("reason", "why the gate is not open, or why its state is unknown"),
     text("lease", "what the ledger records: `held`, `free` or `unknown`"),
     text("lease_key", "key of the lease; null if unknown"),
-    text("candidates", "the first servers that are waiting for the lease"),
+    text("candidates", "the first 8 servers that are waiting for the lease, in queue order"),
 ];
 
 const LEASES: &[Column] = &[
@@ -389,7 +393,7 @@ const LOCKS: &[Column] = &[
 const MEMBERS: &[Column] = &[
     text("name", "node ID"),
     text("address", "advertised address"),
-    text("state", "`healthy`, `unreachable`, or `unknown` if not queried"),
+    text("state", "`healthy`, `unreachable`, or `unknown` if the member was not queried"),
     boolean("leader", "whether the member is the Raft leader"),
     boolean("voter", "whether the member is a voter"),
     integer("behind", "replication lag, in Raft log entries"),
@@ -402,7 +406,7 @@ const MIGRATIONS: &[Column] = &[
     text("source", "group that the shards leave, or node that the replica leaves"),
     text("target", "group that receives the shards, or node that receives the replica"),
     text("step", "`copy`, `fence` (cutover), `cleanup`, `catch_up`, `replace` or `rollback`"),
-    integer("copied", "amount of data copied, in the host's unit"),
+    integer("copied", "amount of data copied, in a unit that the host chooses"),
     integer("total", "estimated amount of data to copy; null if unknown"),
     integer("age_ms", "time since the migration was requested"),
     integer("idle_ms", "time since the last progress"),
@@ -430,7 +434,7 @@ const CHANGES: &[Column] = &[
 ];
 
 const HOSTS: &[Column] = &[
-    text("node", "host name"),
+    text("node", "node ID of the host"),
     integer("applied", "last schema version that the host has applied"),
     integer("old_leases", "number of objects that the host uses at an older version"),
     integer("oldest_ms", "how long the host has been using an older version"),
@@ -451,7 +455,7 @@ const RUNS: &[Column] = &[
     integer("run", "run ID"),
     integer("token", "fencing token of the attempt; null before it starts"),
     text("schedule", "schedule ID"),
-    text("target", "node or target that the run is for; null for a singleton schedule"),
+    text("target", "node or target that the run is for; null for a cluster-wide schedule"),
     timestamp("tick", "scheduled time"),
     integer("attempt", "attempt number, which increases when the run is reassigned"),
     text("node", "assigned node"),
@@ -463,7 +467,7 @@ const RUNS: &[Column] = &[
 const SCHEDULES: &[Column] = &[
     text("id", "schedule ID"),
     boolean("enabled", "set in the definition; ticks that pass while disabled never run"),
-    boolean("paused", "set by a pause; on resume, missed ticks follow the misfire policy"),
+    boolean("paused", "set by a pause; on resume, the `misfire` field decides which ticks run"),
     timestamp("next_fire", "next scheduled fire time"),
     timestamp("last_tick", "scheduled time of the last finished run"),
     text("last_state", "final state of the last finished run"),

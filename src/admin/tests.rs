@@ -233,7 +233,7 @@ fn ddl_transaction_is_atomic() {
     run("CREATE COLLECTION orders AS 'a'").unwrap();
     run("CREATE INDEX by_day ON orders AS 'b'").unwrap();
     run(CREATE_SCHEDULE).unwrap();
-    assert!(names().is_empty(), "uncommitted objects are invisible");
+    assert!(names().is_empty(), "uncommitted objects must be invisible");
     assert_eq!(run("DRAIN NODE a").unwrap_err().sqlstate, SqlState::ActiveTransaction);
     assert_eq!(run("SHOW LOCKS").unwrap_err().sqlstate, SqlState::InFailedTransaction);
     assert_eq!(run("COMMIT").unwrap().tag, "ROLLBACK");
@@ -284,8 +284,8 @@ fn failed_and_in_doubt_transactions_reject_statements() {
     assert_eq!(run("ROLLBACK TO a").unwrap_err().sqlstate, SqlState::InFailedTransaction);
     let error = run("CREATE COLLECTION orders AS 'a'").unwrap_err();
     assert!(error.error.message().contains("run COMMIT again"), "{error:?}");
-    assert!(run("ROLLBACK").unwrap().notice.is_some(), "the outcome is unknown");
-    assert!(run("ROLLBACK").unwrap().notice.is_some(), "no transaction is in progress");
+    assert!(run("ROLLBACK").unwrap().notice.is_some(), "must warn that the outcome is unknown");
+    assert!(run("ROLLBACK").unwrap().notice.is_some(), "must warn that no transaction is open");
 }
 
 #[test]

@@ -112,7 +112,7 @@ impl<T: FeedItem, S> ChangeFeed<T, S> {
         } else {
             None
         };
-        // Unlock before the callback, so that it can read from the feed.
+        // Unlock first, so that the callback can read from the feed.
         drop(queue);
         self.available.notify_all();
         if let Some(ready) = ready {
@@ -164,7 +164,8 @@ impl<T: FeedItem, S> ChangeFeed<T, S> {
 
     /// Closes the feed and discards undelivered changes. Readers receive [`Status::Closed`].
     pub fn close(&self) {
-        // This wakes readers, but has no effect on a feed that has already ended with an error.
+        // `update` wakes the readers, but skips a feed that has already ended with an error. The
+        // second `close` below replaces that error.
         self.update(|queue| queue.close(Status::Closed.into()));
         let mut queue = lock(&self.queue);
         queue.items.clear();

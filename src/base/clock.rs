@@ -65,7 +65,8 @@ impl Moment {
 /// expires in the ledger, even if each side's clock drifts by up to 1%.
 #[inline]
 pub fn holder_ttl(ttl: u64) -> u64 {
-    // ttl * (1 - e) / (1 + e) with the clock drift e = 1/100, split to avoid overflow.
+    // Computes ttl * (1 - e) / (1 + e) for the clock drift e = 1/100, which is ttl * 99 / 101. The
+    // quotient and the remainder are scaled separately to avoid overflow.
     ttl / 101 * 99 + ttl % 101 * 99 / 101
 }
 

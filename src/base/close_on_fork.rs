@@ -1,6 +1,6 @@
-//! Closes selected file descriptors in forked children, such as the data directory lock, listening
-//! sockets and connections. Otherwise a child would keep the lock or port until it exits, and peers
-//! would not see the connection close when the parent dies.
+//! Closes selected file descriptors in forked children. Examples are the data directory lock,
+//! listening sockets and connections. Otherwise a child would keep the lock or port until it exits,
+//! and peers would not see the connection close when the parent dies.
 
 #![allow(unsafe_code)]
 

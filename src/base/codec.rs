@@ -24,8 +24,8 @@ const MAGIC: u16 = 0x4e54;
 pub const VERSION: u8 = 1;
 /// Maximum memory that decoding one value may allocate, in bytes, regardless of the caller's limit.
 const DECODE_LIMIT: usize = 64 << 20;
-/// Allocation limit for [`decode_large`]. A decoded integer can be up to eight times the size of
-/// its varint encoding.
+/// Allocation limit for [`decode_large`], in bytes. The factor is 8 because a decoded integer can
+/// be up to eight times the size of its varint encoding.
 const LARGE_LIMIT: usize = 8 * DECODE_LIMIT;
 
 /// Envelope payload type. The values are persisted: append new ones and never change existing ones.
@@ -251,7 +251,7 @@ fn open(kind: EnvelopeKind, bytes: &[u8], cap: usize) -> Result<&[u8]> {
     Ok(body)
 }
 
-/// Maps decoding errors, and rejects trailing bytes.
+/// Converts bincode's errors to the library's errors, and rejects trailing bytes.
 fn finish_decode<T>(
     kind: EnvelopeKind,
     body: &[u8],

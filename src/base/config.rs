@@ -76,8 +76,8 @@ pub const SETTINGS: &[Setting] = &[
         default: "0",
         description: "Number of initial members to wait for before bootstrapping a cluster from \
                       `seeds`, which may then be one DNS name for all nodes. Use the same value on \
-                      all nodes. It has no effect on a node that belongs to a cluster or finds \
-                      one.",
+                      all nodes. The setting has no effect on a node that already belongs to a \
+                      cluster, or that finds an existing cluster.",
     },
     Setting {
         name: "breaker_cooldown_ms",
@@ -91,10 +91,10 @@ pub const SETTINGS: &[Setting] = &[
         name: "breaker_failures",
         value_type: SettingType::Number(1, 100),
         default: "5",
-        description: "Number of consecutive requests or connection attempts without a response \
-                      that opens a member's circuit breaker. The member then receives no requests \
+        description: "A member's circuit breaker opens after this many consecutive requests or \
+                      connection attempts get no response. The member then receives no requests \
                       until it responds again. Raft elections and replication bypass the breaker. \
-                      The status lists these members in `net.unreachable`.",
+                      The status lists the members with an open breaker in `net.unreachable`.",
     },
     Setting {
         name: "breaker_probe_interval_ms",
@@ -206,8 +206,9 @@ pub const SETTINGS: &[Setting] = &[
         name: "gate.epoch_jump_max",
         value_type: SettingType::Number(1, 1 << 62),
         default: "1099511627776",
-        description: "Maximum epoch increase in one heartbeat. A larger increase is rejected with \
-                      an error. Keep this setting above 549755813888 (2^39), because `tenure \
+        description: "Maximum epoch increase in one heartbeat from a controller (your own service \
+                      that sends leases to gates). A larger increase is rejected with an \
+                      error. Keep this setting above 549755813888 (2^39), because `tenure \
                       recover` can raise epochs by that much. The limit does not apply to epochs \
                       from 2^50 to 2^53, which a cluster issues after `tenure snapshot restore`.",
     },
@@ -223,15 +224,15 @@ pub const SETTINGS: &[Setting] = &[
         value_type: SettingType::Choice(&["none", "abort", "abort-always"]),
         default: "none",
         description: "Action when a lease expires without a switchover. `abort` terminates the \
-                      process with SIGABRT if writes are in flight; `abort-always` does so \
-                      unconditionally.",
+                      process with SIGABRT if writes are in flight; `abort-always` terminates the \
+                      process even if no write is in flight.",
     },
     Setting {
         name: "gate.refresh_window_ms",
         value_type: SettingType::Number(20, 10_000),
         default: "1000",
-        description: "The gate closes if the background thread does not refresh its deadline \
-                      within this time.",
+        description: "The gate closes if the library's background thread does not refresh the \
+                      gate's deadline within this time.",
     },
     Setting {
         name: "gate.start_open",
@@ -253,14 +254,15 @@ pub const SETTINGS: &[Setting] = &[
         name: "gate.ttl_max_ms",
         value_type: SettingType::Number(100, 86_400_000),
         default: "300000",
-        description: "Maximum lease TTL in a heartbeat. A heartbeat with a longer TTL is rejected.",
+        description: "Maximum lease TTL in a controller's heartbeat. A heartbeat with a longer TTL \
+                      is rejected.",
     },
     Setting {
         name: "gate.ttl_min_ms",
         value_type: SettingType::Number(20, 86_400_000),
         default: "100",
-        description: "Minimum lease TTL in a heartbeat. A heartbeat with a shorter TTL is \
-                      rejected.",
+        description: "Minimum lease TTL in a controller's heartbeat. A heartbeat with a shorter \
+                      TTL is rejected.",
     },
     Setting {
         name: "gate.watchdog_device",
@@ -268,7 +270,7 @@ pub const SETTINGS: &[Setting] = &[
         default: "",
         description: "Hardware watchdog device, such as /dev/watchdog. The background thread feeds \
                       it while the gate is open, and disarms it once the gate is closed and no \
-                      write is in flight. Empty disables it.",
+                      write is in flight. If unset, no hardware watchdog is used.",
     },
     Setting {
         name: "gate.watchdog_timeout_ms",
@@ -522,9 +524,9 @@ pub const SETTINGS: &[Setting] = &[
         value_type: SettingType::Number(1 << 16, 8 << 20),
         default: "8388608",
         description: "Log growth, in bytes, after which a durable node writes a snapshot and \
-                      truncates its log. If the previous snapshot is larger than this value, its \
-                      size is the threshold instead. A node that is low on disk space writes a \
-                      snapshot earlier.",
+                      truncates its log. If the previous snapshot is larger than this value, the \
+                      snapshot's size is the threshold instead. A node that is low on disk space \
+                      writes a snapshot earlier.",
     },
     Setting {
         name: "take_over",

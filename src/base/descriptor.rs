@@ -19,8 +19,8 @@ pub struct Descriptor {
     file: ManuallyDrop<File>,
     /// Device and inode.
     identity: (u64, u64),
-    /// Whether the link count was nonzero at open. Some file systems always report 0, so a count of
-    /// 0 shows that the file was deleted only if this is true.
+    /// Whether the link count was nonzero at open. Some file systems always report 0. A later count
+    /// of 0 therefore indicates a deleted file only if the count was nonzero at first.
     was_linked: bool,
 }
 

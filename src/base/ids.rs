@@ -10,7 +10,7 @@ pub const NODE_ID_MAX: usize = 64;
 
 /// A node ID, which is the node's operator-chosen name: 1 to [`NODE_ID_MAX`] printable ASCII
 /// characters, excluding space and backslash. Gates, replica groups and sessions have such names
-/// too. They contain no escape sequence, so a name in any message can be pasted into a command.
+/// too. These names never need escaping, so a name can be copied from any message into a command.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct NodeId(Box<str>);
 
@@ -57,7 +57,8 @@ impl fmt::Display for NodeId {
 }
 
 /// The range of tokens and epochs in a cluster that was restored from a snapshot. A restore derives
-/// the next token from the Unix time in microseconds, and this range covers the years 2005 to 2255.
+/// the next token from the Unix time in microseconds, and this range corresponds to restores in the
+/// years 2005 to 2255.
 pub const RESTORED_TOKENS: std::ops::Range<u64> = 1 << 50..1 << 53;
 
 /// A fencing token. Tokens strictly increase across all grants of a ledger, and are in the range
@@ -84,7 +85,7 @@ impl fmt::Display for Token {
     }
 }
 
-/// A session ID. The ledger never reuses one. 0 means no session.
+/// A session ID. The ledger never reuses an ID. The value 0 means no session.
 #[derive(
     Clone,
     Copy,

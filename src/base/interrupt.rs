@@ -62,7 +62,7 @@ fn with_state<T>(state: InterruptState, call: impl FnOnce() -> T) -> T {
 }
 
 /// Returns whether the current call has been interrupted. Polls the callback at most 20 times a
-/// second, so it is cheap.
+/// second, so this function is cheap to call.
 pub fn is_interrupted() -> bool {
     match STATE.get() {
         InterruptState::Disabled => false,

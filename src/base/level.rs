@@ -9,8 +9,8 @@ use super::codec::{Decode, Encode};
 use super::error::Error;
 use super::status::Status;
 
-/// The first release of each level. A release that extends a format appends an entry here, which
-/// raises [`FeatureLevel::CURRENT`].
+/// The release that introduced each level, starting with level 1. A release that extends a format
+/// appends an entry here, which raises [`FeatureLevel::CURRENT`].
 const RELEASES: &[&str] = &[
     "0.1.0",
     // A test-only level, so that unit tests can treat the first release as an older one.

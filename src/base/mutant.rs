@@ -17,7 +17,7 @@ macro_rules! mutant {
 #[cfg(feature = "mutants")]
 macro_rules! mutant {
     ($name:literal) => {{
-        // Cached per site, because some sites are on the hot path.
+        // Each use of the macro caches its result, because some uses are on the hot path.
         static ENABLED: once_cell::race::OnceBool = once_cell::race::OnceBool::new();
         ENABLED.get_or_init(|| $crate::base::mutant::reach($name))
     }};
@@ -35,7 +35,7 @@ pub(crate) fn reach(name: &str) -> bool {
     use std::io::Write;
 
     if let Some(path) = std::env::var_os("TENURE_MUTANT_LOG") {
-        // A lost line can only make the runner report the mutant as not caught.
+        // Ignore a write error. At worst, the runner then reports the mutant as not caught.
         let _ = std::fs::File::options()
             .create(true)
             .append(true)

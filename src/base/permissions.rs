@@ -5,9 +5,9 @@
 //! assigns a volume to one of the pod's groups and adds group permissions to everything in it,
 //! again at every mount. The rules for secrets extend PostgreSQL's rules for its private key.
 //!
-//! Each check examines an open file, not a path. So it sees the target of a symbolic link, which
-//! Kubernetes Secret volumes require. Also, the file cannot be swapped between the check and the
-//! read.
+//! Each check examines an open file, not a path. The check therefore sees the target of a symbolic
+//! link. This matters because the files in a Kubernetes Secret volume are symbolic links. Also, the
+//! file cannot be swapped between the check and the read.
 
 use std::fs::{File, Metadata};
 use std::io::Read;
@@ -27,9 +27,10 @@ const WORLD_WRITE: u32 = 0o002;
 /// What other users must be unable to do with a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protection {
-    /// They must not modify it. For certificates, revocation lists and ACLs.
+    /// Other users must not modify the file. Used for certificates, revocation lists and ACLs.
     Integrity,
-    /// They must neither read nor modify it. For private keys, tokens and password hashes.
+    /// Other users must neither read nor modify the file. Used for private keys, tokens and
+    /// password hashes.
     Secret,
 }
 
@@ -164,8 +165,8 @@ mod tests {
         const FS_GROUP: u32 = 2000;
         const OTHER: u32 = 3000;
         let process = Credentials { user: USER, groups: vec![USER, FS_GROUP] };
-        // Owner, group and mode; then whether it is accepted as a secret, as a trusted file and as
-        // data.
+        // Each row has a file's owner, group and mode. The three flags are whether the file is
+        // accepted as a secret, with `Protection::Integrity`, and in the data directory.
         for (user, group, mode, accepted) in [
             (USER, OTHER, 0o600, [true, true, true]),
             (ROOT, FS_GROUP, 0o440, [true, true, true]),

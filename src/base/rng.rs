@@ -42,7 +42,8 @@ impl Rng for SystemRng {
         let mut bytes = [0u8; 8];
         match fill(&mut bytes) {
             Ok(()) => u64::from_ne_bytes(bytes),
-            // It worked at construction. If it fails later, IDs must still be distinct.
+            // The operating system's generator worked in `new`, but has failed now. Use the
+            // fallback, so that random IDs are still distinct.
             Err(_) => self.fallback.next_u64(),
         }
     }

@@ -2,7 +2,8 @@
 
 use super::escape::escape;
 
-/// Maximum word length to compare, in bytes. Bounds the quadratic distance computation.
+/// Maximum word length to compare, in bytes. The limit is needed because computing the edit
+/// distance takes quadratic time.
 const WORD_MAX: usize = 256;
 
 /// Case-insensitive Levenshtein distance.

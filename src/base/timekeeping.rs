@@ -1,5 +1,5 @@
 //! Marks timing-critical threads: the consensus thread, a client's I/O thread and the keeper
-//! thread, which renews leases and refreshes gates.
+//! thread. The keeper thread renews leases and refreshes the deadlines of gates.
 //!
 //! If one of them blocked on a slow disk, it would cause missed heartbeats, elections and expired
 //! leases. Debug builds therefore assert that these threads never call fsync.

@@ -30,8 +30,8 @@ pub struct WorkerPool {
     name: &'static str,
     max_threads: usize,
     /// The fork generation (a counter that increases in a forked child) when the pool was created.
-    /// A child must not use the pool: it has none of the pool's threads, and may find the mutex
-    /// locked forever.
+    /// A child process must not use the pool, because the child has none of the pool's threads, and
+    /// may find the mutex locked forever.
     generation: u64,
     queue: Mutex<PoolQueue>,
     changed: Condvar,

@@ -63,9 +63,9 @@ const HEDGE_DELAY_MIN: Duration = Duration::from_millis(200);
 /// Minimum interval between DNS lookups for further member addresses.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Completion callback, which receives the operation as it was sent and its result. It runs at most
-/// once, on the link's thread or on the thread that submits the operation or closes the link. It
-/// must not block.
+/// Completion callback, which receives the operation as it was sent and its result. The callback
+/// runs at most once and must not block. It runs on the link's thread, on the thread that submits
+/// the operation, or on the thread that closes the link.
 pub type RequestCallback = Box<dyn FnOnce(Request, Result<Outcome>) + Send>;
 
 /// Receives a link's events. Its methods run on the link's thread and must not block.
@@ -136,7 +136,8 @@ pub(super) struct RequestDispatcher {
     pub attaching: tokio::sync::Mutex<()>,
     pub is_reconnecting: AtomicBool,
     pub slots: Arc<Semaphore>,
-    /// Recent peak response time. Rises immediately and decays slowly.
+    /// Recent peak response time. The value rises immediately with a slow response, and decays
+    /// slowly.
     pub latency: Mutex<Duration>,
     /// The Raft term and member list, as last reported by a member.
     pub members: Mutex<(u64, Vec<Member>)>,
@@ -233,8 +234,8 @@ impl RequestDispatcher {
         let connection = connected.map_err(|error| ConnectError::at(target, error))?;
         if self.ready.load(SeqCst) != connection.id() {
             // Attach in a separate task. The caller drops this future if an earlier attempt of its
-            // request succeeds. A half-finished attach would lose the events of both the old and
-            // the new connection.
+            // request succeeds. If that cancelled the attach halfway, the client would lose the
+            // events of both the old and the new connection.
             let (dispatcher, connection) = (self.clone(), connection.clone());
             let attached =
                 tokio::spawn(async move { dispatcher.attach(target, &connection).await });
@@ -243,8 +244,9 @@ impl RequestDispatcher {
         Ok((target, connection))
     }
 
-    /// Reattaches the sessions to any member, in the background. Even an idle client must be
-    /// notified when it loses a lock or a session.
+    /// Reattaches the sessions to any reachable member, in the background. This must not wait for
+    /// the next request, because even an idle client needs the events that report a lost lock or
+    /// session.
     pub fn reconnect(self: &Arc<RequestDispatcher>) {
         if self.is_reconnecting.swap(true, SeqCst) {
             return;
@@ -397,8 +399,9 @@ impl RequestDispatcher {
         wire::decode_response(&response?)
     }
 
-    /// Switches to the leader if it is already connected, and otherwise starts connecting to it.
-    /// `leader` is the leader address reported by the member on `from`.
+    /// Switches to the leader if a connection to it is already open, and otherwise starts
+    /// connecting to the leader. `leader` is the leader address reported by the member at the other
+    /// end of `from`.
     fn prefer_leader(self: &Arc<RequestDispatcher>, leader: Option<String>, from: &Connection) {
         let Some(net) = self.net.get() else { return };
         let name = peer_name(from);
@@ -483,7 +486,8 @@ impl RequestDispatcher {
         }
     }
 
-    /// Completes the operations resolved by one attempt. Returns an error if any must be retried.
+    /// Completes the operations for which one attempt returned a final result. Returns an error if
+    /// any operation must be retried.
     fn apply_response(
         self: &Arc<RequestDispatcher>,
         batch: &mut [Option<PendingOperation>],

@@ -24,7 +24,7 @@ use crate::net::Connection;
 pub(super) enum Progress<T> {
     /// A connection is ready for another attempt. See [`HedgedCall::send`].
     Connected(Connection),
-    /// The attempt with this tag has finished.
+    /// An attempt has finished. `T` is the tag that the caller passed to `send` for that attempt.
     Finished(T, Connection, Result<ClientResponse>),
     /// The deadline has passed.
     Deadline,
@@ -115,8 +115,8 @@ impl<T: Send + 'static> HedgedCall<T> {
         ))
     }
 
-    /// Drives the attempts until the caller must act. After [`Progress::Finished`], calling this
-    /// again continues with another attempt.
+    /// Drives the attempts until the caller must act. If the caller wants to retry after
+    /// [`Progress::Finished`], it calls this method again.
     pub async fn next(&mut self, deadline: Instant) -> Progress<T> {
         loop {
             let wake = self.next_attempt.map_or(deadline, |at| at.min(deadline));

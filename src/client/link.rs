@@ -71,8 +71,8 @@ pub struct ClusterLinkStatus {
     pub net: NetStatus,
 }
 
-/// Handles events pushed by a member. The reference is weak to avoid a cycle: the dispatcher owns
-/// the network, which owns this handler.
+/// Handles events pushed by a member. The reference to the request dispatcher is weak to avoid a
+/// cycle: the dispatcher owns the network, which owns this handler.
 struct EventHandler(Weak<RequestDispatcher>);
 
 impl ConnectionHandler for EventHandler {
@@ -281,7 +281,8 @@ impl ClusterLink {
         done(request, Err(rejection));
     }
 
-    /// Discards the sequence counter of a session that has closed or expired.
+    /// Discards the counter that numbers a session's operations. Call this after the session has
+    /// closed or expired.
     pub fn forget_session(&self, session: SessionId) {
         self.dispatcher.queue().last_seq.remove(&session);
     }

@@ -28,15 +28,15 @@ const SESSION: SessionId = SessionId(7);
 struct ScriptedMember {
     /// The leader address that the member reports.
     leader: Mutex<Option<String>>,
-    /// While set, the member closes any connection that sends `Attach`.
+    /// While this flag is set, the member closes any connection that sends `Attach`.
     closes_on_attach: AtomicBool,
-    /// `OpenSession` requests block until this is set.
+    /// `OpenSession` requests block until this flag is true.
     may_open: watch::Sender<bool>,
     /// Number of `OpenSession` requests received.
     open_requests: AtomicU32,
     /// Number of `Attach` requests received.
     attach_requests: AtomicU32,
-    /// Sessions attached to each connection.
+    /// Sessions attached to each connection, by connection ID.
     owned: Mutex<HashMap<u64, HashSet<SessionId>>>,
     last_connection: Mutex<Option<Connection>>,
 }

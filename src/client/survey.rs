@@ -54,7 +54,8 @@ async fn call(
     }
 }
 
-/// Surveys one member. No query needs a quorum, so a member without one is still reachable.
+/// Surveys one member. These queries need no quorum, so even a member that is cut off from the
+/// others can respond.
 async fn survey_member(
     dispatcher: Arc<RequestDispatcher>,
     peer: Peer,

@@ -72,8 +72,8 @@ impl MemberTargets {
         self.all[index].peer(net)
     }
 
-    /// Fails over to the next address if `target` is still current. Concurrent failures of one
-    /// target therefore advance only once.
+    /// Fails over to the next address if `target` is still current. If several requests to one
+    /// target fail concurrently, the client therefore advances by only one address.
     pub fn fail_over(&mut self, target: TargetId) {
         if self.current_id() == target {
             self.current = (self.current + 1) % self.all.len();

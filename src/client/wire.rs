@@ -12,7 +12,8 @@ use crate::net::{AdminCommand, MemberHealth, Method};
 pub const CALL: Method = Method(16);
 /// Method for events that a member pushes to a client. The payload is a list of [`SessionEvent`]s.
 pub const EVENTS: Method = Method(17);
-/// Method for the event that the leader or the membership has changed. It has no payload.
+/// Method by which a member notifies a client that the leader or the membership has changed. The
+/// notification has no payload.
 pub const MEMBERS_CHANGED: Method = Method(18);
 
 /// Maximum number of operations in a [`ClientRequest::Run`].
@@ -39,8 +40,9 @@ pub enum ClientRequest {
         /// How long the client waits for the response, in milliseconds.
         timeout_ms: u64,
     },
-    /// Attaches sessions to the connection, which can then send their operations and receives their
-    /// events. The secret that a session was opened with proves that the client owns it.
+    /// Attaches sessions to the connection. The client can then send the sessions' operations and
+    /// receive their events on this connection. The secret that a session was opened with proves
+    /// that the client owns it.
     Attach {
         /// The sessions, each with its secret.
         sessions: Vec<(SessionId, u128)>,
@@ -58,7 +60,7 @@ pub enum ClientRequest {
     LongQuery(ClientQuery),
     /// Reads the next chunk of a snapshot of the replicated state. Requires the `admin` permission.
     SnapshotChunk {
-        /// Starts a new snapshot, which is at least as recent as this request.
+        /// If true, the member starts a new snapshot, which is at least as recent as this request.
         is_first: bool,
     },
 }
@@ -91,8 +93,8 @@ pub struct Member {
     pub leader: bool,
     /// One past the index of the member's last persisted log entry. Known only to the leader.
     pub log_end: Option<u64>,
-    /// Whether the member replicates the log. Known only to the leader. A caller can combine this
-    /// value with its own check through [`MemberHealth::observed`].
+    /// Whether the member replicates the log. Known only to the leader. [`MemberHealth::observed`]
+    /// combines this value with the result of the caller's own attempt to reach the member.
     pub health: MemberHealth,
 }
 
@@ -141,9 +143,9 @@ pub enum SessionEvent {
     /// See [`Event::RevokeRequested`]. The fields are the session, key, token, requester, reason,
     /// and the milliseconds until the lock is forcibly revoked.
     RevokeRequested(SessionId, Key, Token, String, String, Option<u64>),
-    /// One chunk of a watch's initial state. The flag is `true` for the last chunk. The client
-    /// ignores the revisions (sequence numbers of changes) in these entries and assigns its own,
-    /// because revisions from different members are not comparable.
+    /// One chunk of a watch's initial state. The flag is `true` for the last chunk. Each entry has
+    /// a revision, the sequence number of its change. Revisions from different members are not
+    /// comparable, so the client replaces them with its own.
     WatchInitialState(KeyPattern, Vec<HolderChange>, bool),
     /// Changes to the watched keys after the initial state.
     WatchChanges(KeyPattern, Vec<HolderChange>),

@@ -5,8 +5,8 @@
 //! addresses are first learned outside the log:
 //!
 //! 1. Every peer message carries its sender's current addresses. A member that has moved reaches
-//!    the others at their recorded addresses. If they have moved too, it finds them through its
-//!    `peers` or `seeds` setting; see [`search`].
+//!    the others at their recorded addresses. If the others have moved too, the member finds them
+//!    through its `peers` or `seeds` setting; see [`search`].
 //! 2. A member that receives a message from a new address probes the sender's old address. If
 //!    another process responds there with the same data directory, the sender is a copy and is
 //!    rejected. Otherwise the receiver notes the new address in its [`AddressBook`], which
@@ -17,10 +17,10 @@
 //! An address only routes requests. Raft identifies a member by its *disk ID*, the random
 //! identifier of its data directory. Every response is checked against that ID, so a wrong address
 //! cannot violate safety. To keep an address from being hijacked, only a sender that passes the
-//! roster checks in [`super::admission`] may change it. (The *roster* is the replicated record of
-//! each node's data directory and latest start, or *instance*.) Those checks cannot distinguish a
-//! recent copy of a data directory from a restart, which is why step 2 looks for the original
-//! process.
+//! roster checks in [`super::admission`] may change its address. (The *roster* is the replicated
+//! record of each node's data directory and latest start, or *instance*.) Those checks cannot
+//! distinguish a recent copy of a data directory from a restart, which is why step 2 looks for the
+//! original process.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -43,8 +43,8 @@ use crate::base::sync::lock;
 /// Interval between searches for members that do not respond.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a copy of a running member is rejected before the original is probed again. The copy
-/// stops only when most members have rejected it, so this time must be long enough for it to
-/// contact them.
+/// stops only when most members have rejected it, so a rejection must last until the copy has
+/// contacted those members.
 const COPY_REJECTION_TTL: Duration = Duration::from_secs(5);
 
 /// State of the probe of a member's old address.
@@ -91,8 +91,8 @@ pub(super) fn adopt(core: &MemberCore, sender: &SenderIdentity) {
     }
 }
 
-/// Checks the addresses of an instance that the roster does not record yet. If they are new, starts
-/// a background probe of the old address; the sender's retry picks up the result.
+/// Checks the addresses of an instance that the roster does not record yet. If the addresses are
+/// new, starts a background probe of the old address; the sender's retry picks up the result.
 ///
 /// # Errors
 /// [`crate::base::Status::Unavailable`] during the probe, and [`NodeRejection::Cloned`] if the
@@ -112,7 +112,7 @@ pub(super) fn check_move(core: &Arc<MemberCore>, sender: &SenderIdentity) -> Res
         }
     }
     Err(unavailable(format!(
-        "checking that member {} no longer runs at {}",
+        "cannot accept a new address yet: checking that member {} no longer runs at {}",
         known.name, known.address
     )))
 }
@@ -138,7 +138,8 @@ async fn verify_move(core: Arc<MemberCore>, known: MemberIdentity, sender: Sende
     lock(&core.addresses.checks).remove(&raft_id);
 }
 
-/// Returns the process that responds at a member's address, even if it rejects the request.
+/// Returns the identity of the process that responds at a member's address, even if that process
+/// rejects the probe.
 async fn responder(core: &Arc<MemberCore>, member: &MemberIdentity) -> Result<SenderIdentity> {
     let body = wire::encode_request(&core.me, &PeerRequest::Probe, &[])?;
     let timeout = PROBE_TIMEOUT + core.links.longest_round_trip() * 3;

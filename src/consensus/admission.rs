@@ -11,9 +11,10 @@
 //!    [`PeerRequest::Join`]. All other requests require membership. A member is identified by its
 //!    name and its *disk ID*, the random identifier of its data directory.
 //! 3. A member that was offline may not know the current leader or a candidate, if that node joined
-//!    in the meantime. It rejects Raft messages from an unknown node until a known member *vouches*
-//!    for that node, that is, confirms its membership. As an exception, a node that has no
-//!    membership yet accepts such messages, because it can learn the membership only from the log.
+//!    in the meantime. The member rejects Raft messages from an unknown node until a known member
+//!    *vouches* for that node, that is, confirms its membership. As an exception, a node that has
+//!    no membership yet accepts such messages, because it can learn the membership only from the
+//!    log.
 //! 4. A message may raise the term by at most `TERM_STEP_MAX`, once the membership is known.
 //!
 //! To Raft a rejected message is a lost message, so rejections cannot violate its safety.
@@ -42,8 +43,8 @@ use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
 
-/// Maximum term increase that one message may cause. An election adds one, so a larger jump
-/// indicates a faulty sender, which could exhaust the term space.
+/// Maximum term increase that one message may cause. An election adds only 1, so a jump beyond this
+/// limit indicates a faulty sender, which could otherwise use up all term numbers.
 const TERM_STEP_MAX: u64 = 1 << 24;
 /// How long a member's confirmation of an unknown node is cached.
 const VOUCH_TTL: Duration = Duration::from_secs(60);
@@ -112,8 +113,8 @@ impl MemberCore {
             // After a recovery from quorum loss (see `recovery`), only the recovered member knows
             // of the removal. The removed members would never get a second report, and would keep
             // running as a separate cluster. The responder is not checked against the roster first.
-            // If it was restored from a snapshot, it has a new data directory and would fail that
-            // check.
+            // A responder that was restored from a snapshot has a new data directory and would fail
+            // that check.
             let error = Error::from(failure);
             self.shared.observer.removed(&error);
             self.stop(&error);
@@ -213,10 +214,10 @@ impl MemberCore {
     /// Slow path of [`MemberCore::admit`], for a node instance that is not the latest one in the
     /// roster. On the leader, also proposes a member's new instance for the roster.
     ///
-    /// The leader detects lost entries by comparing an instance's log end at startup with its match
-    /// index. `remember` adds the instance to the set of admitted instances, which skip this
-    /// comparison from then on. `remember` is false for requests from non-members, so that they
-    /// cannot grow that set.
+    /// The leader detects lost entries by comparing two values: the end of the sender's log at
+    /// startup, and the leader's match index for the sender. `remember` adds the instance to the
+    /// set of admitted instances, which skip this comparison from then on. `remember` is false for
+    /// requests from non-members, so that they cannot grow that set.
     fn admit_instance(
         self: &Arc<MemberCore>,
         sender: &SenderIdentity,
@@ -368,8 +369,8 @@ fn check_term(core: &MemberCore, sender: &SenderIdentity, ballot: &StoredVote) -
     }
     core.admission.term.fetch_add(1, Relaxed);
     let reason = format!(
-        "cannot accept a message from node {}: it is {step} terms ahead, and the limit is \
-         {TERM_STEP_MAX}",
+        "cannot accept a message from node {}: its Raft term is {step} terms ahead, and the limit \
+         is {TERM_STEP_MAX}",
         sender.name
     );
     Err(Error::new(Status::Refused, reason))
@@ -418,8 +419,8 @@ fn is_vouched_for(core: &Arc<MemberCore>, sender: &SenderIdentity) -> bool {
     false
 }
 
-/// Queries the known members for a node's membership. If none responds, they may all have been
-/// replaced, so the query falls back to the configured initial members and seeds.
+/// Queries the known members for a node's membership. If no known member responds, all of them may
+/// have been replaced, so the query falls back to the configured initial members and seeds.
 async fn query_membership(core: &Arc<MemberCore>, (name, disk_id): &(String, u128)) -> bool {
     let ConsensusOptions { initial_members, address, .. } = &core.options;
     let initial_members =

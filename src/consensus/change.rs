@@ -1,5 +1,5 @@
-//! Raft commands and the replicated state that they modify: the ledger, and the roster of known
-//! nodes and their data directories (see [`super::roster`]).
+//! Raft commands and the replicated state that they modify: the ledger and the *roster*. The roster
+//! records each known node with its data directory; see [`super::roster`].
 
 use bytes::Bytes;
 
@@ -52,7 +52,8 @@ impl RaftProposal {
             _ => Err(Error::new(
                 Status::Limit,
                 format!(
-                    "roster change of {} bytes exceeds the limit of {ROSTER_CHANGE_CAP}",
+                    "cannot update the cluster's node records: the change of {} bytes exceeds the \
+                     limit of {ROSTER_CHANGE_CAP}",
                     out.len()
                 ),
             )),

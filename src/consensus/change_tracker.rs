@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::encoding::RaftPosition;
 use super::types::{MemberIdentity, StoredMembership};
 
-/// The leader and membership that were last reported.
+/// Remembers the leader and membership that were last reported, in order to detect changes.
 #[derive(Default)]
 pub(super) struct ClusterChangeTracker {
     /// Raft ID and term of the last leader.

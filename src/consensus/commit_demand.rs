@@ -2,8 +2,8 @@
 //!
 //! A separate message for every commit is wasted on a follower where no caller is waiting, because
 //! the next append carries the commit index anyway. Each follower reports in its append responses
-//! whether it *can wait*, meaning that no caller on it is waiting for a commit. If it can wait,
-//! [`CoalescedCommits`] defers the follower's commit index updates until the next append or
+//! whether it *can wait*, meaning that no caller on it is waiting for a commit. If the follower can
+//! wait, [`CoalescedCommits`] defers the follower's commit index updates until the next append or
 //! heartbeat. This only delays when the follower applies entries, so it does not affect safety.
 
 use std::collections::BTreeMap;
@@ -46,7 +46,7 @@ impl CommitDemand {
         *lock(&self.used_at) = Some(now());
     }
 
-    /// On a follower: returns whether a caller has used this member recently.
+    /// On a follower: returns whether this member has recently forwarded a caller's request.
     pub fn is_in_use(&self) -> bool {
         lock(&self.used_at).is_some_and(|at| at.elapsed() < DEMAND_WINDOW)
     }
@@ -86,8 +86,8 @@ pub(super) struct CoalescedCommits<S> {
     core: Arc<MemberCore>,
     follower: u64,
     deferred: Option<AppendEntriesRequest<TypeConfig>>,
-    /// Fires at the next heartbeat. Stays armed when an append supersedes the deferred request, so
-    /// that a busy stream rarely creates a timer.
+    /// Fires at the next heartbeat. The timer stays armed when an append supersedes the deferred
+    /// request, so that a busy stream rarely creates a timer.
     flush_timer: Option<Pin<Box<Sleep>>>,
 }
 

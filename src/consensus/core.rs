@@ -112,8 +112,9 @@ pub(super) struct MemberCore {
     pub connection_lost: Notify,
     /// On the leader: when the next heartbeat is due.
     heartbeat_due: Mutex<Option<Instant>>,
-    /// A term, and for each member the index after the last entry that it acknowledged to this
-    /// leader in that term.
+    /// The followers' replication progress in one term. Holds the term, and a map from each
+    /// member's Raft ID to the index after the last entry that the member acknowledged to this
+    /// leader.
     acknowledged: Mutex<(u64, BTreeMap<u64, u64>)>,
     /// Raft ID and instance ID of each admitted node instance. To detect a lost log, the leader
     /// compares the entries that a node has acknowledged with the log end that the node reported at
@@ -173,8 +174,8 @@ impl MemberCore {
             connection_lost: Notify::new(),
             heartbeat_due: Mutex::default(),
             acknowledged: Mutex::default(),
-            // Admit this instance up front: entries that it appends from now on must not be
-            // compared with its log end at startup.
+            // Admit this instance up front. Otherwise the entries that it appends from now on would
+            // appear to be lost, because they lie beyond its log end at startup.
             admitted: Mutex::new(BTreeSet::from([(
                 raft_id_of(options.disk_id),
                 instance.instance_id,
@@ -417,9 +418,9 @@ impl MemberCore {
         }
     }
 
-    /// On the leader: excludes other membership changes. A change must take this lock before it
-    /// reads the membership. Otherwise two changes that are each safe could together cause a loss
-    /// of quorum.
+    /// On the leader: takes the lock that serializes membership changes. A change must take this
+    /// lock before it reads the membership. Otherwise two changes that are each safe could together
+    /// cause a loss of quorum.
     ///
     /// # Errors
     /// [`Status::Unavailable`] while another change is in progress.
@@ -438,11 +439,11 @@ impl MemberCore {
         changed.map(drop).map_err(|e| unavailable(e.to_string()))
     }
 
-    /// Stops this member's participation in the cluster until it is reopened. If it is called more
-    /// than once, the first `reason` is kept.
+    /// Stops this member's participation in the cluster until the member is reopened. If this
+    /// method is called more than once, the first `reason` is kept.
     pub fn stop(&self, reason: &Error) {
         // If the Raft log failed, report its original error. openraft wraps that error in a long
-        // message, and C callers see only the first 256 bytes of a message.
+        // message, and C callers see only the first 215 bytes of a message.
         let failure =
             (reason.status() == Status::Poisoned).then(|| self.shared.log.failure()).flatten();
         let failure = failure.map(|cause| {

@@ -139,7 +139,7 @@ async fn collect_reports(core: &Arc<MemberCore>) -> Result<Vec<Report>> {
 /// Queries all addresses of one seed.
 ///
 /// A dual-stack name lists each node twice, but nodes usually listen on one address family only. So
-/// if there are responses in just one family, failures to connect in the other are ignored.
+/// if there are responses in just one family, connection failures in the other family are ignored.
 async fn query_seed(core: &Arc<MemberCore>, records: Vec<String>) -> Vec<Result<Report>> {
     let (ipv6, ipv4): (Vec<_>, Vec<_>) = records.into_iter().partition(|at| at.starts_with('['));
     let query_all = |family: Vec<String>| join_all(family.into_iter().map(|at| query(core, at)));
@@ -160,8 +160,8 @@ async fn query(core: &Arc<MemberCore>, address: String) -> Result<Report> {
     let (sender, response) = core
         .send_request_unverified(&to, MessageLane::Control, &request, &[], PROBE_TIMEOUT)
         .await?;
-    // A node that has a log becomes a candidate too. It then prevents a bootstrap even if it
-    // disappears from DNS.
+    // A node that has a log becomes a candidate too. Every candidate is queried, so that node then
+    // prevents a bootstrap even if it disappears from DNS.
     add_candidate(core, &sender);
     let (name, own_expect) = (&sender.name, core.options.bootstrap_expect as u64);
     match response {

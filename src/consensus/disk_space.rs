@@ -21,7 +21,8 @@ const WRITE_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Minimum interval between leadership transfers caused by a full disk. The other members' disks
 /// may be full too, and leadership would then keep circulating.
 const TRANSFER_COOLDOWN: Duration = Duration::from_secs(30);
-/// How long a leader with a full disk keeps accepting new work after it starts a transfer.
+/// How long a leader with a full disk keeps accepting new work after it starts a leadership
+/// transfer.
 const TRANSFER_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// Delay before retrying a log segment preallocation that failed for lack of space.
 const PREALLOCATION_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -95,8 +96,8 @@ impl DiskSpace {
         self.0.as_ref().is_some_and(|inner| lock(&inner.reserve).poll_is_full(inner.now_ns()))
     }
 
-    /// Decides what a leader with a full disk does now. It first tries to transfer leadership,
-    /// because another member may have space.
+    /// Decides what a leader with a full disk does now. The leader first tries to transfer
+    /// leadership, because another member may have space.
     pub(super) fn leader_action(&self) -> FullDiskAction {
         let Some(inner) = &self.0 else { return FullDiskAction::Reject };
         let mut last = lock(&inner.last_transfer_at);

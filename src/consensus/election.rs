@@ -13,13 +13,14 @@
 //!
 //! 1. The leader sends periodic heartbeats. openraft waits for each response before it sends the
 //!    next heartbeat, so on a slow link heartbeats become rare. On such a link the leader also
-//!    sends *keepalives*, which show that it is alive and report the round-trip time that it has
-//!    measured.
+//!    sends *keepalives*, which show that the leader is alive and report its measured round-trip
+//!    time.
 //! 2. A follower *suspects* the leader (presumes that it has failed) once it has received no leader
 //!    message for `election_max` plus three round trips.
 //! 3. After a further random delay, the follower requests *pre-votes*: it asks whether the others
 //!    would vote for it, without raising the term (Ongaro's dissertation, section 9.6). A member
-//!    grants a pre-vote if it also suspects the leader and its log is not ahead of the requester's.
+//!    grants a pre-vote if that member also suspects the leader and its log is not ahead of the
+//!    requester's.
 //! 4. With a quorum of pre-votes the follower starts an election. When a voter that also suspects
 //!    the leader receives the vote request, it marks the request as a leadership transfer. This
 //!    mark makes openraft ignore the leader lease.
@@ -47,7 +48,7 @@ use crate::base::{Rng, SeededRng};
 
 /// Minimum duration of openraft's leader lease. The lease also limits the leader, which rejects
 /// proposals once the last request that a quorum acknowledged is this old. That age counts from
-/// when the request was sent. It is one round trip when the response arrives, and grows to two
+/// when the request was sent. The age is one round trip when the response arrives, and grows to two
 /// round trips before the next response arrives. This value therefore supports round trips of up to
 /// about 500 ms.
 const LEADER_LEASE: Duration = Duration::from_millis(1_200);
@@ -96,7 +97,8 @@ impl ElectionState {
     }
 }
 
-/// Marks a vote request as in progress, and measures how long it takes.
+/// Marks a vote request as in progress until this guard is dropped, and records how long the
+/// request took.
 pub(super) struct VoteInProgress<'a>(&'a MemberCore, Instant);
 
 impl Drop for VoteInProgress<'_> {
@@ -142,7 +144,7 @@ impl MemberCore {
         }
     }
 
-    /// Decides a pre-vote for a candidate whose log ends at `last`.
+    /// Returns whether this member grants a pre-vote to a candidate whose log ends at `last`.
     pub fn grants_pre_vote(&self, last: Option<RaftPosition>) -> bool {
         self.may_elect() && self.shared.log.ends().0 <= last
     }

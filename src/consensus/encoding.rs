@@ -144,7 +144,7 @@ pub(super) fn decode_position(record: &[u8]) -> Result<RaftPosition> {
         (Some(&(BLANK | COMMAND | MEMBERSHIP)), Some(index), Some(term), Some(leader)) => {
             Ok(RaftPosition { term, leader, index })
         }
-        _ => Err(Error::new(Status::DataCorrupt, "not a log entry record")),
+        _ => Err(Error::new(Status::DataCorrupt, "cannot decode a log entry: invalid header")),
     }
 }
 

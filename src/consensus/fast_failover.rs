@@ -3,9 +3,10 @@
 //! Detecting a crashed leader by timeout takes hundreds of milliseconds. But when a process exits,
 //! the kernel immediately closes its connections and refuses new ones. So when a follower's
 //! connection to the leader closes, the follower tries to reconnect. If the new connection is
-//! refused, it asks the other voters to run the same check. If a quorum agrees, the follower
-//! campaigns at once. It does not wait for the election timeout, or for the leader lease during
-//! which followers normally reject vote requests. Followers take turns, to avoid a split vote.
+//! refused, the follower asks the other voters to run the same check. If a quorum agrees, the
+//! follower campaigns at once. It does not wait for the election timeout, or for the leader lease
+//! during which followers normally reject vote requests. Followers take turns, to avoid a split
+//! vote.
 //!
 //! The election is an ordinary Raft election, so a false positive cannot violate safety. Because a
 //! quorum must agree, a firewall that blocks only one follower cannot cause an election. A machine
@@ -55,10 +56,10 @@ async fn dead_leader(core: &MemberCore) -> Option<MemberIdentity> {
     tokio::time::timeout(PROBE_TIMEOUT, probe).await.unwrap_or(false).then_some(member)
 }
 
-/// Decides another follower's failover pre-vote. Grants it under three conditions: this member
-/// follows the same leader as the candidate (`ballot` names the term and the leader), the
-/// candidate's log (ending at `last`) is not behind, and this member also finds the leader's port
-/// closed.
+/// Returns whether this member agrees that another follower, the candidate, may start an election.
+/// Three conditions must hold. This member follows the term and leader that `ballot` names. The
+/// candidate's log, which ends at `last`, is not behind this member's log. This member also finds
+/// the leader's port closed.
 pub(super) async fn confirms_leader_exit(
     core: &MemberCore,
     ballot: StoredVote,

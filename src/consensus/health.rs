@@ -1,8 +1,8 @@
 //! Member health: whether a member responds, and whether it replicates the log.
 //!
 //! A member is *failing* from a failed request until its next response, and *unreachable* once it
-//! has been failing for [`unreachable_after`]. Every member tracks this for the peers that it
-//! contacts.
+//! has been failing for [`unreachable_after`]. Every member tracks both states for the peers that
+//! it contacts.
 //!
 //! A response does not show that a member can take part in a quorum: it may acknowledge heartbeats
 //! but receive no entries, or be far behind. So the leader repeatedly notes the index at which its
@@ -159,8 +159,8 @@ pub(super) fn record_failure(
     }
 }
 
-/// Probes failing members. A follower rarely contacts another follower, so it would otherwise never
-/// learn whether a failure was transient. Exits when the member stops.
+/// Probes failing members. A follower rarely contacts another follower, so without probes it might
+/// never learn whether a failure was transient. Exits when the member stops.
 pub(super) async fn probe_failing(core: Arc<MemberCore>) {
     let mut stopped = core.stopped();
     while stopped.borrow_and_update().is_none() && !core.options.address.is_empty() {

@@ -25,7 +25,8 @@ use crate::store::LogStore;
 
 /// Maximum size of an encoded state record, in bytes.
 const STATE_CAP: usize = 512;
-/// Capacity of the cache of recent entries, which serves replication and snapshots, in bytes.
+/// Capacity of the cache of recent entries, in bytes. Replication and snapshot building read from
+/// this cache.
 const CACHE_BYTES: usize = 12 << 20;
 
 /// Content of a state record.
@@ -33,7 +34,8 @@ const CACHE_BYTES: usize = 12 << 20;
 pub(super) struct StoredRaftState {
     pub vote: Option<StoredVote>,
     pub committed: Option<RaftPosition>,
-    /// The last entry purged from the log. It and all earlier entries exist only in the snapshot.
+    /// The last entry purged from the log. That entry and all earlier entries exist only in the
+    /// snapshot.
     pub purged: Option<RaftPosition>,
     /// Index after the last entry.
     pub end: u64,
@@ -51,8 +53,8 @@ struct IndexedEntry {
     record: Option<Bytes>,
 }
 
-/// In-memory index of the journal. Every change updates the index before it is written to the
-/// journal.
+/// In-memory index of the journal. Every change is applied to this index first, and is then written
+/// to the journal.
 #[derive(Debug)]
 pub(super) struct JournalIndex {
     /// Content of the next state record. `end` is filled in when the record is encoded.
@@ -114,7 +116,8 @@ impl JournalIndex {
                 return Err(Error::new(
                     Status::DataCorrupt,
                     format!(
-                        "the log has entry {} where entry {expected} was expected",
+                        "cannot load the Raft log: it has entry {} where entry {expected} was \
+                         expected",
                         position.index
                     ),
                 ));
@@ -136,7 +139,8 @@ impl JournalIndex {
             return Err(Error::new(
                 Status::DataCorrupt,
                 format!(
-                    "the log starts at entry {}, which does not follow the last purged entry",
+                    "cannot load the Raft log: it starts at entry {}, which does not follow the \
+                     last purged entry",
                     index.first
                 ),
             ));
@@ -245,7 +249,7 @@ impl JournalIndex {
         self.drop_before(upto.index + 1);
         debug_assert!(
             !self.entries.is_empty() || self.cached_bytes == 0,
-            "the cache is accounted for"
+            "the log is empty, but its count of cached bytes is not 0"
         );
     }
 

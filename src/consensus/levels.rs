@@ -1,4 +1,4 @@
-//! Feature gating for mixed-version clusters; see [`FeatureLevel`].
+//! Restricts the use of new features in mixed-version clusters; see [`FeatureLevel`].
 //!
 //! A *feature level* is a number that identifies the set of operations that a release can decode.
 //! The ledger's level is the highest level of any operation that it has applied.
@@ -37,9 +37,9 @@ pub(super) fn check_node(core: &MemberCore, name: &str, level: FeatureLevel) -> 
     ))
 }
 
-/// Rejects the operations in `batch` that would raise the ledger's feature level, if any of
-/// `readers` is disconnected or does not support the new level. `readers` returns the members that
-/// must decode the batch.
+/// `readers` returns the members that must decode `batch`. If any of these members is disconnected
+/// or does not support a new feature level, this function rejects the operations that would raise
+/// the ledger to that level.
 pub(super) fn reject_unsupported(
     core: &MemberCore,
     batch: &mut OperationBatch,

@@ -35,7 +35,8 @@ struct Link {
     round_trips: TimeHistogram,
     /// Time for the member to persist and acknowledge log entries.
     append: PeakLatency,
-    /// Send time of the first request since the last response over the direct link.
+    /// When the first request after the last response was sent. Only the direct link counts, not
+    /// requests that another member relays.
     waiting_since: Option<Instant>,
     /// Member through which requests are relayed while the direct link is down.
     relay: Option<u64>,
@@ -102,9 +103,10 @@ impl Links {
         self.with(member, |link| link.relay)
     }
 
-    /// Sets the relay, unless the direct link has responded in the meantime. Only a direct response
-    /// clears the relay. While a relay is set, only probes use the direct link, and a link that has
-    /// responded is not probed. So a relay that is set after a response might never be cleared.
+    /// Sets the *relay*, the peer that forwards requests to `member`. Sets no relay if the direct
+    /// link has responded in the meantime, because that relay might never be cleared. Only a direct
+    /// response clears a relay. But while a relay is set, only probes use the direct link, and a
+    /// link that has responded is not probed.
     pub fn set_relay(&self, member: u64, relay: Option<u64>) {
         self.with(member, |link| link.relay = relay.filter(|_| link.waiting_since.is_some()));
     }

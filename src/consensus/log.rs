@@ -9,8 +9,8 @@
 //! Every change updates the [`JournalIndex`] and queues a job for the writer thread. Both happen
 //! under one lock, so the journal receives the changes in the same order as the [`JournalIndex`].
 //! The writer takes all queued jobs, writes their records together and syncs once. Only then does
-//! it run the jobs' callbacks, which report that the changes are durable. A vote is written as a
-//! state record, so it is ordered and synced with the entries.
+//! the writer run the jobs' callbacks, which report that the changes are durable. A vote is written
+//! as a state record, so it is ordered and synced with the entries.
 //!
 //! The first I/O failure poisons the log. All pending and later writes fail with that error, and
 //! the member stays out of the cluster until it is reopened.
@@ -46,8 +46,9 @@ pub(super) mod inspection;
 const READ_BUDGET: usize = 1 << 20;
 /// Approximate size limit of one read during replay, in bytes.
 const REPLAY_BUDGET: usize = 8 << 20;
-/// A state record is written after this many appended entries, to persist the commit position. The
-/// position may lag on disk, because a restarted member learns it from the leader.
+/// A state record is written after this many appended entries, to persist the commit position. A
+/// stale position on disk is harmless, because a restarted member learns the current position from
+/// the leader.
 const STATE_RECORD_INTERVAL: u64 = 64;
 /// Maximum number of jobs in one group commit.
 const GROUP_COMMIT_MAX: usize = 4096;
@@ -381,7 +382,7 @@ struct LogWriterState {
     store: Box<dyn LogStore>,
     disk_space: DiskSpace,
     failure: Arc<OnceLock<Error>>,
-    /// Thread that preallocates the next segment file of the journal. It writes to the data
+    /// Thread that preallocates the next segment file of the journal. The thread writes to the data
     /// directory, so it must finish before the log is closed.
     preallocator: Arc<WorkerPool>,
     #[cfg(test)]

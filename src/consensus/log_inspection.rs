@@ -34,7 +34,7 @@ impl SyncedState {
         SyncedState { number: store.last_index(), raft_state: index.raft_state }
     }
 
-    /// Marks `records` as synced. `number` is the last one's record number.
+    /// Marks `records` as synced. `number` is the number of the last record.
     pub fn add(&mut self, number: u64, records: &[&[u8]]) {
         self.number = number;
         let state = records.iter().rev().find(|record| record.first() == Some(&STATE));
@@ -116,8 +116,8 @@ impl ObservedVote {
     }
 }
 
-/// A member's self-reported state. Each field from `purged` to `end` is the index after the last
-/// entry of that kind.
+/// A member's self-reported state. The fields from `purged` to `end` are exclusive log indexes. For
+/// example, `applied` is the index after the last applied entry.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ObservedMember {
     pub raft_id: u64,

@@ -7,9 +7,9 @@
 //! # Bootstrap
 //!
 //! Nodes start in any order, and a node with a wiped disk must not create a second cluster. So only
-//! one initial member initializes Raft: the one whose name sorts first (or whose address does, if
-//! the members are given as seeds). It waits until all other initial members have responded that
-//! they have no log.
+//! one initial member initializes Raft: the one whose name sorts first. If the members are given as
+//! seeds, their addresses are sorted instead. The chosen member waits until all other initial
+//! members have responded that they have no log.
 //!
 //! The first leader then commits the bootstrap command, [`RosterChange::Bootstrap`]. This command
 //! sets the *cluster incarnation* (a random ID that distinguishes clusters of the same name) and
@@ -30,7 +30,7 @@
 //! disk ID as *retired* in the roster, so that the node cannot return with the same data directory.
 //! A leader that is to be removed transfers leadership first.
 //!
-//! Raft keeps these changes safe, but does not keep the cluster available: it lets a promotion, a
+//! Raft keeps these changes safe, but does not keep the cluster available: Raft lets a promotion, a
 //! removal or a leadership transfer rely on a member that is down. So each of these operations
 //! first waits until the members that it relies on have persisted the current log; see
 //! [`super::health::wait_for_catch_up`].
@@ -132,7 +132,8 @@ fn progress_to_record(
     let committed = live.state.applied.map_or(0, |at| at.index + 1);
     let mut ends = Vec::new();
     for (raft_id, member) in members.iter().filter(|(raft_id, _)| **raft_id != core.raft_id) {
-        // Cap at the applied index, because uncommitted entries may legitimately be truncated.
+        // Cap at the applied index. A member may legitimately truncate uncommitted entries, so
+        // their absence after a restart would not prove data loss.
         let end = acknowledged.get(raft_id).copied().unwrap_or(0).min(committed);
         if live
             .state
@@ -146,8 +147,8 @@ fn progress_to_record(
     ends
 }
 
-/// On the leader: completes a membership change that is stuck in joint consensus, because the
-/// previous leader or the caller failed after it proposed the joint configuration. Until the final
+/// On the leader: completes a membership change that is stuck in joint consensus, as happens if the
+/// previous leader or the caller fails after proposing the joint configuration. Until the final
 /// configuration commits, the cluster needs a majority of both the old and the new voters.
 pub(super) async fn finish_membership_changes(core: Arc<MemberCore>) {
     let mut stopped = core.stopped();
@@ -300,7 +301,7 @@ async fn probe(
         }
         _ => Err(Error::new(
             Status::Unavailable,
-            format!("node {} responded at the address of {}", sender.name, to.name),
+            format!("node {} responded at the address of node {}", sender.name, to.name),
         )),
     }
 }
@@ -390,8 +391,8 @@ pub(super) async fn admit_member(
     promote(core, &member).await
 }
 
-/// On the leader: promotes a learner once it has caught up. A voter that receives no entries would
-/// raise the quorum size without helping to commit anything.
+/// On the leader: promotes a learner once it has caught up. The wait is needed because a voter that
+/// receives no entries would raise the quorum size without helping to commit anything.
 async fn promote(core: &MemberCore, member: &MemberIdentity) -> Result<()> {
     let learner = BTreeSet::from([raft_id_of(member.disk_id)]);
     // The second round covers the entries that were appended during the first, which may have
@@ -564,14 +565,14 @@ async fn remove(core: &MemberCore, member: MemberIdentity, is_voter: bool) -> Re
         core.change_membership(ChangeMembers::RemoveVoters(removed.clone())).await?;
     }
     core.change_membership(ChangeMembers::RemoveNodes(removed)).await?;
-    // Retire the disk last, because the steps above may need this member's acknowledgements. If the
-    // write fails, repeating the command completes the removal.
+    // Retire the disk ID last, because the steps above may need this member's acknowledgements. If
+    // the write fails, repeating the command completes the removal.
     core.write_roster_change(&RosterChange::Retired { name, disk_id }).await
 }
 
-/// On the leader: returns the Raft ID of voter `to`, or of the most up-to-date other voter, once it
-/// has caught up. The leader accepts no writes during a transfer, so it must not start the transfer
-/// before the successor has caught up.
+/// On the leader: waits until a successor has caught up, and returns its Raft ID. The successor is
+/// voter `to`, or the most up-to-date other voter if `to` is `None`. The leader accepts no writes
+/// during a transfer, so it must not start the transfer before the successor has caught up.
 async fn wait_for_successor(core: &MemberCore, to: Option<&MemberIdentity>) -> Result<u64> {
     let (_, mut candidates) = members(core)?;
     candidates

@@ -16,7 +16,7 @@ struct Records {
     synced: usize,
 }
 
-/// Clones share the records.
+/// An in-memory log. Its clones share the same records.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemoryLog {
     records: Arc<Mutex<Records>>,

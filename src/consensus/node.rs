@@ -93,7 +93,8 @@ pub struct ConsensusStatus {
     pub rejections: BTreeMap<String, String>,
     /// Number of peer messages that this member has rejected, by reason.
     pub rejected_messages: BTreeMap<&'static str, u64>,
-    /// For each node, the index after the last entry that the roster records as persisted on it.
+    /// Each node's replication progress as recorded in the roster: the index after the last entry
+    /// that the node has persisted.
     pub recorded_progress: BTreeMap<String, u64>,
     /// Number of leaders that this member has seen since startup.
     pub leader_changes: u64,
@@ -468,8 +469,8 @@ impl Consensus {
         body(&self.core.shared.live().state.ledger)
     }
 
-    /// Returns the time since this member last applied an entry. This bounds the staleness of the
-    /// local state, except for entries that were in flight at that time.
+    /// Returns the time since this member last applied an entry. This age bounds the staleness of
+    /// the local state, except that entries in flight at the time of that apply may be missing.
     pub fn applied_age(&self) -> Duration {
         let at = self.core.shared.live().applied_at;
         now().saturating_duration_since(at)
@@ -501,8 +502,8 @@ impl Consensus {
     }
 
     /// Asks the leader to send each new commit index to this member immediately. The leader defers
-    /// these updates for an idle follower, and would otherwise learn of the need only from the next
-    /// heartbeat response. Does not block.
+    /// these updates for an idle follower. Without this call, the leader would learn only from the
+    /// next heartbeat response that this member is no longer idle. Does not block.
     pub fn expect_commits(&self) {
         drop(spawn_on(&self.runtime, expect_commits(self.core.clone())));
     }

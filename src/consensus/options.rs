@@ -49,14 +49,15 @@ pub struct ConsensusOptions {
     /// these addresses bootstrap one together.
     pub seeds: Vec<String>,
     /// Minimum number of nodes that bootstrap a cluster after finding each other through `seeds`.
-    /// If 0, a bootstrap requires that `seeds` lists all initial members, including this node.
+    /// If this number is 0, a bootstrap requires that `seeds` lists all initial members, including
+    /// this node.
     pub bootstrap_expect: usize,
     /// Digest of the join token that this node presents.
     pub join_token: Option<[u8; 32]>,
     /// Whether new nodes need a join token. The first leader's setting applies to the cluster.
     pub tokens_required: bool,
     /// If this cluster replaces a lost one: the last fencing token known from the lost cluster. New
-    /// tokens start above it. 0 otherwise.
+    /// tokens start above this value. The value is 0 for any other cluster.
     pub previous_last_token: u64,
     /// Ledger parameters. They must be the same on all initial members.
     pub params: Params,

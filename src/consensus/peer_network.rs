@@ -252,7 +252,8 @@ impl PeerTransport for PeerNetwork {
         Box::pin(async move {
             let start = now();
             let unsent = |e: Error| Error::new(Status::Io, e.message().to_owned());
-            // Dropping the last handle to a peer closes its connections.
+            // Keep `peer` alive during the call, because dropping the last handle to a peer closes
+            // its connections.
             let peer = peer?;
             let connection = peer.connection(class(lane), timeout).await.map_err(unsent)?;
             let left = timeout.saturating_sub(start.elapsed()).max(Duration::from_millis(1));

@@ -24,8 +24,8 @@ pub trait PeerTransport: Send + Sync {
     /// node must be named `name`, unless `name` is empty.
     ///
     /// A *lane* is a class of traffic with its own connection. Requests to the same node on the
-    /// same lane arrive in order, unless one of them fails. [`crate::base::Status::Io`] guarantees
-    /// that the request was not sent.
+    /// same lane arrive in order, unless one of them fails. An error with
+    /// [`crate::base::Status::Io`] guarantees that the request was not sent.
     fn call(
         &self,
         name: &str,

@@ -34,13 +34,14 @@ use crate::net::AdminCommand;
 
 /// Normal number of entries in flight. Further operations accumulate for the next entry.
 const PROPOSE_DEPTH: usize = 2;
-/// Maximum number of times that the proposer yields to let a batch fill.
+/// Maximum number of times that the proposer yields to other tasks so that a batch can fill.
 const MAX_BATCHING_YIELDS: usize = 100;
 /// Normal number of forwarded batches in flight.
 const FORWARD_DEPTH: usize = 4;
-/// Bounds on the ledger clock's tick interval, in ms. Within them, the interval is a quarter of the
-/// time to the next expiry. The interval must be short: if the leader changes, the ledger clock
-/// never counts the time since the last tick, and every expiry is delayed by that much.
+/// Bounds on the ledger clock's tick interval, in ms. Within these bounds, the interval is a
+/// quarter of the time to the next expiry. The interval must be short: if the leader changes, the
+/// ledger clock never counts the time since the last tick, and every expiry is delayed by that
+/// much.
 const TICK_MS: std::ops::RangeInclusive<u64> = 50..=500;
 
 /// Maximum number of ticks in flight during clock catch-up (see [`ClockCatchUp`]). The limit is
@@ -62,13 +63,15 @@ enum ClockCatchUp {
 
 /// Minimum interval between two log entries that contain only renewals.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(125);
-/// Shortest TTL whose renewal may wait for [`RENEWAL_INTERVAL`], in ms.
+/// A session's renewal may be delayed by [`RENEWAL_INTERVAL`] only if the session's shortest TTL is
+/// at least this many milliseconds.
 const BATCHED_TTL_MIN_MS: u32 = 5_000;
 
 /// Batches the renewals of idle sessions, which would otherwise cost one disk sync each.
 #[derive(Default)]
 struct RenewalBatcher {
-    /// Proposal time and first session of the last entry, if it contained only renewals.
+    /// When the last entry was proposed, and the session of its first renewal. `None` unless that
+    /// entry contained only renewals.
     last: Option<(Instant, SessionId)>,
 }
 
@@ -176,7 +179,8 @@ pub(super) async fn run(core: Arc<MemberCore>) {
     }
 }
 
-/// Returns whether another batch may start now. If it may start later, lowers `wake` to that time.
+/// Returns whether another batch may start now. If the batch may start at a known later time,
+/// ensures that `wake` is no later than that time.
 fn may_start_batch(queue: &ProposalQueue, depth: usize, wake: &mut Instant) -> bool {
     match queue.next_batch_at(depth) {
         Some(at) if at > now() => {

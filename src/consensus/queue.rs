@@ -28,7 +28,8 @@ pub type OutcomeCallback = Box<dyn FnOnce(Result<Outcome>) + Send>;
 const BATCH_OPS: usize = 1024;
 /// Approximate size limit of the operations in one entry, in bytes.
 const BATCH_BYTES: usize = 256 << 10;
-/// Shortest interval between the additional batches of [`ProposalQueue::next_batch_at`].
+/// Shortest interval between batches while the normal number of batches is already in flight; see
+/// [`ProposalQueue::next_batch_at`].
 const BATCH_INTERVAL: Duration = Duration::from_millis(3);
 /// Backoff before requeued operations are proposed again. A leader without a quorum rejects
 /// proposals immediately, so the proposer would otherwise spin.
@@ -42,8 +43,8 @@ pub(super) enum Forwarding {
     /// Forwarded to the leader, which may acknowledge a release before it is persisted. The caller
     /// must retry the release if it is lost.
     EarlyRelease,
-    /// Dropped without a result. The operation was forwarded by another member, which retries it
-    /// with the next leader.
+    /// Dropped without a result. This applies to an operation that another member has forwarded
+    /// here. That member retries the operation with the next leader.
     Dropped,
 }
 
@@ -171,8 +172,9 @@ pub struct QueueBounds {
 }
 
 impl QueueBounds {
-    /// Returns the limits for `op`. Operations that renew or release sessions and grants get 25%
-    /// headroom, so that one client's backlog cannot cost other clients their locks.
+    /// Returns the limits for `op`. Operations that renew or release sessions and grants may exceed
+    /// the normal limits by 25%, so that one client's backlog cannot cost other clients their
+    /// locks.
     pub fn for_op(self, op: &Op) -> QueueBounds {
         match op {
             Op::RenewSession
@@ -288,7 +290,8 @@ impl ProposalQueue {
         self.lock().in_flight.len()
     }
 
-    /// Returns the sessions with queued renewals, if nothing else is queued and they fit one batch.
+    /// Returns the sessions with queued renewals, if nothing else is queued and the renewals fit in
+    /// one batch.
     pub fn only_renewals(&self) -> Option<Vec<SessionId>> {
         let inner = self.lock();
         let session =
@@ -297,7 +300,7 @@ impl ProposalQueue {
         fits.then(|| inner.queued.iter().rev().map(session).collect())?
     }
 
-    /// Returns when the next batch may start; `None` if it must wait for another one to finish.
+    /// Returns when the next batch may start; `None` if an in-flight batch must finish first.
     ///
     /// Normally `depth` batches are in flight, and operations accumulate meanwhile. On a slow disk
     /// or a high-latency link, the accumulated operations could wait for the duration of a whole
@@ -348,7 +351,7 @@ impl ProposalQueue {
         }
         debug_assert!(
             !inner.queued.is_empty() || inner.bytes == 0,
-            "queued bytes are accounted for"
+            "the queue is empty, but its byte count is not 0"
         );
         (!batch.requests.is_empty()).then_some(batch)
     }

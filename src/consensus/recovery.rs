@@ -4,8 +4,9 @@
 //! cluster:
 //!
 //! 1. It replays the whole log, including entries not known to be committed. A quorum may have
-//!    persisted them, so a grant or a shard migration may have been acknowledged. Applying an entry
-//!    that never committed is harmless, because step 2 closes every session anyway.
+//!    persisted those entries, so a grant or a shard migration in them may have been acknowledged.
+//!    Applying an entry that never committed is harmless, because step 2 closes every session
+//!    anyway.
 //! 2. It closes all sessions. It puts a lock-delay on every held lock, because the holder may still
 //!    be using the lock. It also advances the fencing token past every token that the lost members
 //!    could have granted; see [`crate::ledger::Ledger::recover`].
@@ -36,7 +37,7 @@ use crate::store::{LogStore, StateStore};
 /// If an operator recovers two members by mistake, the two resulting clusters are then unlikely to
 /// issue the same tokens.
 const RECOVERY_STEPS: u128 = 128;
-/// Upper bound on the last known token that the operator supplies.
+/// Maximum value that an operator may supply as the highest known fencing token.
 const KNOWN_TOKEN_MAX: u64 = 1 << 62;
 
 /// The state of a stopped member, loaded from its data directory.

@@ -3,8 +3,8 @@
 //! In a partial partition a follower cannot reach the leader, although both reach a third member.
 //! Raft keeps its quorum, but the follower can neither renew the leases of its own gates nor learn
 //! of grants. So a member whose direct requests get no response probes the direct link. If the peer
-//! responds only through a third member (the *relay*), all requests take that path until the link
-//! recovers.
+//! responds only through a third member (the *relay*), all requests to that peer go through the
+//! relay until the direct link recovers.
 //!
 //! A relayed request is delivered unchanged and checked like any other, so to Raft the relay is
 //! just a slower network. A request is relayed at most once, which rules out loops. The approach
@@ -24,7 +24,8 @@ use crate::base::Result;
 use crate::base::mutant::mutant;
 
 /// A link is probed after this long without a response. The same value is the probe timeout and the
-/// interval between probes. [`probe_interval`] adds three round trips to it.
+/// interval between probes. [`probe_interval`] adds three network round-trip times to this
+/// constant.
 const PROBE_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Sends an encoded request to a member, directly or through a relay, and returns the encoded
@@ -37,7 +38,8 @@ pub(super) async fn call(
     timeout: Duration,
 ) -> Result<Bytes> {
     if to.disk_id == 0 {
-        // A seed or an initial member that is known only by its address.
+        // The destination is a seed or an initial member that is known only by its address. A relay
+        // needs the destination's disk ID, so send the request directly.
         return core.transport.call(&to.name, &to.address, lane, body, timeout).await;
     }
     let raft_id = raft_id_of(to.disk_id);
@@ -69,7 +71,7 @@ async fn call_directly(
     core.check_running()?;
     let raft_id = raft_id_of(to.disk_id);
     // Look up the current address. openraft passes the address that the member had when replication
-    // to it started, which may be outdated.
+    // started, and the member may have moved since then.
     let address = core.member(raft_id).map_or_else(|| to.address.clone(), |member| member.address);
     core.links.record_request(raft_id);
     let response = core.transport.call(&to.name, &address, lane, body, timeout).await?;
@@ -98,7 +100,7 @@ pub(super) async fn forward(
     request: &[Bytes],
     timeout: Duration,
 ) -> Result<Vec<u8>> {
-    let to = core.member(to).ok_or_else(|| unavailable("cannot relay to an unknown member"))?;
+    let to = core.member(to).ok_or_else(|| unavailable("cannot relay: unknown destination"))?;
     let body = wire::encode_request(&core.me, &PeerRequest::Relayed, request)?;
     relayed_response(call_directly(core, &to, lane, body, timeout).await?)
 }

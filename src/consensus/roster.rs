@@ -4,10 +4,10 @@
 //! cloned data directory breaks that assumption, and release builds of the Raft library, openraft,
 //! do not detect the loss.
 //!
-//! So every peer message identifies its sender by name, disk ID (a random identifier of the data
-//! directory), open count (the number of times that the directory has been opened), and instance ID
-//! (a random identifier of this start of the node). The roster stores the latest of these values
-//! for each node. A node is rejected if:
+//! So every peer message identifies its sender by name, disk ID, open count and instance ID. The
+//! *disk ID* is a random identifier of the data directory. The *open count* is the number of times
+//! that the directory has been opened. The *instance ID* is a random identifier of this start of
+//! the node. The roster stores the latest of these values for each node. A node is rejected if:
 //!
 //! - Its disk was removed from the cluster ([`NodeRejection::Removed`]).
 //! - The roster has another disk ID for its name ([`NodeRejection::DiskMismatch`]). The disk was
@@ -38,9 +38,9 @@ pub(super) struct NodeInstance {
     pub instance_id: u64,
     /// Index after the node's last log entry at startup.
     pub log_end: u64,
-    /// Index after the last entry that the node knew to be committed at startup. Its log must never
-    /// become shorter than this. In the roster, this value increases as the node acknowledges
-    /// entries.
+    /// Index after the last entry that the node knew to be committed at startup. The node's log
+    /// must never end before this index. The roster raises its copy of this value as the node
+    /// acknowledges entries.
     pub committed_end: u64,
 }
 
@@ -70,8 +70,8 @@ impl NodeRejection {
             NodeRejection::DiskMismatch => Error::new(
                 Status::DataForeign,
                 format!(
-                    "node {name}: this node is registered with another data directory; \
-                     remove the member before it rejoins"
+                    "node {name}: this name is registered with another data directory; first \
+                     remove the member of this name from the cluster, then restart the node"
                 ),
             ),
             NodeRejection::Stale { actual, required } => Error::new(
@@ -85,9 +85,9 @@ impl NodeRejection {
             NodeRejection::Cloned => Error::new(
                 Status::DataLocked,
                 format!(
-                    "node {name}: its data directory is a copy or a restored backup; start \
-                     the original or, if it is lost, remove the member and rejoin with an \
-                     empty directory"
+                    "node {name}: its data directory is a copy or a restored backup; use the \
+                     original directory or, if that is lost, remove the member and rejoin with \
+                     an empty directory"
                 ),
             ),
         }
@@ -130,7 +130,8 @@ pub(super) enum RosterChange {
     /// Replication progress. For each member: its name, its disk ID, and the index after the last
     /// committed entry that it has acknowledged.
     Progress { ends: Vec<(String, u128, u64)> },
-    /// Last known fencing token of a lost cluster that this one replaces. Precedes `Bootstrap`.
+    /// Records the last known fencing token of a lost cluster that the new cluster replaces. This
+    /// change precedes `Bootstrap` in the log.
     PredecessorToken { last_token: u64 },
     /// A standalone node has become a cluster that requires join tokens.
     RequireTokens,
@@ -184,8 +185,9 @@ impl Roster {
                     known_instance.disk_id == instance.disk_id
                         && known_instance.open_count < instance.open_count
                 });
-                // Recheck the log end: a new leader may have proposed this change before it applied
-                // all `Progress` changes.
+                // Recheck the log end. A new leader may have proposed this change before applying
+                // all `Progress` changes, and so may have checked against an outdated
+                // `committed_end`.
                 let log_is_complete = known
                     .is_none_or(|known_instance| instance.log_end >= known_instance.committed_end);
                 let has_capacity = known.is_some() || self.known.len() < NODES_MAX;
@@ -322,7 +324,7 @@ impl Roster {
         self.retired.len() >= RETIRED_MAX
     }
 
-    /// Returns whether this is the node's latest recorded instance.
+    /// Returns whether `instance` is the node's latest recorded instance.
     pub fn is_latest_instance(&self, name: &str, instance: &NodeInstance) -> bool {
         self.known.get(name).is_some_and(|known_instance| {
             (known_instance.disk_id, known_instance.open_count, known_instance.instance_id)
@@ -363,7 +365,8 @@ impl Roster {
         self.tokens.values().filter(|t| t.used_by.is_none()).map(|t| t.expires_ms).min()
     }
 
-    /// Returns, for each node, the index after the last entry recorded as persisted on it.
+    /// Returns, for each node, the index after the last entry that the node is recorded to have
+    /// persisted.
     pub fn progress(&self) -> BTreeMap<String, u64> {
         self.known
             .iter()
@@ -376,8 +379,8 @@ impl Roster {
         self.known.get(name).map(|known_instance| known_instance.disk_id)
     }
 
-    /// Returns the index after the last entry recorded as persisted on this node. Returns `None` if
-    /// the roster does not have the node with this disk ID.
+    /// Returns the index after the last entry that the named node is recorded to have persisted.
+    /// Returns `None` if the roster does not have the node with this disk ID.
     pub fn progress_of(&self, name: &str, disk_id: u128) -> Option<u64> {
         self.known
             .get(name)

@@ -14,9 +14,10 @@ use super::wire::{MessageLane, PeerRequest, PeerResponse};
 use crate::base::sync::lock;
 use crate::base::{Result, Status};
 
-/// Delay between attempts to join or bootstrap through the seeds, each of which queries DNS.
+/// Delay between attempts to join or bootstrap through the seeds. Each attempt queries DNS.
 pub(super) const ATTEMPT_INTERVAL: Duration = Duration::from_millis(250);
-/// A wait is logged only after this long, because nodes rarely start at the same instant.
+/// How long a node waits to become a member before it logs the reason for the wait. A shorter wait
+/// is normal, because nodes rarely start at the same instant.
 const LOG_DELAY: Duration = Duration::from_secs(3);
 
 /// Why this node is not a member yet.
@@ -30,8 +31,9 @@ struct Wait {
 }
 
 impl MemberCore {
-    /// Records why this node is not a member yet, and logs a wait that persists. Does nothing once
-    /// the node has a membership, which may arrive during any attempt to bootstrap or join.
+    /// Records why this node is not a member yet, and logs the reason if the wait persists. Does
+    /// nothing once the node has a Raft membership, because the membership may arrive during an
+    /// attempt that then fails.
     pub fn report_wait(&self, reason: String) {
         if !self.has_membership() {
             self.waiting.set(reason);
@@ -47,8 +49,9 @@ impl WaitingReason {
             logged: None,
             next_log: now() + LOG_DELAY,
         });
-        // A wait that ends normally passes through other reasons, so a later reason must persist
-        // too. The first line is not postponed, or alternating reasons would never be logged.
+        // The reason changes briefly even in a successful join, so log a new reason only if it
+        // lasts for `LOG_DELAY`. The first log line is exempt from this rule. Otherwise a wait
+        // whose reasons alternate would never be logged.
         if wait.logged.is_some() && reason != wait.reason {
             wait.next_log = now() + LOG_DELAY;
         }
@@ -81,8 +84,8 @@ pub(super) async fn join(core: Arc<MemberCore>) {
     let mut leader = None;
     while core.check_running().is_ok() {
         let Err(cause) = try_to_join(&core, &mut leader).await else { return };
-        // Skip this message on a node that may bootstrap a cluster. That node reports why it cannot
-        // bootstrap.
+        // Skip this message on a node that may bootstrap a cluster. Such a node instead reports why
+        // it cannot bootstrap.
         if options.bootstrap_expect == 0 && !options.seeds.contains(&options.address) {
             core.report_wait(format!(
                 "cannot join a cluster yet: {cause}; to bootstrap a new cluster instead, set \
@@ -93,8 +96,9 @@ pub(super) async fn join(core: Arc<MemberCore>) {
     }
 }
 
-/// Sends a join request to the last known `leader`, and then to each seed. Fails with the reason
-/// why another attempt is needed.
+/// Sends a join request to the last known `leader`, and then to each seed. Returns `Ok` if this
+/// node was admitted or permanently rejected. Otherwise returns the reason why another attempt is
+/// needed.
 async fn try_to_join(
     core: &Arc<MemberCore>,
     leader: &mut Option<String>,

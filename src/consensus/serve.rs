@@ -55,9 +55,9 @@ impl PeerServer {
         }
     }
 
-    /// Returns a rejection if the node belongs to an incarnation from before a recovery, and `None`
-    /// otherwise. Checking the disk ID is not enough: the recovery may have used a state from
-    /// before the node joined, and the roster then has no record of the node.
+    /// Returns a rejection if the node `name` belongs to an incarnation from before a recovery, and
+    /// `None` otherwise. Checking the disk ID is not enough: the recovery may have used a state
+    /// from before the node joined, and the roster then has no record of the node.
     pub(super) fn reject_former(&self, name: &str, incarnation: u128) -> Option<Result<Bytes>> {
         let core = self.0.get()?.upgrade()?;
         let is_former = core.shared.live().state.roster.is_retired(incarnation);
@@ -99,7 +99,8 @@ impl PeerServer {
 enum Origin {
     /// Directly from the connection's peer, with its name and disk ID if known.
     Connection(Option<(String, u128)>),
-    /// Through a member, which is trusted to name the sender correctly.
+    /// Through a *relay*, a member that forwarded the request. The relay is trusted to name the
+    /// sender correctly.
     Relay,
 }
 
@@ -116,7 +117,7 @@ async fn authorize_and_handle(core: Arc<MemberCore>, origin: Origin, body: Bytes
     {
         return Err(Error::new(
             Status::InvalidArgument,
-            "the message's sender does not match the connection's peer",
+            "cannot accept the message: its sender is not the node that opened the connection",
         ));
     }
     // A stopped member must not accept or reject other nodes, because its list of known nodes may
@@ -199,8 +200,8 @@ async fn handle_request(
             let mut rpc = VoteRequest::new(Vote::from(ballot), last.map(RaftEntryId::from));
             // openraft rejects vote requests for some time after each message from the leader. This
             // *leader lease* outlasts the election timeout (see `election`), and would delay a
-            // failover. openraft exempts leadership transfers, so mark the request as a transfer if
-            // this member no longer has a live leader.
+            // failover. openraft does not apply the leader lease to leadership transfers, so mark
+            // the request as a transfer if this member no longer has a live leader.
             rpc.leadership_transfer = transfer || !core.has_live_leader();
             let _in_progress = core.begin_vote();
             let voted = raft.vote(rpc).await;
@@ -259,11 +260,11 @@ async fn handle_request(
                 return Err(unavailable("cannot receive the snapshot: a part is missing"));
             };
             let (header, state) = incoming.finish().await?;
-            // openraft must not install a snapshot that ends inside the local log: it would lose
-            // track of the later entries, and apply them only when another entry arrives. So first
-            // pass openraft an empty append whose previous entry is the snapshot's last entry. A
-            // conflict shows that the local log lacks that entry, and only then is the snapshot
-            // installed.
+            // openraft must not install a snapshot that ends inside the local log: openraft would
+            // lose track of the later entries, and apply them only when another entry arrives. So
+            // first pass openraft an empty append whose previous entry is the snapshot's last
+            // entry. A conflict shows that the local log lacks that entry, and only then is the
+            // snapshot installed.
             let last = Some(RaftEntryId::from(header.last));
             let probe = AppendEntriesRequest {
                 vote: ballot.into(),
@@ -342,8 +343,9 @@ async fn handle_request(
 /// Passes an append request to openraft.
 ///
 /// openraft delays the response to a heartbeat until all earlier entries are persisted, so slow
-/// disks would cost the leader its quorum. An empty append is therefore acknowledged as soon as
-/// openraft has accepted the leader's vote and the log is persisted up to `prev_log_id`.
+/// disks would cost the leader its quorum. A heartbeat is an append without entries. Such an empty
+/// append is therefore acknowledged as soon as openraft has accepted the leader's vote and the log
+/// is persisted up to `prev_log_id`.
 async fn append(
     core: &MemberCore,
     rpc: AppendEntriesRequest<TypeConfig>,
@@ -408,7 +410,8 @@ async fn operations(
     for rx in waiting {
         results.push(match rx.await {
             Ok(result) => result.map_err(|error| (&error_for_peers(error)).into()),
-            // The queue dropped the operation. The sender retries it with the next leader.
+            // The queue dropped the operation. The sender retries the operation with the next
+            // leader.
             Err(_) => return Err(unavailable("this member is no longer the leader")),
         });
     }

@@ -1,5 +1,5 @@
-//! Simulation support: machines that can be paused or killed, seeded randomness, and members
-//! without threads.
+//! Simulation support: machines that can be paused or killed, seeded randomness, and members that
+//! start no threads of their own.
 //!
 //! A task inherits the [`SimulatedMachine`] of the task that spawned it. The tasks of a paused
 //! machine are not polled, as after SIGSTOP. The tasks of a killed machine are never polled again.
@@ -118,7 +118,7 @@ impl SimulatedMachine {
         )
     }
 
-    /// Calls `body` synchronously with this machine as the current one.
+    /// Calls `body` synchronously, and makes this machine the current machine during the call.
     pub fn enter<T>(&self, body: impl FnOnce() -> T) -> T {
         CURRENT_MACHINE.sync_scope(self.clone(), body)
     }
@@ -282,7 +282,8 @@ impl AsyncRuntime for SimulatedRuntime {
 }
 
 impl Consensus {
-    /// Opens a member without threads, in the runtime and on the machine of the calling task.
+    /// Opens a member that starts no threads. The member uses the calling task's runtime and
+    /// machine.
     pub(crate) async fn open_inline(
         options: ConsensusOptions,
         parts: ConsensusParts,

@@ -1,9 +1,9 @@
 //! Building, storing, loading and transferring snapshots of the replicated state.
 //!
-//! A worker thread builds a new snapshot by replaying the log on top of the stored one, so the
-//! member keeps serving while a large state is written. A snapshot from the leader is assembled
-//! part by part into a separate state. That state replaces the member's state only after the
-//! snapshot is complete and its digest is verified.
+//! A worker thread builds a new snapshot by replaying the log on top of the stored snapshot, so the
+//! member keeps serving while a large state is written. A snapshot from the leader arrives as a
+//! sequence of byte chunks, called *parts*, and is assembled into a separate state. That state
+//! replaces the member's state only after the snapshot is complete and its digest is verified.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -75,7 +75,8 @@ const SPAWN_RETRY_DELAY: Duration = Duration::from_millis(50);
 const SPAWN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The threads for snapshot work; `None` in simulations, which have only one thread. The pool is
-/// unbounded, because a transfer blocks for as long as its peer stalls.
+/// unbounded, because a transfer blocks its thread for as long as the peer stalls, and must not
+/// delay other snapshot work.
 pub(super) type SnapshotWorkers = Option<Arc<WorkerPool>>;
 
 /// Runs `body` on a worker thread, or on the calling thread if there is no pool. Retries while the
@@ -133,7 +134,7 @@ impl SnapshotAssembler {
         if ledger.applied().index > header.last.index {
             return Err(Error::new(
                 Status::DataCorrupt,
-                "the snapshot's ledger is ahead of its header",
+                "cannot load the snapshot: its data is newer than the log index in its header",
             ));
         }
         let state =
@@ -267,8 +268,8 @@ pub(super) fn replay(
 /// Advances the stored snapshot to `upto` by replaying the log, and stores the result. Blocks.
 ///
 /// Returns the header and the size in bytes, or `None` if the stored snapshot already covers
-/// `upto`. In that case the stored snapshot must not be replaced by an older one, because the log
-/// entries that it covers may have been purged. `saving` serializes snapshot writes.
+/// `upto`. In that case the stored snapshot must not be replaced by an older snapshot, because the
+/// log entries between the two may have been purged. `saving` serializes snapshot writes.
 pub(super) fn rebuild(
     base: &dyn StateStore,
     log: &RaftLog,
@@ -296,7 +297,7 @@ pub(super) fn rebuild(
         membership: logged,
         roster: std::mem::take(&mut state.roster),
     };
-    // The allocator does not return this memory to the OS by itself.
+    // The allocator does not return the memory of the freed state to the OS by itself.
     if bytes >= TRIM_THRESHOLD_BYTES {
         drop(state);
         platform::release_memory();
@@ -304,7 +305,8 @@ pub(super) fn rebuild(
     Ok(Some((header, bytes)))
 }
 
-/// Streams the parts of the stored snapshot. A worker thread reads them, with backpressure.
+/// Streams the parts of the stored snapshot. A worker thread reads the parts, and blocks while the
+/// channel is full.
 pub(super) fn parts(
     store: Arc<dyn StateStore>,
     workers: &SnapshotWorkers,
@@ -388,7 +390,7 @@ impl IncomingSnapshot {
             SnapshotSink::Thread { parts_tx, .. } => parts_tx
                 .send(part)
                 .await
-                .map_err(|_| Error::new(Status::DataCorrupt, "a snapshot part is corrupt")),
+                .map_err(|_| Error::new(Status::DataCorrupt, "the received snapshot is corrupt")),
         }
     }
 

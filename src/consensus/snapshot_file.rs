@@ -6,10 +6,10 @@
 //! The file header and each part are *envelopes*: encoded values with a length prefix (see
 //! `base::codec`). The parts have the same format as the parts of a Raft snapshot.
 //!
-//! A member builds the parts after a read barrier, so they contain every operation that was
-//! acknowledged before the request. A worker thread builds a separate copy of the state by
-//! replaying the log on top of the stored snapshot. The member therefore never holds the mutex of
-//! its applied state for long.
+//! A member builds the parts after a linearizable read, so the parts contain every operation that
+//! was acknowledged before the snapshot was requested. A worker thread builds a separate copy of
+//! the state by replaying the log on top of the stored snapshot. The member therefore never holds
+//! the mutex of its applied state for long.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -139,7 +139,7 @@ impl SnapshotFile {
     }
 
     /// Checks that a restore at `now_us` (Unix µs) can choose fencing tokens above all earlier
-    /// ones. A restore derives the new tokens from the time since the snapshot was saved, or from
+    /// tokens. A restore derives the new tokens from the time since the snapshot was saved, or from
     /// `known_token`. `known_token` is the highest token known to have been issued, or 0.
     pub(crate) fn check_restore(&self, known_token: u64, now_us: u64) -> Result<()> {
         check_known_token(known_token)?;
@@ -158,7 +158,7 @@ impl SnapshotFile {
     }
 
     /// Stores the state as a new cluster whose only member is `member`, atomically with the
-    /// metadata `values`. Returns the new cluster's last token.
+    /// metadata `values`. Returns the new cluster's last fencing token.
     pub(crate) fn restore(
         &mut self,
         store: &dyn StateStore,
@@ -224,8 +224,8 @@ pub(super) async fn export(core: Arc<MemberCore>) -> Result<Vec<Vec<u8>>> {
         loop {
             let purged = shared.log.purged();
             match build_parts(&shared, params, index) {
-                // A newer stored snapshot has replaced the entries to replay. Retry from the newer
-                // snapshot.
+                // The member has stored a newer snapshot, and has purged the entries to replay.
+                // Retry from the newer snapshot.
                 Err(_) if shared.log.purged() != purged => {}
                 result => return result,
             }

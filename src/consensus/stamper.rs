@@ -10,15 +10,17 @@
 //! The smaller result is added, so the sum never runs faster than either clock. The stamp from
 //! which the ledger clock measures its next advance is the *anchor*.
 //!
-//! Time that cannot be measured, as during a leader change, is not counted. That can only delay an
-//! expiry.
+//! Time that cannot be measured, as during a leader change, is not counted. Uncounted time can
+//! delay an expiry, but never makes a lease expire early.
 //!
-//! Under that rule, a sole voter that restarts often would delay expiry indefinitely. A sole voter
-//! therefore also counts its downtime. Each process saves its clock readings in a file next to the
-//! log. A saved set of readings is a *mark* ([`ClockMark`]). If the machine has not rebooted,
-//! [`Stamper::recover_elapsed`] in the next process computes the time since the last stamp. The
-//! ledger clock must advance by that time before any new grant. Otherwise the downtime would be
-//! deducted from the new grant's TTL.
+//! If its downtime were not counted, a sole voter that restarts often could delay expiry
+//! indefinitely. A sole voter therefore also counts its downtime. Each process saves its clock
+//! readings in a file next to the log. A saved set of readings is a *mark* ([`ClockMark`]). If the
+//! machine has not rebooted, [`Stamper::recover_elapsed`] in the next process computes the time
+//! since the last stamp. The ledger clock must advance by that time before any new grant. Otherwise
+//! the downtime would be deducted from the new grant's TTL.
+//!
+//! An ID such as I-12 in the tests names an invariant in `docs/internals/testing.md`.
 
 use std::sync::Arc;
 
@@ -129,14 +131,14 @@ impl Stamper {
     /// Call it only after this process's first stamp, which becomes the new anchor.
     pub fn add_missed_time(&mut self, ledger: &Ledger) -> bool {
         if self.uncounted_ns < NS_PER_MS || ledger.next_deadline().is_none() {
-            // Discard the remaining downtime. The marks saved so far still include it, and the next
-            // process must not count it. So advance the sum by up to 1 ms. Those marks are then
-            // older than every later stamp, which makes `recover_elapsed` ignore them.
+            // Discard the remaining downtime. The marks saved so far still include that downtime,
+            // and the next process must not count it. So advance the sum by up to 1 ms. Those marks
+            // are then older than every later stamp, which makes `recover_elapsed` ignore them.
             self.sum_ns += std::mem::take(&mut self.uncounted_ns).min(NS_PER_MS);
             return false;
         }
         // One entry advances the ledger clock by at most `max_step_ms`. Use only three quarters of
-        // that, because the real time between two stamps counts toward the limit too.
+        // that limit, because the real time between two stamps counts toward the limit too.
         let step_ns = (ledger.params().max_step_ms / 4 * 3)
             .max(1)
             .saturating_mul(NS_PER_MS)
@@ -175,7 +177,8 @@ mod tests {
         assert_eq!(stamper.ticks_ms(), 8);
     }
 
-    /// A ledger with one session, stamped by successive processes that share a disk.
+    /// A ledger with one session. Successive processes, which share a disk, stamp the ledger's
+    /// entries.
     struct RestartingLedger {
         disk: CrashDisk,
         clock: VirtualClock,
@@ -223,8 +226,8 @@ mod tests {
             );
         }
 
-        /// Restarts the process and adds its downtime in at most `steps` steps. Returns how far the
-        /// ledger clock advanced, in ms.
+        /// Restarts the process and adds its downtime in at most `steps` log entries. Returns how
+        /// far the ledger clock advanced, in ms.
         fn restart(&mut self, steps: usize) -> u64 {
             let before = self.ledger.clock_ms();
             let mut stamper = self.start_process();
@@ -250,7 +253,7 @@ mod tests {
         assert_eq!(harness.restart(9), 499, "the smaller of both clocks");
         harness.clock.suspend(60_000 * NS_PER_MS);
         assert_eq!(harness.restart(9), 0, "time in suspend is not counted");
-        // A process killed during catch-up leaves the remaining downtime to the next one.
+        // A process killed during catch-up leaves the remaining downtime to the next process.
         harness.clock.advance(10_000 * NS_PER_MS);
         assert_eq!(harness.restart(2), 3_000);
         assert_eq!(harness.restart(9), 6_998);

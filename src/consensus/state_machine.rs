@@ -28,7 +28,8 @@ use crate::ledger::{Event, KeyPattern, WatchStart};
 use crate::store::StateStore;
 
 /// Number of events after which the state machine yields to the other Raft tasks. During a mass
-/// expiry every entry expires many grants, and openraft applies entries in batches.
+/// expiry every entry expires many grants, and openraft applies entries in batches. One batch could
+/// otherwise block the thread for a long time.
 const EVENTS_PER_YIELD: usize = 512;
 
 /// Callbacks for a member's events. They run on the consensus thread and must not block.
@@ -48,15 +49,16 @@ pub trait ConsensusObserver: Send + Sync {
         let _ = reason;
     }
 
-    /// Called after this member installs a snapshot, and so has missed events. `start` returns the
-    /// state from which a watch resumes.
+    /// Called after this member installs a snapshot. The member never receives the events of the
+    /// entries that the snapshot replaces. `start` returns the state from which a watch resumes.
     fn missed_events(&self, start: &dyn Fn(&KeyPattern) -> WatchStart);
 
     /// Called when this member stops. The member stays out of the cluster until it is reopened.
     fn stopped(&self, reason: &Error);
 
-    /// Returns whether this process or one of its clients is waiting for commits. If not, this
-    /// member may learn of commits up to one heartbeat interval late. Called frequently.
+    /// Returns whether this process or one of its clients is waiting for commits. While nothing is
+    /// waiting, this member may learn of commits up to one heartbeat interval late. Called
+    /// frequently.
     fn needs_commits(&self) -> bool {
         true
     }
@@ -66,8 +68,8 @@ pub trait ConsensusObserver: Send + Sync {
         let _ = change;
     }
 
-    /// Responds to another member's [`super::Consensus::call`]. Unlike the other methods, it runs
-    /// on a thread that may block.
+    /// Responds to another member's [`super::Consensus::call`]. Unlike the other methods, this
+    /// method runs on a separate thread and may block.
     ///
     /// # Errors
     /// Any error is returned to the caller.
@@ -99,7 +101,7 @@ pub(super) struct StateMachineContext {
     pub snapshot_bytes: Arc<AtomicU64>,
     /// Number of undecodable entries that were skipped.
     pub skipped_entries: Arc<AtomicU64>,
-    /// Wakes the member's background monitor task. It is notified whenever the heartbeat or
+    /// Wakes the member's background monitor task. The task is woken whenever the heartbeat or
     /// election timer fires, and after bootstrap.
     pub monitor_wakeup: Arc<Notify>,
     /// Serializes snapshot writes: openraft may build one snapshot while it installs another.
@@ -132,7 +134,8 @@ impl StateMachineContext {
     }
 
     pub fn live(&self) -> MutexGuard<'_, AppliedState> {
-        // A panic during apply stops the member before a partial update can be observed.
+        // Mutex poisoning can be ignored: a panic while an entry is applied stops the member before
+        // a partial update can be observed.
         lock(&self.live)
     }
 }
@@ -153,7 +156,7 @@ impl LedgerStateMachine {
         LedgerStateMachine { shared, events: Vec::new() }
     }
 
-    /// Returns the number of events that the entry produced.
+    /// Applies one entry, and returns the number of events that the entry produced.
     fn apply_one(&mut self, (entry, responder): EntryResponder<TypeConfig>) -> Result<usize> {
         let at = RaftPosition::from(entry.log_id);
         #[cfg(test)]

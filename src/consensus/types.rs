@@ -43,7 +43,8 @@ impl MemberIdentity {
     /// Validates the name and the address lengths.
     ///
     /// # Errors
-    /// [`Status::InvalidArgument`] naming the field and its limit.
+    /// [`Status::InvalidArgument`] if a field is invalid. The message names the field and its
+    /// limit.
     pub(super) fn check(&self) -> Result<()> {
         NodeId::new(&self.name)?;
         match self.address.len().max(self.client_address.len()) {
@@ -66,7 +67,7 @@ pub(super) fn check_members<'a>(
     if members.clone().count() > MEMBERS_MAX {
         return Err(Error::new(
             Status::Limit,
-            format!("a cluster can have at most {MEMBERS_MAX} members"),
+            format!("cannot add members: a cluster can have at most {MEMBERS_MAX} members"),
         ));
     }
     members.clone().try_for_each(MemberIdentity::check)
@@ -114,8 +115,8 @@ impl fmt::Display for RaftCommand {
 /// Result of applying an entry: one outcome for each operation.
 pub(super) type Outcomes = Vec<Outcome>;
 
-/// Callback for the result of a proposal, called once on the consensus thread. It is dropped
-/// without being called if the member stops first.
+/// Callback for the result of a proposed log entry. The consensus thread calls it once. The
+/// callback is dropped without being called if the member stops first.
 pub(super) struct ProposalResponder<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T> ProposalResponder<T> {

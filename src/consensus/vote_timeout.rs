@@ -11,8 +11,8 @@ pub(super) const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Wraps `R` and raises every relative timeout to at least [`VOTE_TIMEOUT`].
 ///
 /// By default openraft waits only `election_timeout_min` for votes, so a cluster with slow disks
-/// could never elect a leader. Other requests are unaffected, because this crate applies a separate
-/// timeout to each of them.
+/// could never elect a leader. Requests other than votes are unaffected, because this crate applies
+/// its own timeout to each of those requests.
 #[derive(Debug)]
 pub(super) struct VoteTimeoutRuntime<R>(R);
 

@@ -21,7 +21,7 @@ const HEADER_CAP: usize = 16 << 20;
 /// Traffic class of a message. Each lane has its own connection, to avoid head-of-line blocking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum MessageLane {
-    /// Votes, heartbeats, membership.
+    /// Votes, heartbeats and membership requests.
     Control,
     /// Log appends.
     Bulk,
@@ -99,15 +99,17 @@ pub(super) enum PeerRequest {
     },
     Operations {
         ops: Vec<Request>,
-        /// For each operation, whether a release may be acknowledged before it is durable.
+        /// For each operation, whether the leader may acknowledge it before it is durable. This
+        /// applies only to lock releases.
         early: Vec<bool>,
         timeout_ms: u64,
     },
     /// Requests the index that a member must apply before a linearizable read.
     ReadIndex,
-    /// Requests the node's identity, and whether it has a log.
+    /// Queries the receiver's identity, and whether the receiver has a Raft log.
     Probe,
-    /// Requests that the sender be added as a voter. `token` is the digest of its join token.
+    /// Requests that the sender be added as a voter. `token` is the digest of the sender's join
+    /// token.
     Join {
         token: Option<[u8; 32]>,
     },
@@ -119,8 +121,8 @@ pub(super) enum PeerRequest {
     },
     /// A payload for [`super::ConsensusObserver::handle_call`].
     Call(Vec<u8>),
-    /// Shows that the leader is alive. The leader sends it on a slow link, while it still waits for
-    /// the response to its last heartbeat.
+    /// Shows that the leader is alive. The leader sends this request over a slow link while the
+    /// last heartbeat is still awaiting its response.
     Keepalive {
         ballot: StoredVote,
         round_trip_ms: u64,
@@ -218,7 +220,7 @@ fn decode<T: Decode<()>>(mut bytes: Bytes) -> Result<(SenderIdentity, T, Vec<Byt
 }
 
 fn take_record(bytes: &mut Bytes) -> Result<Bytes> {
-    let truncated = || Error::new(Status::DataCorrupt, "truncated peer message");
+    let truncated = || Error::new(Status::DataCorrupt, "the peer message is truncated");
     if bytes.len() < 4 {
         return Err(truncated());
     }

@@ -1,4 +1,5 @@
-//! [`Backend`], the interface that every engine implements, and [`Engine`], which holds one.
+//! [`Backend`], the interface that every engine implements, and [`Engine`], which holds a
+//! `Backend`.
 //!
 //! An *engine* executes a node's operations on the ledger, wherever that ledger is. A *replica*
 //! here is a member's copy of the ledger. A *completion* is the callback that receives an
@@ -49,7 +50,8 @@ pub struct StorageStatus {
     pub sync_times: Arc<SyncTimes>,
     /// Whether free space is too low to accept new sessions and locks.
     pub is_full: bool,
-    /// Whether the parent directory contains the marker file that detects a wiped data directory.
+    /// Whether the parent directory contains the marker file. That file survives if the data
+    /// directory is wiped, and so reveals the loss.
     pub is_marked: bool,
     /// Number of log entries that could not be decoded since the engine was opened.
     pub skipped_entries: u64,
@@ -79,8 +81,8 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
         receive(&receiver)?
     }
 
-    /// Expires a bounded number of sessions, grants and waits. The Raft and client engines expire
-    /// nothing here, because the Raft leader drives expiry through the log.
+    /// Expires the sessions, grants and waits that are due, up to a limit per call. The Raft and
+    /// client engines expire nothing here, because the Raft leader drives expiry through the log.
     fn tick(&self) -> Result<()> {
         Ok(())
     }
@@ -94,8 +96,8 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
     /// Fails all pending waits and rejects all later operations.
     fn close(&self);
 
-    /// Queries the nearest replica: the local one or, on a client, the connected member's. The
-    /// result may be stale.
+    /// Queries the nearest replica: this node's replica or, on a client, the replica of the
+    /// connected member. The result may be stale.
     fn query_local(&self, query: &Query) -> Result<LocalRead<QueryResult>> {
         Ok(LocalRead { value: self.query(query.clone())?, applied: 0, age: Duration::ZERO })
     }
@@ -132,7 +134,7 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
     }
 
     /// Calls `read` once with the local replica's schedules and the ledger clock. Fails with
-    /// [`Status::Misuse`] if the process has no replica.
+    /// [`Status::Misuse`] if this node has no replica.
     fn read_schedules(&self, _read: &mut dyn FnMut(&OrchestratorState, LedgerTime)) -> Result<()> {
         Err(Error::new(Status::Misuse, "cannot run schedules: this node has no local ledger"))
     }
@@ -152,8 +154,9 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
         None
     }
 
-    /// Returns the handover operations of the host's lock service, if the backend is a lock service
-    /// that supports them. Each call uses the engine's timeout.
+    /// Returns an interface to the handover operations of the host's lock service. Returns `None`
+    /// unless the backend is a lock service that supports handover. Each call uses the engine's
+    /// timeout.
     fn handover_service(&self) -> Option<HandoverCalls<'_>> {
         None
     }
@@ -233,9 +236,9 @@ impl Engine {
         matches!(self.kind(), EngineKind::Member | EngineKind::Client)
     }
 
-    /// Returns true if this engine uses a Raft log, which has two consequences. An operation that
-    /// returned an error may still take effect. A release may also be acknowledged before it
-    /// commits, and then be lost.
+    /// Returns true if this engine uses a Raft log. Using a Raft log has two consequences. An
+    /// operation that returned an error may still take effect. A release may also be acknowledged
+    /// before it commits, and then be lost.
     pub fn outcome_may_be_unknown(&self) -> bool {
         matches!(self.kind(), EngineKind::Standalone | EngineKind::Member | EngineKind::Client)
     }

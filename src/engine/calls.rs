@@ -14,7 +14,7 @@ use crate::ledger::AclTable;
 pub enum CallOrigin {
     /// Another member. Members have all permissions.
     Member,
-    /// A client of this member. The handler must check its permissions.
+    /// A client of this member. The handler must check the client's permissions.
     Client {
         /// The name in the client's certificate, if it has one.
         name: Option<String>,
@@ -36,8 +36,9 @@ impl Engine {
         member.consensus().call(only, payload, timeout)
     }
 
-    /// On a client, calls any member. Until the request timeout, it retries failed calls and also
-    /// sends a slow call to another member. Returns `None` on any other engine.
+    /// On a client, calls any member. The client retries a failed call until the request times out.
+    /// If a member responds slowly, the client also sends the call to another member. Returns
+    /// `None` if this node is not a client.
     pub(crate) fn call_cluster(&self, payload: Vec<u8>) -> Option<Result<Vec<u8>>> {
         Some(self.as_cluster()?.client()?.call(payload))
     }

@@ -36,9 +36,10 @@ struct ClientLoad {
     bytes: u64,
     /// Demand of those requests.
     pending: Demand,
-    /// For each lock, how many of those requests may join its wait queue.
+    /// For each lock, how many of those requests may join the lock's wait queue.
     waiters: HashMap<Key, u64>,
-    /// The client's quota in percent, and a semaphore of that size that limits its concurrent RPCs.
+    /// The client's quota in percent, and the semaphore that limits the client's concurrent RPCs to
+    /// that percentage of `CALLS_MAX`.
     calls: Option<(u32, Arc<Semaphore>)>,
 }
 
@@ -64,8 +65,8 @@ impl ClientLoad {
         }
     }
 
-    /// Checks that one more request fits within the client's quota of the queue in which operations
-    /// wait to be appended to the log.
+    /// Checks that one more request fits within the client's quota of the *backlog*. The backlog is
+    /// the queue in which operations wait to be appended to the log.
     fn check_backlog(&self, client: (&str, u32), op: &Op, bytes: u64) -> Result<()> {
         let bounds = QueueBounds::default().for_op(op);
         check_quota_of(("requests in flight", bounds.ops as u64), client, self.requests, 1)?;
@@ -105,7 +106,7 @@ pub(super) struct ClientAccess {
     loads: Arc<Mutex<ClientLoads>>,
 }
 
-/// What a request counts against quotas until it is applied.
+/// The quota that a request uses until the request is applied.
 struct RequestCost {
     bytes: u64,
     demand: Demand,
@@ -235,7 +236,7 @@ impl ClientAccess {
     ///
     /// # Errors
     /// A denial if a permission is missing, a quota is exceeded, the session name differs from the
-    /// certificate name, or a tick is too far ahead.
+    /// certificate name, or the request claims a job's tick that is too far in the future.
     pub fn admit(
         &self,
         ledger: &Ledger,
@@ -255,8 +256,9 @@ impl ClientAccess {
         })
     }
 
-    /// Checks a claimed tick against this member's clock. The client's clock is not trusted: a tick
-    /// far in the future would block the job, even after the client has lost its permissions.
+    /// If `op` claims a tick (a scheduled fire time of a job), checks the tick against this
+    /// member's clock. The client's clock is not trusted. A claimed tick far in the future would
+    /// block all earlier ticks of the job, even after the client has lost its permissions.
     fn check_claim(&self, op: &Op) -> Result<()> {
         let Op::Component(ComponentOp::Claims(ClaimOp::Claim { tick_ms, .. })) = op else {
             return Ok(());
@@ -329,7 +331,7 @@ impl ClientAccess {
         }
     }
 
-    /// Returns a closed connection to its client's quota.
+    /// Stops counting a closed connection against its client's quota.
     pub fn closed(&self, connection: &Connection) {
         let Some(client) = certified_name(connection) else { return };
         let close = |load: &mut ClientLoad| load.connections = load.connections.saturating_sub(1);
@@ -338,7 +340,7 @@ impl ClientAccess {
 }
 
 /// Checks that a new session has the name in the client's certificate. Usage is accounted by
-/// session name, so another name would bypass the quota.
+/// session name, so a client could bypass its quota by using another name.
 fn check_session_name(client: Option<&str>, op: &Op) -> Result<()> {
     if let (Some(client), Op::OpenSession { name, .. } | Op::TakeOver { name, .. }) = (client, op)
         && name != client

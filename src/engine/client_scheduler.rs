@@ -25,8 +25,8 @@ struct ConnectionQueue {
 
 #[derive(Default)]
 pub(super) struct ReadScheduler {
-    /// Held during a turn. Each connection has at most one task waiting for this mutex, so the
-    /// mutex's FIFO order serves the connections round-robin.
+    /// This mutex is held during a turn. Each connection has at most one task waiting for this
+    /// mutex, so the mutex's FIFO order serves the connections round-robin.
     turn: FifoMutex<()>,
     connections: Mutex<HashMap<u64, Arc<ConnectionQueue>>>,
 }
@@ -63,8 +63,8 @@ impl ReadScheduler {
         let _connection_turn = queue.turn.lock().await;
         connection.responses_sent().await?;
         let _turn = self.turn.lock().await;
-        // Yield, so that the runtime can poll sockets and timers. This also lets the network layer
-        // close connections that exceed its memory budget.
+        // Yield, so that the runtime can poll sockets and timers. Yielding also lets the network
+        // layer close connections if its memory budget is exceeded.
         tokio::task::yield_now().await;
         if !connection.is_open() {
             return Err(Status::Closed.into());

@@ -57,8 +57,8 @@ pub(super) struct ClientService {
     calls: Arc<Semaphore>,
     scheduler: ReadScheduler,
     member: OnceLock<(ConsensusHandle, Arc<KeyWatches>)>,
-    /// Set after this process's first linearizable read for a client. Until then, a member that
-    /// has just joined or restarted may have an outdated ACL.
+    /// Set once this process has completed a linearizable read on behalf of a client. Until then, a
+    /// member that has just joined or restarted may have an outdated ACL.
     caught_up: AtomicBool,
     /// Number of client operations that have failed, by status.
     rejected: Mutex<BTreeMap<&'static str, u64>>,
@@ -141,8 +141,8 @@ impl ClientService {
                 let sent = client::encode_events(part)
                     .and_then(|bytes| connection.send_event(EVENTS, &bytes));
                 if let Err(error) = sent {
-                    // Closing forces the client to reconnect and verify its grants, which recovers
-                    // the dropped events.
+                    // Closing the connection forces the client to reconnect and query its grants.
+                    // The client thereby learns what the dropped events would have reported.
                     connection.close(error);
                     break;
                 }
@@ -150,9 +150,9 @@ impl ClientService {
         }
     }
 
-    /// Makes the attached clients fetch the member list. Otherwise a client would learn new
-    /// addresses only when it fails over. After a rolling restart that changes every address, the
-    /// client would then know no working address.
+    /// Makes each client that has a session on this member fetch the member list. Otherwise a
+    /// client would learn new addresses only when it fails over. After a rolling restart that
+    /// changes every address, the client would then know no working address.
     pub fn send_members_changed(&self) {
         for connection in self.sessions.listeners() {
             if let Err(error) = connection.send_event(client::MEMBERS_CHANGED, &[]) {
@@ -233,7 +233,8 @@ impl ClientService {
         }
     }
 
-    /// Attaches each session whose secret is valid to the connection. Ignores the others.
+    /// Attaches the listed sessions to the connection. Skips each session whose secret is not
+    /// valid.
     fn attach(
         self: &Arc<ClientService>,
         from: Connection,
@@ -287,7 +288,7 @@ impl ClientService {
         };
         if ops.len() > OPERATIONS_MAX {
             let reason =
-                format_args!("{} in one request exceeds the limit of {OPERATIONS_MAX}", ops.len());
+                format_args!("the request has {}, but the limit is {OPERATIONS_MAX}", ops.len());
             return reject(Error::invalid("operations", reason));
         }
         let may_run = self.sessions.may_run(&from, &ops);
@@ -349,8 +350,9 @@ impl ClientService {
         })
     }
 
-    /// Repeats the quota check after a linearizable read, and executes the operation if it passes.
-    /// The first check may have run before this member applied the client's recent releases.
+    /// Repeats the quota check after a linearizable read, and executes the operation if the check
+    /// passes. The first check may have run before this member applied the client's recent
+    /// releases.
     async fn recheck_quota_and_run(
         self: &Arc<ClientService>,
         member: &ConsensusHandle,
@@ -427,8 +429,9 @@ impl ClientService {
             }
             ClientQuery::Ledger(query) => {
                 let _admitted = self.scheduler.admit_read(&from).await?;
-                // Read barrier. The scheduler builds the response later. The read is still
-                // linearizable, because any state after the barrier is recent enough.
+                // Wait until the local replica has caught up with the leader. The scheduler builds
+                // the response later. The read is still linearizable, because any later state of
+                // the replica is recent enough.
                 member.read(|_| ()).await.map_err(error_for_peers)?;
                 let build = || {
                     let result =

@@ -1,4 +1,5 @@
-//! Tracks which connections may use each client session, and which one receives its events.
+//! Tracks which connections may use each client session, and which connection receives the
+//! session's events.
 //!
 //! A client supplies a *secret* when it opens a session. After a reconnect, it *attaches* the
 //! session to the new connection by presenting that secret again.
@@ -17,7 +18,8 @@ use crate::net::Connection;
 
 #[derive(Default)]
 struct SessionOwners {
-    /// The connection that most recently attached each session. It receives the session's events.
+    /// For each session, the connection that attached the session most recently. That connection
+    /// receives the session's events.
     listeners_by_session: HashMap<SessionId, Connection>,
     /// Sessions that each connection may use, keyed by connection ID.
     owned: HashMap<u64, HashSet<SessionId>>,
@@ -39,7 +41,7 @@ impl ClientSessions {
         !self.inner().listeners_by_session.is_empty()
     }
 
-    /// Lets the connection use the session, and routes the session's events to it.
+    /// Lets the connection use the session, and routes the session's events to that connection.
     pub fn attach(&self, connection: &Connection, session: SessionId) {
         let mut inner = self.inner();
         inner.owned.entry(connection.id()).or_default().insert(session);
@@ -122,7 +124,8 @@ pub(super) fn stored_secret(connection: &Connection, secret: u128) -> u128 {
     u128::from_le_bytes(hashed)
 }
 
-/// Checks that a client's operation does not use a name that is reserved for the library.
+/// Checks that a client's operation does not use a name that is reserved for the library. The
+/// internal locks of replica groups and shards are exempt, because their holders may be clients.
 ///
 /// # Errors
 /// [`crate::base::Status::InvalidArgument`], the same error that the library's API returns for a

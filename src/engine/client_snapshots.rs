@@ -17,10 +17,11 @@ use crate::net::Connection;
 pub(super) struct ClientSnapshots(Mutex<HashMap<u64, VecDeque<Vec<u8>>>>);
 
 impl ClientSnapshots {
-    /// Builds a snapshot for a connection, replacing any earlier one.
+    /// Builds a snapshot for a connection, and discards the connection's earlier snapshot, if any.
     pub async fn start(&self, to: &Connection, member: &ConsensusHandle) -> Result<()> {
         let parts = member.export_snapshot().await?;
-        // Check under the lock, so that `closed` cannot run between the check and the insertion.
+        // Check that the connection is open while holding the mutex, so that `closed` cannot run
+        // between the check and the insertion.
         let mut downloads = lock(&self.0);
         if to.is_open() {
             downloads.insert(to.id(), parts.into());

@@ -1,4 +1,6 @@
 //! Client tests against members that use real threads, disks and sockets.
+//!
+//! An ID such as I-10 names an invariant in `docs/internals/testing.md`.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, mpsc};

@@ -17,7 +17,8 @@ use crate::net::Connection;
 
 /// Maximum number of watched patterns per connection.
 pub(super) const PATTERNS_MAX: usize = 1_024;
-/// Maximum number of held keys in a watch's initial state. More would fill the send queue.
+/// Maximum number of held keys in a watch's initial state. A larger state would fill the
+/// connection's send queue.
 const INITIAL_KEYS_MAX: usize = 16_384;
 /// Maximum number of changes per message.
 const CHANGES_PER_MESSAGE: usize = 64;
@@ -60,7 +61,7 @@ impl ClientWatch {
         Ok(changes)
     }
 
-    /// Sends the initial state. An empty state still takes one message.
+    /// Sends the initial state. One message is sent even if the state is empty.
     fn send_initial_state(&self, changes: &[HolderChange]) {
         let chunks = changes.len().div_ceil(CHANGES_PER_MESSAGE).max(1);
         for n in 0..chunks {
@@ -95,7 +96,7 @@ impl ClientWatch {
 #[derive(Default)]
 pub(super) struct ClientWatches {
     by_connection: Mutex<HashMap<u64, HashMap<KeyPattern, Arc<ClientWatch>>>>,
-    /// The cluster's ACL when the watches were last checked against it.
+    /// The cluster's ACL at the time of the last permission check of the watches.
     checked_acl: Mutex<Arc<AclTable>>,
 }
 
@@ -111,7 +112,8 @@ impl ClientWatches {
         watches: &Arc<KeyWatches>,
         member: &ConsensusHandle,
     ) -> Result<()> {
-        // A connection's requests run one at a time, so the count cannot grow before the insert.
+        // A connection's requests run one at a time, so the number of its watches cannot grow
+        // between this check and the insertion below.
         let is_full = lock(&self.by_connection).get(&connection.id()).is_some_and(|patterns| {
             patterns.len() >= PATTERNS_MAX && !patterns.contains_key(&pattern)
         });
@@ -135,7 +137,7 @@ impl ClientWatches {
         });
         let initial_state = client_watch.take_initial_state()?;
         // Cancel the previous watch on this pattern only now, so that the previous watch survives
-        // if the new one is rejected above.
+        // if the new watch is rejected above.
         self.cancel(connection, &pattern);
         client_watch.send_initial_state(&initial_state);
         drop(
@@ -172,7 +174,8 @@ impl ClientWatches {
     }
 
     /// Cancels the watches that `acl` forbids, and closes their connections. Each client then
-    /// reconnects and restarts its watches, which reports the missing permission.
+    /// reconnects and restarts its watches. The restart of a forbidden watch fails with an error
+    /// that names the missing permission.
     pub fn cancel_forbidden(&self, acl: &AclTable) {
         let all: Vec<_> =
             lock(&self.by_connection).values().flat_map(HashMap::values).cloned().collect();

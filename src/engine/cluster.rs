@@ -45,7 +45,8 @@ impl<'a> ClusterEngine<'a> {
         }
     }
 
-    /// Returns the contents of a snapshot file that is dated `now_us`, in Unix µs. Blocks.
+    /// Takes a snapshot of the ledger, and returns it as the contents of a snapshot file. The file
+    /// records `now_us` (Unix µs) as its creation time. Blocks.
     ///
     /// # Errors
     /// [`crate::base::Status::Forbidden`] or [`crate::base::Status::Unavailable`].
@@ -59,7 +60,8 @@ impl<'a> ClusterEngine<'a> {
         SnapshotFile::encode(cluster, now_us, &parts)
     }
 
-    /// Returns the engine's network runtime. It is single-threaded and must not be blocked.
+    /// Returns the engine's network runtime. The runtime is single-threaded and must not be
+    /// blocked.
     pub fn runtime(self) -> &'a tokio::runtime::Handle {
         match self {
             ClusterEngine::Member(engine) => engine.consensus().runtime(),
@@ -75,7 +77,8 @@ impl<'a> ClusterEngine<'a> {
                 engine.net().map(|net| net.unreachable).unwrap_or_default()
             }
             ClusterEngine::Client(engine) => {
-                // A client's circuit breakers are keyed by address.
+                // A client's circuit breakers are keyed by address, so map the addresses to member
+                // names.
                 let addresses =
                     engine.status().map(|link| link.net.unreachable).unwrap_or_default();
                 let (_, mut members) = engine.known_members();

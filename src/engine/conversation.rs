@@ -70,8 +70,8 @@ impl FuzzedMember {
 
     fn open(disk: CrashDisk, open_count: u64, address: String) -> FuzzedMember {
         let ms = Duration::from_millis;
-        // The fuzzer's two connections do not respond to pings, and either may sit idle during a
-        // slow step on the other. The member must not close them as dead.
+        // The fuzzer's two connections do not respond to pings, and one connection may sit idle
+        // while a slow step runs on the other connection. The member must not close them as dead.
         let limits = ConnectionLimits { dead_after: STEP_TIMEOUT, ..Default::default() };
         let member = super::MemberOptions {
             addresses: consensus::NodeAddresses { listen: address.clone(), ..Default::default() },
@@ -161,7 +161,8 @@ impl RawConnection {
             .unwrap_or_else(|reason| panic!("{reason}"))
     }
 
-    /// Connects and sends `hello`. If the member rejects it, returns the rejection message.
+    /// Connects and sends `hello`. If the member rejects the handshake, returns the rejection
+    /// message.
     fn handshake(address: &str, hello: &Hello) -> Result<RawConnection, String> {
         let mut socket = TcpStream::connect(address).unwrap();
         socket.set_read_timeout(Some(STEP_TIMEOUT)).unwrap();
@@ -223,8 +224,8 @@ impl RawConnection {
 
 #[derive(Debug)]
 enum ConversationStep<'a> {
-    /// An operation that exercises one field: the index into [`FIELDS`], and the field's length
-    /// relative to its limit.
+    /// An operation that tests the length limit of one field. The first value is an index into
+    /// [`FIELDS`]. The second value is added to the field's limit to give the length to send.
     Field(usize, i32),
     /// Creates a join token for a node name of this many bytes.
     Token(usize),
@@ -234,7 +235,8 @@ enum ConversationStep<'a> {
     Raw(&'a [u8]),
 }
 
-/// Decodes fuzzer input into steps, each with the role that executes it.
+/// Decodes fuzzer input into steps, and returns each step with the role of its sender: client or
+/// member.
 fn steps(mut data: &[u8]) -> Vec<(PartyRole, ConversationStep<'_>)> {
     let mut steps = Vec::new();
     while let Some((&[selector, a, b], rest)) = data.split_first_chunk::<3>() {
@@ -260,7 +262,7 @@ fn steps(mut data: &[u8]) -> Vec<(PartyRole, ConversationStep<'_>)> {
     steps
 }
 
-/// Returns whether the error is the one reported for an oversized field.
+/// Returns whether `failure` has the status that the member reports for an oversized field.
 fn is_too_long(failure: Option<Error>) -> bool {
     failure.is_some_and(|e| e.status() == Status::InvalidArgument)
 }
@@ -367,8 +369,8 @@ fn execute_steps(member: &FuzzedMember, data: &[u8]) {
     member.assert_healthy();
 }
 
-/// Returns the seed corpus: every field at and beyond its limit, node names, and sample member and
-/// client messages.
+/// Returns the fuzzer's seed corpus. The inputs test every field at and beyond its length limit,
+/// send node names and addresses of various lengths, and send sample peer and client messages.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     // Each group of three bytes encodes one step; see `steps`.
     let fields: Vec<Vec<u8>> =

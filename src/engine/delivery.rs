@@ -52,8 +52,8 @@ impl OutcomeDelivery {
         &self.sink
     }
 
-    /// Stores `done` until the request's wait completes. Must be called before the wait can
-    /// complete, or the completion is missed.
+    /// Stores `done` until the request's wait completes. Call this before the wait can complete.
+    /// Otherwise `done` misses the event that ends the wait.
     pub(crate) fn park(&self, op: SessionRequestId, done: Completion) {
         lock(&self.parked).entry(op).or_default().push(done);
     }
@@ -68,8 +68,8 @@ impl OutcomeDelivery {
         !lock(&self.parked).is_empty() || self.watches.any_open()
     }
 
-    /// Appends events to the outbox. To preserve event order, call this before the next change can
-    /// occur. Then release all mutexes and call [`OutcomeDelivery::deliver`].
+    /// Appends events to the outbox. To preserve event order, call this before the ledger can
+    /// change again. Then release all mutexes and call [`OutcomeDelivery::deliver`].
     pub(crate) fn post(&self, events: Vec<Event>) {
         if events.is_empty() {
             return;

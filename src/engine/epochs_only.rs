@@ -2,8 +2,9 @@
 //! the `cluster` feature and so has no Raft.
 //!
 //! An *engine* executes a node's operations on the ledger. This engine stores gate epochs in the
-//! data directory's state store, as the full build does. There is no log, so lock requests are
-//! rejected: granting locks from memory would reissue fencing tokens after a restart.
+//! data directory's metadata database, the *state store*, as the full build does. There is no log,
+//! so lock requests are rejected: granting locks from memory would reissue fencing tokens after a
+//! restart.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! In-memory engine for a node without a data directory. An *engine* executes a node's operations
-//! on the ledger. Here they run directly on the caller's thread.
+//! on the ledger. This engine executes the operations directly on the caller's thread.
 //!
 //! The lock table is partitioned by key hash into *stripes*, each with its own mutex. A single-key
 //! operation locks one stripe. A multi-key or session-wide operation locks all stripes in index
@@ -30,10 +30,10 @@ const CLOSED: u8 = 1;
 const POISONED: u8 = 2;
 
 /// Stripes per processor: enough that two threads rarely contend for a stripe. In benchmarks, 512
-/// was a third faster than 64 with two threads, and no slower with one thread.
+/// stripes were a third faster than 64 stripes with two threads, and no slower with one thread.
 const STRIPES_PER_PROCESSOR: usize = 512;
 
-/// Aligned to prevent false sharing between stripes.
+/// One stripe and its mutex. The alignment prevents false sharing between stripes.
 #[repr(align(128))]
 struct StripeCell(Mutex<Stripe>);
 
@@ -78,7 +78,7 @@ impl Drop for MemoryPanicGuard<'_> {
     }
 }
 
-/// Prefetches the cache lines of a stripe that every operation touches.
+/// Prefetches the first three cache lines of a stripe, which every operation touches.
 #[inline]
 fn prefetch(cell: &StripeCell) {
     #[cfg(target_arch = "x86_64")]
@@ -207,7 +207,8 @@ impl MemoryEngine {
         for cell in &self.cells {
             all.0.push(cell.0.lock().map_err(|_| self.poison_error())?);
         }
-        // Read the clock after taking the locks, so that no stripe has seen a later time.
+        // Read the clock after locking the stripes. Otherwise another thread could first update a
+        // stripe with a later time than the time read here.
         let mut stripes_view = AllStripes {
             stripes: &mut all,
             cx: OpContext::new(&self.common, OpTime::At(self.now()), true),
@@ -285,7 +286,8 @@ impl MemoryEngine {
     ) -> Result<Option<R>> {
         let hashed_key = self.common.hash_key(key);
         let cell = &self.cells[stripe_of(hashed_key.hash, self.cells.len())];
-        // Overlap the cache miss with the clock read.
+        // Start loading the stripe into the CPU cache, so that the load overlaps with reading the
+        // clock.
         prefetch(cell);
         let mut cx = OpContext::new(&self.common, now(), false);
         let panic_guard = MemoryPanicGuard(self);
@@ -323,8 +325,8 @@ impl MemoryEngine {
         self.try_acquire_with(session, key.borrowed(), spec, req, |outcome| outcome)
     }
 
-    /// Like [`MemoryEngine::try_acquire`], but returns `read(outcome)`. This avoids a copy of the
-    /// large [`Outcome`]. The copy would cost about a third of the operation's time.
+    /// Like [`MemoryEngine::try_acquire`], but returns `read(outcome)`. Passing the large
+    /// [`Outcome`] to `read` avoids a copy, which would cost about a third of the operation's time.
     ///
     /// # Errors
     /// Same as [`MemoryEngine::try_acquire`].

@@ -186,7 +186,7 @@ fn close_fails_pending_waits() {
     );
 }
 
-/// Clock whose monotonic time panics once the flag is set.
+/// A clock whose `monotonic_ns` method panics once the flag is set.
 #[derive(Debug, Default)]
 struct PanickingClock(AtomicBool);
 
@@ -256,8 +256,9 @@ fn callback_can_reenter_the_engine() {
     assert_eq!(engine.lock(&key("k")).unwrap(), None);
 }
 
-/// Checks mutual exclusion, token order and the absence of lost wakeups on real threads. Sessions
-/// wait, try-acquire, release, cancel and acquire multiple keys.
+/// Checks mutual exclusion, token order and the absence of lost wakeups on real threads. The
+/// sessions acquire one or several keys, with or without waiting. They then release the locks or
+/// cancel the request.
 #[test]
 fn concurrent_sessions_are_mutually_exclusive_and_make_progress() {
     const THREADS: u64 = 6;

@@ -92,9 +92,9 @@ pub trait EventSink: Send + Sync {
     /// completion instead.
     fn event(&self, event: Event);
 
-    /// Called when a new deadline is earlier than all existing ones. A thread may be sleeping until
-    /// the next [`Backend::tick`], which expires leases. That thread must call
-    /// [`Backend::next_tick`] again, and wake earlier.
+    /// Called when a new deadline is earlier than all existing deadlines. A thread may be sleeping
+    /// until it is time to call [`Backend::tick`], which expires leases. That thread must wake up
+    /// and call [`Backend::next_tick`] again to learn the earlier time.
     fn earlier_deadline(&self);
 
     /// Called when the lock service acknowledges a grant's renewal. The grant is valid for `ttl_ms`
@@ -110,8 +110,8 @@ pub trait EventSink: Send + Sync {
     /// never applied here, so their events are not delivered.
     fn missed_events(&self) {}
 
-    /// Returns whether events are needed promptly. If not, a cluster member may delay them by up to
-    /// one heartbeat interval. Called frequently.
+    /// Returns whether this sink needs events promptly. If not, a cluster member may delay events
+    /// by up to one heartbeat interval. Called frequently.
     fn needs_events(&self) -> bool {
         true
     }
@@ -151,7 +151,7 @@ pub struct LocalRead<T> {
     pub value: T,
     /// The replica's applied log index, or 0 for an in-memory ledger, which has no log.
     pub applied: u64,
-    /// Time since the replica last applied an entry. The value reflects all changes older than
-    /// this. Zero for an unreplicated ledger, which is always current.
+    /// Time since the replica last applied an entry. The value reflects all changes that are older
+    /// than `age`. Zero for an unreplicated ledger, which is always current.
     pub age: Duration,
 }

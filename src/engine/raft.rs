@@ -46,8 +46,8 @@ const RETAINED_ENTRIES: u64 = 512;
 /// Metadata key for the cluster incarnation, a random ID that distinguishes clusters with the same
 /// name.
 pub(super) const INCARNATION: &str = "cluster.incarnation";
-/// Metadata key for the cluster's message about this member's removal. The value is empty or absent
-/// while the node is a member.
+/// Metadata key for the error message that this member received when it was removed from the
+/// cluster. The value is empty or absent while the node is a member.
 pub(super) const REMOVED: &str = "cluster.removed";
 /// How long `close` waits for a pending metadata write.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -268,7 +268,7 @@ impl LedgerReader for RaftEngine {
         match query {
             // A local read, so that counts are available without a quorum.
             Query::Counts => Ok(self.consensus.read_local(|ledger| ledger.query(&query))),
-            // Read in pages, because no log entry can be applied during a read.
+            // Read in pages, because a long read would keep log entries from being applied.
             _ => {
                 read_in_pages(query, |page| self.consensus.read(move |ledger| ledger.query(&page)))
             }
@@ -289,8 +289,9 @@ impl RaftEngine {
     /// is ready when this returns.
     ///
     /// # Errors
-    /// The `Data...` statuses for damaged or mismatched files, and [`Status::DataForeign`] if a
-    /// standalone node is given the directory of a larger cluster; [`Status::Io`].
+    /// A status whose name starts with `Data` if the files are damaged or mismatched;
+    /// [`Status::DataForeign`] if a standalone node is given the directory of a cluster with
+    /// several members; [`Status::Io`].
     pub fn open(
         dir: DataDir,
         options: RaftOptions,
@@ -586,8 +587,8 @@ impl Backend for RaftEngine {
             return match &request.op {
                 // A release without a sequence number may be acknowledged before it commits,
                 // because the session later checks that the lock was freed. A release with a
-                // sequence number must wait for the commit: another process may retry the release,
-                // and that process could exit before making the check.
+                // sequence number may be retried by another process, which could exit before it
+                // makes that check. Such a release must therefore wait for the commit.
                 Op::Release { .. } if request.seq == 0 => {
                     self.consensus.submit_early(request.clone(), done);
                 }

@@ -61,8 +61,9 @@ pub trait LedgerReader {
         }
     }
 
-    /// Returns the latest claim of up to `limit` jobs whose names start with `prefix`, ordered by
-    /// name. A *claim* records which caller won the right to run a job for one tick.
+    /// Returns the latest claim of each job whose name starts with `prefix`. The result has at most
+    /// `limit` claims, ordered by job name. A *claim* records which caller won the right to run a
+    /// job for one tick.
     ///
     /// # Errors
     /// Same as [`LedgerReader::query`].
@@ -96,8 +97,8 @@ pub trait LedgerReader {
         }
     }
 
-    /// Returns the ledger's counts. A cluster member reads its local copy of the ledger, which may
-    /// be stale.
+    /// Returns the ledger's counters, such as the numbers of sessions and locks. A cluster member
+    /// reads its local copy of the ledger, which may be stale.
     ///
     /// # Errors
     /// Same as [`LedgerReader::query`].

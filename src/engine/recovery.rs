@@ -3,8 +3,8 @@
 //! The lost members may have committed grants that the survivor never received. Recovery therefore
 //! waits until such grants have expired, and raises the token counter far above the last known
 //! token. It then makes the survivor the only voter of a new cluster *incarnation*. The incarnation
-//! is a random ID that distinguishes clusters with the same name, so members of the old incarnation
-//! cannot rejoin.
+//! is a random ID that distinguishes clusters with the same name. The other members still have the
+//! old ID, so they cannot rejoin.
 
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::Path;
@@ -81,8 +81,8 @@ pub fn inspect_survivor(path: &Path) -> Result<SurvivorReport> {
 /// its cluster. Returns the member's state after recovery.
 ///
 /// Fails if another member's address accepts connections. That member may have a quorum, or may
-/// have been recovered too, and two clusters would then grant the same locks. Set `others_may_run`
-/// to skip this check if the addresses have been reassigned.
+/// have been recovered too, and two clusters would then grant the same locks. If the addresses now
+/// belong to unrelated processes, set `others_may_run` to skip this check.
 ///
 /// The lost members may have granted locks that the survivor never saw. `pause` is called with the
 /// maximum lifetime of such locks. `pause` must either sleep that long or return an error, which
@@ -92,9 +92,9 @@ pub fn inspect_survivor(path: &Path) -> Result<SurvivorReport> {
 /// Recovery is atomic: a crash leaves the directory either unchanged or recovered.
 ///
 /// # Errors
-/// [`crate::base::Status::Misuse`] if the member needs no recovery, has already been recovered, or
-/// another member is reachable. [`crate::base::Status::InvalidArgument`] if `known_token` exceeds
-/// 2^62. Also the errors of `pause` and [`inspect_survivor`].
+/// [`crate::base::Status::Misuse`] if the member needs no recovery or has already been recovered,
+/// or if another member is reachable. [`crate::base::Status::InvalidArgument`] if `known_token`
+/// exceeds 2^62. Also the errors of `pause` and [`inspect_survivor`].
 pub fn recover_survivor(
     path: &Path,
     known_token: u64,

@@ -52,7 +52,7 @@ fn recovery_is_atomic_under_power_loss() {
         }
         cut += 1;
     }
-    assert!(old > 5 && new > 0, "{old} cuts came before the commit, {new} after it");
+    assert!(old > 5 && new > 0, "too few power cuts: {old} before the commit, {new} after it");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //!
 //! An acquire that has to wait gets the response `Queued`, and its result arrives later as an
 //! event. Until then, its completion callback is *parked*: stored under the request's ID. A watch's
-//! *pattern* is the key or prefix that it watches.
+//! *pattern* is the watched key or prefix.
 //!
 //! # Reconnection
 //!
@@ -18,9 +18,9 @@
 //!    that no longer exists as lost.
 //!
 //! Step 2 covers only acquires that are already known to be waiting. If the `Queued` response to an
-//! acquire arrives after the reconnect, step 2 has missed that acquire. Each acquire therefore
-//! records the number of reconnects at submission. If that number has changed when `Queued`
-//! arrives, the acquire is resent.
+//! acquire arrives after the reconnect, step 2 has missed that acquire. The client therefore
+//! records its number of reconnects when it submits an acquire. If that number has changed when
+//! `Queued` arrives, the acquire is resent.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak, mpsc};
@@ -72,9 +72,9 @@ struct ClientEngineState {
     connection_count: u64,
     /// Partially received initial states of watches.
     initial_states: HashMap<KeyPattern, Vec<HolderChange>>,
-    /// Patterns that are being registered or removed at the member. The flag is set if a local
-    /// watch on the pattern may have been opened or closed since the request was sent. Another
-    /// request is then needed.
+    /// Patterns for which a `Watch` or `Unwatch` request to the member is in flight. The flag is
+    /// set if a local watch on the pattern may have been opened or closed since that request was
+    /// sent. Another request is then needed.
     reconciling: HashMap<KeyPattern, bool>,
     /// Revision (sequence number) of the last watch update. Assigned locally, because revisions
     /// from different members are not comparable.
@@ -143,8 +143,8 @@ impl ClientEngineCore {
         self.delivery.deliver();
     }
 
-    /// Handles the response to a waiting acquire. `connection_count` is the value that the
-    /// counter had when the request was submitted.
+    /// Handles the response to a waiting acquire. `connection_count` is the number of reconnects at
+    /// the time the request was submitted.
     fn on_acquire_response(
         self: &Arc<ClientEngineCore>,
         op: SessionRequestId,
@@ -161,7 +161,7 @@ impl ClientEngineCore {
                 let has_reconnected = state.connection_count != connection_count;
                 drop(state);
                 if has_reconnected {
-                    // The event may have been sent on the previous connection and lost.
+                    // The event that ends the wait may have been lost with the previous connection.
                     self.resend_acquire(op);
                 }
             }
@@ -226,7 +226,8 @@ impl ClientEngineCore {
         }
     }
 
-    /// Compares grants with the ledger. Retries until the cluster responds.
+    /// Checks that `grants` still exist in the ledger, and reports missing grants as lost. Retries
+    /// until the cluster responds.
     fn verify_grants(self: &Arc<ClientEngineCore>, mut grants: Vec<GrantId>) {
         let Some(link) = self.link.get().and_then(Weak::upgrade) else { return };
         let state = self.state();
@@ -284,7 +285,7 @@ impl ClientEngineCore {
         }
     }
 
-    /// Registers a pattern at the member if this process has a watch on it, and otherwise
+    /// Registers a pattern at the member if this process watches the pattern, and otherwise
     /// unregisters the pattern. The request is retried until the member confirms or rejects it.
     /// Each retry checks again whether the pattern is watched.
     fn reconcile_watch(self: &Arc<Self>, pattern: KeyPattern) {
@@ -637,7 +638,8 @@ impl Backend for ClientEngine {
         })
     }
 
-    /// After a reconnect the watch reports the net change, and misses changes that were undone.
+    /// After a reconnect, the watch reports only how the current state differs from the last
+    /// reported state. It misses a change that was made and undone while disconnected.
     fn watch(&self, pattern: KeyPattern) -> Result<KeyWatch> {
         self.core.delivery.watches().open(pattern, |pattern| {
             // The member sends the initial state as events, before its response.

@@ -69,6 +69,6 @@ fn watch_above_the_pattern_limit_receives_no_initial_state() {
         (0..PATTERNS_MAX).map(|n| client.engine.watch(pattern(n)).unwrap()).collect();
     let rejected = client.engine.watch_async(KeyPattern::Key(key("k"))).unwrap().unwrap();
     assert_eq!(rejected.next(Some(*LIMIT)).unwrap_err().status(), Status::Limit);
-    // A pattern that is already watched does not count again.
+    // A second watch of the same pattern does not count against the limit.
     client.engine.watch(pattern(0)).unwrap();
 }

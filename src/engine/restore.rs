@@ -24,7 +24,7 @@ pub struct RestoreOptions {
     /// from the wall clock instead.
     pub tokens_above: u64,
     /// Skips the check that no member of the old cluster is running. Set it only if the members'
-    /// addresses have been reassigned.
+    /// addresses now belong to unrelated processes.
     pub others_may_run: bool,
 }
 
@@ -75,7 +75,7 @@ pub fn restore_snapshot(
     };
     check(now_us() + wait.as_micros() as u64)?;
     pause(wait)?;
-    // Check again, because a member may have started in the meantime.
+    // Check again, because a member of the old cluster may have started during the pause.
     check(now_us())?;
 
     let mut rng = SystemRng::new()?;

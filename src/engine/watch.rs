@@ -4,8 +4,8 @@
 //!
 //! A watch subscribes to changes before it reads its initial state, so it misses nothing in
 //! between. It may therefore see a change twice. Each change has an increasing *revision* number,
-//! and the watch drops a key's state unless its revision is higher than the last revision reported
-//! for that key.
+//! which lets the watch discard duplicates: a change is reported only if its revision is higher
+//! than the last revision reported for the same key.
 //!
 //! Each watch has a *feed*: the queue through which changes reach the watch's reader.
 
@@ -30,8 +30,8 @@ impl FeedItem for HolderChange {
 /// The key states that a watch has reported, used for deduplication.
 #[derive(Default)]
 struct ReportedHolders {
-    /// Last queued revision and holder per key. Once a prefix watch has its initial state, free
-    /// keys are removed.
+    /// Last queued revision and holder per key. Once a prefix watch has its initial state, keys
+    /// without a holder are removed from this map.
     known: HashMap<Key, (u64, Option<FirstHolder>)>,
     /// Whether a prefix watch has received its initial state. Changes can arrive before the initial
     /// state and still be newer than that state.
@@ -84,7 +84,7 @@ impl WatchFeed {
         }
     }
 
-    /// Queues every difference between the last reported state and `start`.
+    /// Queues every difference between the last reported state and the current state, `start`.
     fn start(&self, start: WatchStart) {
         let prefix = matches!(self.pattern, KeyPattern::Prefix(_));
         self.changes.update(|queue| {
@@ -376,8 +376,8 @@ mod tests {
     fn watch_reports_initial_state_then_ordered_changes() {
         let watches = Arc::new(KeyWatches::default());
         let watch = open(&watches, KeyPattern::Key(key("a")), 4, vec![change(4, "a", 3)]);
-        // One change already in the initial state, one for another key, and three new changes, of
-        // which the last is a no-op.
+        // The first change is already in the initial state, and the second is for another key. The
+        // other three are new, but the last of them leaves the holder unchanged.
         for c in [
             change(4, "a", 2),
             change(5, "b", 9),

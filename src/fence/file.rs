@@ -42,7 +42,8 @@ struct FenceState {
 struct FenceFile {
     disk: Box<dyn Disk>,
     name: String,
-    /// The lock file, kept open while the lock is held. `None` in tests.
+    /// The lock file, which stays open and locked so that no other process can open the fence.
+    /// `None` in tests.
     lock: Option<Descriptor>,
     generation: u64,
     state: Mutex<FenceState>,
@@ -200,7 +201,7 @@ impl EpochFence {
 
     fn state(&self) -> Result<MutexGuard<'_, FenceState>> {
         process::check_generation(self.0.generation)?;
-        // Mutex poisoning is safe to ignore: no host code runs under the lock, and every update
+        // Mutex poisoning is safe to ignore: no host code runs under the mutex, and every update
         // leaves the state consistent.
         let state = lock(&self.0.state);
         match &state.poisoned {
@@ -222,8 +223,8 @@ impl EpochFence {
     /// A new highest epoch is persisted before this call returns. Lower epochs are rejected from
     /// the moment the new epoch is persisted, even if the call later times out. Next, the call
     /// waits up to `timeout` for in-flight writes with lower epochs, so writes from different
-    /// epochs never overlap. This makes the check and the write atomic. `timeout` does not cover
-    /// the disk I/O for a new epoch.
+    /// epochs never overlap. That wait makes the epoch check and the write atomic. `timeout` does
+    /// not cover the disk I/O for a new epoch.
     ///
     /// # Errors
     /// - [`Status::Fenced`], carrying the higher epoch. Do not perform the write.

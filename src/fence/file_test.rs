@@ -44,7 +44,7 @@ fn admitted_epoch_survives_power_loss() {
                     "seed {seed}: {low:?}"
                 );
             }
-            // After a failed file write, even previously admitted epochs are rejected.
+            // A failed file write poisons the fence, which then rejects every epoch.
             assert_eq!(
                 fence.enter("a", admitted.max(1), NOW).unwrap_err().status(),
                 Status::Poisoned
@@ -103,7 +103,7 @@ fn higher_epoch_fences_and_waits_for_lower_writes() {
         }
     });
     drop(old);
-    assert!(receiver.try_recv().is_err(), "a write with epoch 4 is still in flight");
+    assert!(receiver.try_recv().is_err(), "epoch 5 was admitted during a write with epoch 4");
     drop(second);
     assert_eq!(waiter.join().unwrap().unwrap(), 5);
 }

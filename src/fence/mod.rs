@@ -1,4 +1,5 @@
-//! Epoch fencing at the storage layer, using the epoch as a fencing token.
+//! Epoch fencing at the storage layer, using the epoch as a fencing token. A *resource* is anything
+//! that receives the host's writes, such as a storage engine or a file.
 //!
 //! A lease alone cannot protect a resource. A holder can pause after its lease check, and its write
 //! can then arrive after a successor has taken over.

@@ -116,7 +116,7 @@ impl<T> OutParameter<T> {
         Ok(OutParameter(target))
     }
 
-    /// Returns the value at the pointer; `None` for NULL.
+    /// Returns the value at the pointer, or `None` if the pointer is NULL.
     ///
     /// # Safety
     /// The pointer must be NULL or point to a value.
@@ -145,7 +145,8 @@ impl<T> OutParameter<T> {
 #[derive(Clone, Copy)]
 pub(super) struct UserPointer(pub(super) *mut c_void);
 
-// SAFETY: the library never dereferences the pointer. The host is responsible for its target.
+// SAFETY: the library never dereferences the pointer. The host is responsible for the thread safety
+// of the data that it points to.
 unsafe impl Send for UserPointer {}
 // SAFETY: as above.
 unsafe impl Sync for UserPointer {}
@@ -174,7 +175,8 @@ pub(super) fn ms_up(time: Duration) -> u64 {
     u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
-/// Reads a size-prefixed struct of at least `min_size` bytes. Missing fields are zero.
+/// Reads a size-prefixed struct of at least `min_size` bytes. If the caller's struct is shorter
+/// than `T`, the missing fields are set to zero.
 ///
 /// # Safety
 /// `input` must be readable for as many bytes as its first field specifies. `T` must be a C struct
@@ -186,8 +188,8 @@ pub(super) unsafe fn sized<T: Copy>(input: *const T, name: &str, min_size: usize
     unsafe { sized_in(&mut target, input, name, min_size) }.copied()
 }
 
-/// Like [`sized`], but borrows the struct if it has the size that this library version uses. A
-/// struct of any other size is copied to `target`.
+/// Like [`sized`], but borrows the caller's struct if its size is that of `T`. A struct of any
+/// other size is copied to `target`.
 ///
 /// # Safety
 /// As [`sized`], and the struct must remain unchanged for `'a`.

@@ -13,9 +13,9 @@
 //! #TENURE_ERR_FORKED, #TENURE_ERR_CLOSED, #TENURE_ERR_LIMIT, #TENURE_ERR_POISONED, or
 //! #TENURE_ERR_PANIC, which means that a bug was caught. A panic poisons the node: from then on the
 //! node can only report its status and be closed. Two kinds of panic do not poison a node. A panic
-//! in a function that takes an orchestrator task fails only that task. A panic in a function that
-//! takes no handle fails only that call. A function that uses the ledger may also return
-//! #TENURE_ERR_UNAVAILABLE (no quorum in time, so the outcome is unknown), #TENURE_ERR_IO,
+//! in a function that takes the handle of an orchestrator task fails only that task. A panic in a
+//! function that takes no handle fails only that call. A function that uses the ledger may also
+//! return #TENURE_ERR_UNAVAILABLE (no quorum in time, so the outcome is unknown), #TENURE_ERR_IO,
 //! #TENURE_ERR_FORBIDDEN (denied by the ACL) or #TENURE_ERR_UNSUPPORTED (the external lock service
 //! or the minimal build lacks the feature).
 //!
@@ -27,7 +27,7 @@
 //! sets `struct_size` and the defaults. Unknown flags and nonzero reserved fields are rejected.
 //!
 //! Results. A result of variable size is allocated by the library. One call of tenure_free() frees
-//! it, with everything that it points to. JSON is returned only for status reports.
+//! it, with everything that it points to. Only status reports are returned as JSON.
 //!
 //! Threads. Every function documents its thread rules. No function is async-signal-safe. A call
 //! needs at most 64 KiB of stack. See #tenure_done_fn for the rules that apply to callbacks.
@@ -37,9 +37,9 @@
 //! its node after it forks.
 //!
 //! File descriptors. While a node is open, close only descriptors that you opened yourself. In
-//! particular, do not call closefrom(3). A durable node detects that its files were closed. It is
-//! then poisoned, and does not write to other files that reuse the descriptor numbers. There is no
-//! such protection for network connections.
+//! particular, do not call closefrom(3). If the host closes the files of a durable node, the node
+//! detects that. The node is then poisoned, and does not write to other files that reuse the
+//! descriptor numbers. There is no such protection for network connections.
 //!
 //! Process state. The library's threads are named `tenure-*` and block all signals. The library
 //! installs no signal handlers, never writes to descriptors 0 to 2, keeps its own descriptors at 3
@@ -86,11 +86,13 @@ pub struct tenure_error {
     pub struct_size: u32,
     /// The status that the call returned.
     pub status: i32,
-    /// TENURE_IS_RETRIABLE, TENURE_IS_MAYBE_APPLIED and TENURE_IS_FATAL, as they apply.
+    /// Properties of the status: a bitwise OR of TENURE_IS_RETRIABLE, TENURE_IS_MAYBE_APPLIED and
+    /// TENURE_IS_FATAL.
     pub flags: u32,
     /// errno of the failed system call, or 0.
     pub os_errno: i32,
-    /// The fencing token or epoch concerned, such as the holder's after #TENURE_ERR_BUSY; or 0.
+    /// The fencing token or epoch that the error concerns, or 0. For example, after
+    /// #TENURE_ERR_BUSY it is the token of the lock's holder.
     pub token: u64,
     /// Time until a retry can succeed, in ms, after #TENURE_ERR_TOO_EARLY; otherwise 0.
     pub retry_after_ms: u64,

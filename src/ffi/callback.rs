@@ -39,8 +39,8 @@ impl<F> HostCallback<F> {
     }
 
     /// Runs `install`, which passes the callback to the Rust API. The library takes ownership of
-    /// `user` first, because the Rust API may drop the callback before `install` returns. If
-    /// `install` fails, ownership returns to the host.
+    /// `user` first, because the Rust API may drop the callback before `install` returns, and that
+    /// drop must free `user`. If `install` fails, ownership returns to the host.
     pub(super) fn register(&self, install: impl FnOnce() -> Result<()>) -> Result<()> {
         self.owns_user.store(true, SeqCst);
         install().inspect_err(|_| self.owns_user.store(false, SeqCst))
@@ -49,8 +49,8 @@ impl<F> HostCallback<F> {
     /// Invokes the callback. `callback_name` names it in messages.
     ///
     /// # Errors
-    /// The callback's status and message. [`Status::ServiceFailed`] for an exception or an unknown
-    /// status.
+    /// The status and message that the callback returned. [`Status::ServiceFailed`] for an
+    /// exception or an unknown status.
     pub(super) fn call(
         &self,
         callback_name: &str,

@@ -1,10 +1,10 @@
 //! The schema catalog: definitions that all hosts apply in the same order. See
 //! docs/guides/catalog.md.
 //!
-//! A change is a list of steps, such as create or drop, that commit atomically. A host's position
-//! records how far it has applied the changes. A transaction holds a catalog lease on the objects
-//! that it reads. A change has converged once every host has applied it and no lease uses an older
-//! version of the changed objects.
+//! A change is a list of steps, such as create or drop, that commit atomically. Each host stores a
+//! position, which identifies the last change that the host has applied. A transaction holds a
+//! catalog lease on the objects that it reads. A change has converged once every host has applied
+//! it and no lease uses an older version of the changed objects.
 //!
 //! @warning Experimental: this API may change in any release.
 
@@ -62,8 +62,8 @@ impl HandleObject for ChangeHandle {
     }
 }
 
-/// A *slot*: an entry of the handle table that successive leases reuse, each under a new handle.
-/// Holds the open lease and its handle.
+/// A *slot*: an entry of the table that maps C handles to objects. Successive leases reuse the
+/// slot, each under a new handle. The slot holds the open lease and that lease's handle.
 #[derive(Default)]
 struct LeaseHandle(Mutex<Option<(u64, CatalogLease)>>);
 
@@ -116,7 +116,7 @@ pub struct tenure_catalog {
     pub id: u64,
 }
 
-/// Steps that commit atomically. Use it from one thread at a time.
+/// A change: a list of steps that commit atomically. Use a change from one thread at a time.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_catalog_change {
@@ -141,10 +141,10 @@ pub struct tenure_catalog_committed {
     /// 1 if all hosts have applied the change and no transaction uses an older version; otherwise
     /// 0.
     pub converged: i32,
-    /// Position of a host that has applied the change.
+    /// The position that a host reaches by applying the change.
     pub position: [u8; 24],
-    /// Names of the lagging hosts, separated by newlines. Valid until the change is committed again
-    /// or freed.
+    /// Names of the hosts for which the change is still waiting, separated by newlines. Valid until
+    /// the change is committed again or freed.
     pub pending_hosts: tenure_bytes,
 }
 
@@ -171,8 +171,8 @@ pub struct tenure_catalog_object {
 }
 
 /// Registers this process as a catalog host. From then on, a change of an object waits for this
-/// host: the host must have applied the object's previous change, and its leases on older versions
-/// must have ended. The wait also ends if the host's session expires.
+/// host. The host must have applied the object's previous change, and the host's leases on older
+/// versions must have ended. The wait also ends if the host's session expires.
 ///
 /// @param node Node handle.
 /// @param opts Options and callbacks. On success the library owns `opts->user` until it calls
@@ -180,8 +180,8 @@ pub struct tenure_catalog_object {
 /// @param out_catalog Receives the handle. Call tenure_catalog_close() and then
 ///   tenure_catalog_free() on it.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_DATA_FOREIGN if the position belongs to another catalog or is ahead of this
-///   catalog; #TENURE_ERR_UNSUPPORTED if the catalog has object kinds that the host does not
+/// @return #TENURE_ERR_DATA_FOREIGN if `opts->position` belongs to another catalog or is ahead of
+///   this catalog; #TENURE_ERR_UNSUPPORTED if the catalog has object kinds that the host does not
 ///   support; #TENURE_ERR_MISUSE on a lock service, or if the node already has a catalog. Otherwise
 ///   #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
@@ -222,7 +222,7 @@ pub unsafe extern "C" fn tenure_catalog_open(
 ///
 /// @param catalog Catalog handle.
 /// @param timeout_ms Maximum wait for a running callback, in ms. If the callback takes longer, this
-///   call stops waiting for it. The node cannot open another catalog until that callback returns.
+///   call stops waiting. The node cannot open another catalog until that callback returns.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
@@ -363,8 +363,8 @@ pub extern "C" fn tenure_catalog_change_free(change: tenure_catalog_change) {
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_UNAVAILABLE if the host is still lagging after `request_timeout_ms`, or
 ///   immediately in a callback. Otherwise #TENURE_OK or a common error.
-/// @note Thread-safe. May be called from a callback. Blocks only while this host is lagging: after
-///   startup, or after its session expired.
+/// @note Thread-safe. May be called from a callback. Blocks only while this host is lagging, that
+///   is, catching up with the catalog after startup or after its session expired.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_catalog_lease_open(
     catalog: tenure_catalog,
@@ -394,8 +394,8 @@ pub unsafe extern "C" fn tenure_catalog_lease_open(
     status
 }
 
-/// Returns an object as of the time the lease was opened. The object's next change waits for the
-/// lease to end.
+/// Returns an object as of the time the lease was opened. The object's next change does not
+/// converge until the lease ends.
 ///
 /// @param lease Catalog lease handle.
 /// @param kind Object kind.
@@ -467,9 +467,9 @@ pub unsafe extern "C" fn tenure_catalog_lease_child(
     })
 }
 
-/// Returns whether an object read through the lease has changed since the lease was opened. The
-/// lease then stays valid, but it blocks the object's next change, so a long transaction should
-/// finish soon.
+/// Returns whether an object read through the lease has changed since the lease was opened. If so,
+/// the lease stays valid, but it blocks any further change of the object. A long transaction should
+/// then finish soon.
 ///
 /// @param lease Catalog lease handle.
 /// @param out_replaced Receives the result.
@@ -492,13 +492,14 @@ pub unsafe extern "C" fn tenure_catalog_lease_replaced(
 }
 
 /// Ends a lease and frees its handle, even on failure. Call it after the transaction takes effect
-/// and before acknowledging it.
+/// and before acknowledging the transaction.
 ///
 /// @param lease Catalog lease handle.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK if the transaction may be acknowledged. After any error, do not acknowledge
-///   it. #TENURE_ERR_EXPIRED means that the session has expired. Changes then stopped waiting for
-///   this lease, so the transaction may have used definitions that are two or more versions old.
+///   the transaction. #TENURE_ERR_EXPIRED means that the session has expired. Changes then stopped
+///   waiting for this lease, so the transaction may have used definitions that are two or more
+///   versions old.
 /// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_catalog_lease_finish(

@@ -1,8 +1,8 @@
 //! The callbacks of a catalog host, and their arguments.
 //!
 //! A step is one operation that a change requests. An effect is what a committed change did to one
-//! object. The host receives effects in batches, and stores with each batch a position that records
-//! how far it has applied the catalog.
+//! object. The host receives effects in batches. With each batch it stores a position, which
+//! identifies the last change that the host has applied.
 
 use std::ffi::c_void;
 use std::sync::Arc;
@@ -57,7 +57,8 @@ pub const TENURE_CATALOG_CONDITIONAL: u32 = 1;
 /// Step flag: a drop also drops the children, instead of failing.
 pub const TENURE_CATALOG_CASCADE: u32 = 2;
 
-/// One step of a change. Its size is fixed. Initialize it with TENURE_CATALOG_STEP_INIT.
+/// One step of a change. The size of this struct never changes. Initialize the struct with
+/// TENURE_CATALOG_STEP_INIT.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_catalog_step {
@@ -83,7 +84,7 @@ pub struct tenure_catalog_step {
     pub reserved: [u64; 3],
 }
 
-/// Effect of a batch on one object. Its size is fixed.
+/// Effect of a batch on one object. The size of this struct never changes.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_catalog_effect {
@@ -144,16 +145,16 @@ pub type tenure_catalog_apply_fn = Option<
 /// is returned to the committer with `err->message`. An exception counts as
 /// #TENURE_ERR_SERVICE_FAILED.
 ///
-/// One host validates each change, including DDL statements. Normally the validating host is in the
-/// process that starts the change or receives it from a client. If that process has no catalog
-/// host, the host of another member validates the change. A host that runs on a client node
-/// validates only its own changes. If the callback does not return within `request_timeout_ms`, the
-/// change fails with #TENURE_ERR_UNAVAILABLE.
+/// Each change, including a change made by a DDL statement, is validated by one host. Normally that
+/// host is in the process that starts the change or receives the change from a client. If that
+/// process has no catalog host, the host of another member validates the change. A host that runs
+/// on a client node validates only its own changes. If the callback does not return within
+/// `request_timeout_ms`, the change fails with #TENURE_ERR_UNAVAILABLE.
 ///
 /// For changes committed through this catalog handle, the callback runs on the committing thread.
 /// For other changes, it runs on up to 16 library threads concurrently, possibly twice per change.
-/// Blocking functions return #TENURE_ERR_WOULD_DEADLOCK there. It must not call longjmp or exit its
-/// thread.
+/// Blocking functions return #TENURE_ERR_WOULD_DEADLOCK there. The callback must not call longjmp
+/// or exit its thread.
 pub type tenure_catalog_check_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,
@@ -247,7 +248,8 @@ unsafe impl Send for tenure_catalog_opts {}
 // SAFETY: as above.
 unsafe impl Sync for tenure_catalog_opts {}
 
-/// The result borrows from `step`. Returns `None` for a step that concerns no object.
+/// Converts a step to its C form, which borrows from `step`. Returns `None` for a step that
+/// concerns no object.
 fn step_to_c(step: &CatalogStep) -> Option<tenure_catalog_step> {
     let flag = |is_set: bool, flag: u32| if is_set { flag } else { 0 };
     let empty = tenure_catalog_step {
@@ -297,7 +299,7 @@ fn step_to_c(step: &CatalogStep) -> Option<tenure_catalog_step> {
     })
 }
 
-/// The result borrows from `effect`.
+/// Converts an effect to its C form, which borrows from `effect`.
 fn effect_to_c(effect: &CatalogEffect) -> tenure_catalog_effect {
     let empty = tenure_catalog_effect {
         action: DROP,

@@ -20,7 +20,7 @@ use crate::node::{ACL_MAX, MemberHealth};
 /// Flag of tenure_node_remove_member(): remove the member even if that endangers the quorum.
 pub const TENURE_REMOVE_FORCE: u32 = 1;
 
-/// Whether a member replicates the log.
+/// How well a member keeps up with the Raft log.
 #[repr(i32)]
 pub enum tenure_member_health {
     /// The health is unknown, because only the leader tracks it.
@@ -51,7 +51,7 @@ pub struct tenure_member {
     /// Address, as `host:port`.
     pub address: tenure_bytes,
     /// Index after the member's last durable log entry; UINT64_MAX if unknown. Only the leader
-    /// knows it.
+    /// knows this index.
     pub log_end: u64,
     /// Whether the member votes.
     pub voter: bool,
@@ -122,9 +122,9 @@ pub unsafe extern "C" fn tenure_node_transfer_leader(
 /// @param name Node ID of the member.
 /// @param flags 0 or TENURE_REMOVE_FORCE.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_INVALID_ARGUMENT if there is no such member; #TENURE_ERR_MISUSE for the last
-///   voter; #TENURE_ERR_UNSAFE if the member is a healthy voter, another voter is unhealthy, and
-///   TENURE_REMOVE_FORCE is not set. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_INVALID_ARGUMENT if there is no such member; #TENURE_ERR_MISUSE if the
+///   member is the last voter; #TENURE_ERR_UNSAFE if the member is a healthy voter, another voter
+///   is unhealthy, and TENURE_REMOVE_FORCE is not set. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_remove_member(
@@ -148,7 +148,7 @@ pub unsafe extern "C" fn tenure_node_remove_member(
 ///
 /// @param node Node handle.
 /// @param node_id ID of the node that may join.
-/// @param ttl_ms Lifetime of the token on the ledger clock, 1000 to 604800000 ms.
+/// @param ttl_ms Lifetime of the token on the ledger clock, 1000 to 604800000 ms (7 days).
 /// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
 /// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
 /// @param err Receives error details. May be NULL.
@@ -173,15 +173,15 @@ pub unsafe extern "C" fn tenure_node_join_token_create(
     })
 }
 
-/// Returns the cluster's ACL, at most 65536 bytes. If it is empty, each member's `acl_file`
+/// Returns the cluster's ACL, at most 65536 bytes. If the ACL is empty, each member's `acl_file`
 /// applies.
 ///
 /// @param node Node handle.
 /// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
 /// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_FORBIDDEN for a client that may neither read all keys nor administer the
-///   cluster. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_FORBIDDEN if this node is a client that may neither read all keys nor
+///   administer the cluster. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_acl(
@@ -276,7 +276,7 @@ pub unsafe extern "C" fn tenure_node_gate_leases(
 ///
 /// @param node Node handle.
 /// @param gate Lease key or gate name.
-/// @param to Name of a queued candidate, or empty for the next one.
+/// @param to Name of a queued candidate, or empty for the first candidate in the queue.
 /// @param timeout_ms Time that the holder has for the whole switchover, in ms. After that time, the
 ///   request expires.
 /// @param out_epoch Receives the new holder's epoch. May be NULL.

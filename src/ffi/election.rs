@@ -140,8 +140,9 @@ pub unsafe extern "C" fn tenure_election_resign(
 /// @param out_token Receives the fencing token.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_BUSY if this tick or a later one is already claimed, with that claim's token
-///   in `err->token`; #TENURE_ERR_UNAVAILABLE if the outcome is unknown: retry on this node; the
-///   retry succeeds if the first call claimed the tick. Otherwise #TENURE_OK or a common error.
+///   in `err->token`; #TENURE_ERR_UNAVAILABLE if the outcome is unknown; otherwise #TENURE_OK or a
+///   common error. After an unknown outcome, retry on this node. The retry succeeds if the first
+///   call claimed the tick.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_once(
@@ -165,7 +166,7 @@ pub unsafe extern "C" fn tenure_node_once(
 /// Reports the last claimed tick of each job as a JSON array, sorted by job.
 ///
 /// @param node Node handle.
-/// @param prefix Key prefix, at most 1024 bytes. Empty matches every key.
+/// @param prefix Prefix of the job names, at most 1024 bytes. Empty matches every job.
 /// @param limit Maximum number of jobs, 1 to 65536.
 /// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
 /// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.

@@ -53,12 +53,13 @@ pub extern "C" fn tenure_status_text(status: i32) -> *const c_char {
     static_text(status, |row| row.2.as_c_str(), c"unknown status")
 }
 
-/// Tests the properties of a status, including one that is newer than this header.
+/// Tests the properties of a status, including a status that is newer than this header.
 ///
 /// @param status Any number.
 /// @param predicate One or more of TENURE_IS_RETRIABLE, TENURE_IS_MAYBE_APPLIED and
 ///   TENURE_IS_FATAL.
-/// @return True if the status has all the properties; false if the library does not know it.
+/// @return True if the status has all the properties; false if it lacks any of them, or if the
+///   library does not know the status.
 /// @note Thread-safe and non-blocking. May be called from a callback and after fork().
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_status_is(status: i32, predicate: u32) -> bool {

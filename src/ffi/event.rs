@@ -32,8 +32,9 @@ pub type tenure_done_fn = Option<
     ),
 >;
 
-/// Kind of an event. Each kind lists the fields of #tenure_event that it sets. All gate events set
-/// `name` (the gate), `phase`, `reason`, `epoch` and `text` (a log line).
+/// Kind of an event. The description of each kind lists, after a colon, the fields of #tenure_event
+/// that the kind sets. All gate events set `name` (the gate), `phase`, `reason`, `epoch` and `text`
+/// (a log line).
 #[repr(i32)]
 pub enum tenure_event_kind {
     /// A grant expires soon unless it is renewed: key, token, session, remaining_ms.
@@ -50,7 +51,7 @@ pub enum tenure_event_kind {
     Held = 5,
     /// A watched lock has no holder: key. It may still be unavailable because of its lock delay.
     Freed = 6,
-    /// A migration was resumed or has ended: token (its ID), name ("resumed", "cleaned_up" or
+    /// A shard migration was resumed or has ended: token (its ID), name ("resumed", "cleaned_up" or
     /// "aborted"), text.
     ShardMigration = 7,
     /// Routing may have changed: token (the routing version). A shard may have moved, a group may
@@ -72,7 +73,8 @@ pub enum tenure_event_kind {
     /// The gate has stopped using the CPU's time-stamp counter (TSC), and uses CLOCK_BOOTTIME
     /// instead.
     GateClockFallback = 22,
-    /// Summary of rejected and late writes, at most once a second: count (of rejected writes).
+    /// Writes were rejected or finished late: count (of rejected writes). Sent at most once a
+    /// second.
     GateRejected = 23,
 }
 
@@ -91,7 +93,7 @@ pub enum tenure_loss_reason {
     Closed = 4,
     /// The node is poisoned.
     Poisoned = 5,
-    /// The deadline of a revocation passed.
+    /// The holder did not release the lock by the deadline of a revocation request.
     Revoked = 6,
     /// Another session took over the holder's session.
     Superseded = 7,
@@ -308,7 +310,7 @@ const BLANK: tenure_event = tenure_event {
     reserved: 0,
 };
 
-/// The result borrows from `change`.
+/// Converts a watch event to its C form, which borrows from `change`.
 fn watch_event_to_c(change: &WatchEvent) -> tenure_event {
     let key = tenure_bytes::of(change.key.as_bytes());
     let mut event = tenure_event { kind: tenure_event_kind::Freed as i32, key, ..BLANK };

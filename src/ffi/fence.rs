@@ -57,7 +57,7 @@ pub struct tenure_epoch_pass {
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_epoch_record {
-    /// Opaque and portable between machines.
+    /// Opaque bytes, which are portable between machines.
     pub bytes: [u8; 24],
 }
 
@@ -101,7 +101,8 @@ pub unsafe extern "C" fn tenure_epoch_admit(
 /// @param stored The record. An empty record has epoch 0.
 /// @param out_epoch Receives the epoch.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_DATA_CORRUPT. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_DATA_CORRUPT if `stored` is not a valid record. Otherwise #TENURE_OK or a
+///   common error.
 /// @note Thread-safe and non-blocking. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_epoch_read(

@@ -1,10 +1,11 @@
 //! Catches exceptions thrown by host callbacks.
 //!
 //! An exception that unwound into Rust would abort the process. The runtime would first write a
-//! message to descriptor 2, which the host may have reused for any of its files. Callbacks
-//! therefore run below a frame whose personality routine catches exceptions (Itanium C++ ABI,
-//! "Exception Handling", level I). Forced unwinding, caused by thread cancellation or exit, must
-//! not be stopped, so the frame does not catch it.
+//! message to descriptor 2, which the host may have reused for any of its files. Callbacks are
+//! therefore called through a stack frame that catches exceptions. The frame has its own
+//! *personality routine*: the function that tells the unwinder whether a frame handles an exception
+//! (Itanium C++ ABI, "Exception Handling", level I). Forced unwinding, caused by thread
+//! cancellation or exit, must not be stopped, so the frame does not catch it.
 
 use std::ffi::{CStr, c_void};
 

@@ -2,8 +2,9 @@
 //!
 //! A gate admits writes only while it holds a valid lease. The lease comes either from a lock
 //! (tenure_gate_hold()) or from the heartbeats of a controller, which is your own service that
-//! chooses the primary. A heartbeat echoes a nonce that the gate issued, and its TTL counts from
-//! the time at which the nonce was issued, so a delayed heartbeat cannot extend the lease.
+//! chooses the primary. A heartbeat echoes a nonce that the gate issued, and the lease TTL counts
+//! from the time at which the nonce was issued. A delay in delivering a heartbeat therefore cannot
+//! make the lease last longer.
 //!
 //! A gate without a valid lease is called closed, and reopens with its next lease. In contrast,
 //! tenure_gate_close() shuts a gate down permanently.
@@ -68,7 +69,7 @@ pub struct tenure_gate {
 pub enum tenure_gate_mode {
     /// Writes are rejected.
     BlockWrite = 0,
-    /// Unsafe option: writes are admitted, and counted as `passed`.
+    /// Unsafe option: writes are admitted, and counted in the `passed` field of #tenure_gate_state.
     LogOnly = 1,
     /// Unsafe option: writes are admitted without a check.
     Disabled = 2,
@@ -85,7 +86,7 @@ pub enum tenure_heartbeat_rejection {
     UnknownNonce = 2,
     /// The TTL had already elapsed since the nonce was issued.
     Expired = 3,
-    /// The gate is draining, or has drained, the heartbeat's epoch.
+    /// A drain of the heartbeat's epoch is in progress or has completed.
     Draining = 4,
     /// The host missed its watchdog ping.
     WatchdogExpired = 5,
@@ -99,7 +100,8 @@ pub struct tenure_gate_opts {
     pub struct_size: u32,
     /// Must be 0.
     pub reserved0: u32,
-    /// Gate settings, such as `gate.mode`, that override the node's. Others are rejected.
+    /// Gate settings, such as `gate.mode`, that override the node's settings. Settings that do not
+    /// concern gates are rejected.
     pub settings: *const tenure_pair,
     /// Number of elements in `settings`.
     pub setting_count: usize,
@@ -304,7 +306,7 @@ pub unsafe extern "C" fn tenure_gate_wait(
     })
 }
 
-/// Applies a controller's heartbeat. Writers cannot delay this call.
+/// Applies a controller's heartbeat. Threads that write through the gate cannot delay this call.
 ///
 /// @param gate Gate handle.
 /// @param heartbeat The heartbeat.
@@ -312,8 +314,9 @@ pub unsafe extern "C" fn tenure_gate_wait(
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK for a valid heartbeat, even if `out_reply->accepted` is 0; #TENURE_ERR_FENCED
 ///   if the epoch is below the highest seen (`err->token`) or belongs to another node;
-///   #TENURE_ERR_INVALID_ARGUMENT for a TTL out of range or too large an epoch increase;
-///   #TENURE_ERR_IO if a new epoch cannot be persisted. An error leaves the lease unchanged.
+///   #TENURE_ERR_INVALID_ARGUMENT for a TTL out of range or an epoch that is too far above the
+///   highest seen; #TENURE_ERR_IO if a new epoch cannot be persisted. An error leaves the lease
+///   unchanged.
 /// @note Thread-safe. May be called from a callback. A durable node waits for the disk if the epoch
 ///   is new.
 #[unsafe(no_mangle)]
@@ -381,8 +384,8 @@ pub unsafe extern "C" fn tenure_gate_ping_watchdog(
     })
 }
 
-/// Issues a nonce for the controller's next heartbeat, whose TTL counts from now. Every heartbeat
-/// reply also carries a nonce.
+/// Issues a nonce for the controller's next heartbeat. That heartbeat's TTL counts from now. Every
+/// heartbeat reply also carries a nonce.
 ///
 /// @param gate Gate handle.
 /// @param out_nonce Receives the nonce.
@@ -404,15 +407,15 @@ pub unsafe extern "C" fn tenure_gate_next_nonce(
     })
 }
 
-/// Reports an epoch seen elsewhere, such as in a replicated record. A higher epoch of another node
-/// closes the gate immediately.
+/// Reports an epoch seen elsewhere, such as in a replicated record. If the epoch belongs to another
+/// node and is higher than the gate's epoch, the gate closes immediately.
 ///
 /// @param gate Gate handle.
 /// @param epoch The observed epoch.
 /// @param holder The node that owns the epoch: 1 to 64 printable ASCII characters.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_INVALID_ARGUMENT for too large an epoch increase; #TENURE_ERR_IO. Otherwise
-///   #TENURE_OK or a common error.
+/// @return #TENURE_ERR_INVALID_ARGUMENT for an epoch that is too far above the highest seen;
+///   #TENURE_ERR_IO. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe. May be called from a callback. A durable node waits for the disk if the epoch
 ///   is new.
 #[unsafe(no_mangle)]
@@ -430,8 +433,8 @@ pub unsafe extern "C" fn tenure_gate_observe(
 }
 
 /// Drops the gate's lease, and stops the campaign of tenure_gate_hold(). Call it when this node has
-/// become a replica. The gate remembers the epochs it has seen. Its lease key is released once no
-/// write is in flight.
+/// become a replica. The gate remembers the epochs it has seen. The lock that provides the lease is
+/// released once no write is in flight.
 ///
 /// @param gate Gate handle.
 /// @param err Receives error details. May be NULL.
@@ -536,10 +539,12 @@ pub unsafe extern "C" fn tenure_gate_cancel_drain(
 }
 
 /// Waits for the writes that are in flight now, while still admitting new ones. Call it after
-/// publishing a change that new writes check, such as a blocked key range.
+/// publishing a change that new writes obey, such as a blocked key range. On success, no write that
+/// missed the change is still in flight.
 ///
-/// It does not wait for writes that the gate does not count. These are replication writes,
-/// bootstrap writes, and writes that were admitted while the gate was in disabled or log-only mode.
+/// The call waits only for writes that the gate counts. The gate does not count replication writes,
+/// bootstrap writes (initial data loads), or writes that were admitted while the gate was in
+/// disabled or log-only mode.
 ///
 /// @param gate Gate handle.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
@@ -564,8 +569,8 @@ pub unsafe extern "C" fn tenure_gate_grace(
 /// @param gate Gate handle.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_MISUSE without a campaign; #TENURE_ERR_TIMEOUT, in which case the lease is
-///   kept. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_MISUSE if the gate is not campaigning; #TENURE_ERR_TIMEOUT, in which case
+///   the lease is kept. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. The calling
 ///   thread must not hold a permit of this gate.
 #[unsafe(no_mangle)]
@@ -586,8 +591,7 @@ pub unsafe extern "C" fn tenure_gate_resign(
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_UNAVAILABLE if `to` is not a candidate. If that is detected before the
 ///   drain, the gate keeps its lease and is not drained. If `to` withdraws during the drain, the
-///   lease is released. Otherwise #TENURE_OK or an error of
-///   tenure_gate_resign().
+///   lease is released. Otherwise #TENURE_OK or an error of tenure_gate_resign().
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. The calling
 ///   thread must not hold a permit of this gate.
 #[unsafe(no_mangle)]
@@ -679,7 +683,7 @@ pub unsafe extern "C" fn tenure_gate_close(gate: tenure_gate, err: *mut tenure_e
     guard_on(gate.id, err, |g: &GateObject| g.0.close())
 }
 
-/// Closes the gate and frees the handle. Writes may still be in flight.
+/// Closes the gate permanently and frees the handle. Writes may still be in flight.
 ///
 /// @param gate Handle to free. May be zero or already freed.
 /// @note Thread-safe, even during other calls on the handle. May be called from a callback. Does

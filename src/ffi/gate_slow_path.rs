@@ -19,7 +19,7 @@ const UNCERTAIN: i32 = tenure_verdict::Uncertain as i32;
 
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_gate_thread_index_v2() -> u32 {
-    // The header treats 0 as "not looked up yet", so it retries after a panic.
+    // After a panic, return 0. The inline code reads 0 as "not looked up yet" and calls again.
     catch_panic(0, gate::thread_index)
 }
 
@@ -74,7 +74,7 @@ pub unsafe extern "C" fn tenure_shared_gate_enter_slow_v2(
 
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_gate_clock_slow_v2() -> u64 {
-    // The header treats 0 as a failed read of the clock.
+    // After a panic, return 0, which the inline code treats as a failed read of the clock.
     catch_panic(0, gate::clock_address)
 }
 

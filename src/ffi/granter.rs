@@ -58,16 +58,17 @@ pub struct tenure_issued_lease {
     pub epoch: u64,
     /// Maximum time for which the holder's gate may still admit writes under this lease.
     pub remaining_ms: u64,
-    /// Term of the granter that issued the lease: the fencing token of its lock, not a Raft term.
+    /// Term of the granter that issued the lease: the fencing token of that granter's lock, not a
+    /// Raft term.
     pub term: u64,
-    /// Whether the holder has acknowledged stepping down.
+    /// Whether the holder has confirmed that it has stepped down.
     pub acknowledged: bool,
 }
 
 /// Makes this node the granter. Acquires the granter's lock, which the library renews until
 /// tenure_granter_resign(). After the lock is lost, calls on this granter fail with
-/// #TENURE_ERR_FENCED. The leases that it issued remain valid, so the next granter must wait for
-/// them to end before it reassigns them.
+/// #TENURE_ERR_FENCED. The leases that this granter issued remain valid, so the next granter must
+/// wait for each lease to end before reassigning that lease.
 ///
 /// @param node Node handle.
 /// @param lock Key of the granter's lock, 1 to 1024 bytes.

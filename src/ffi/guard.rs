@@ -11,7 +11,7 @@ use super::table::{self, HandleObject};
 use super::{inject, log};
 use crate::base::{Error, Result, Status};
 
-/// Runs a body that needs no handle, and reports its result as a status and in `err`.
+/// Runs a body that needs no handle. Returns the body's status, and writes the details to `err`.
 #[inline]
 pub(super) fn guard(err: *mut tenure_error, body: impl FnOnce() -> Result<()>) -> i32 {
     let run = || {
@@ -43,8 +43,8 @@ pub(super) fn guard_on<T: HandleObject>(
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|payload| poisoned(&*object, payload, err))
 }
 
-/// Like [`guard_on`], but on a clone, so that the handle can be freed while the body blocks or runs
-/// callbacks.
+/// Like [`guard_on`], but passes a clone of the object to the body, so that the handle can be freed
+/// while the body blocks or runs callbacks.
 pub(super) fn guard_clone<T: HandleObject + Clone>(
     handle: u64,
     err: *mut tenure_error,

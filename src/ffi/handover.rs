@@ -1,4 +1,4 @@
-//! Campaigns in which the host accepts or declines each grant.
+//! Campaigns for a gate's lease in which the host accepts or declines each grant.
 //!
 //! A lease does not prove that its holder has the data. If your failover is managed outside Tenure,
 //! compare the local data with the lease's handover record. The record is up to
@@ -63,8 +63,8 @@ pub unsafe extern "C" fn tenure_gate_campaign(
 }
 
 /// Waits until a grant is pending. The same grant is returned until it is accepted, declined or
-/// lost. Its lease is renewed meanwhile, so the host has time to prepare before it accepts. For
-/// example, it can replay its log up to the position in the handover record.
+/// lost. The lease is renewed meanwhile, so the host has time to prepare before it accepts. For
+/// example, the host can replay its log up to the position in the handover record.
 ///
 /// @param gate Gate handle.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
@@ -98,7 +98,7 @@ pub unsafe extern "C" fn tenure_gate_wait_for_grant(
 ///
 /// @param gate Gate handle.
 /// @param epoch Epoch of the grant.
-/// @param record The new record. An empty one deletes the stored record.
+/// @param record The new record. An empty value deletes the stored record.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_NOT_HOLDER if the grant was lost; #TENURE_ERR_FENCED if the gate has seen a
 ///   higher epoch; #TENURE_ERR_MISUSE if the grant was already accepted. Otherwise #TENURE_OK or a
@@ -162,7 +162,7 @@ pub unsafe extern "C" fn tenure_gate_record(
 ///
 /// @param gate Gate handle.
 /// @param epoch Epoch of the grant.
-/// @param record The new record. An empty one deletes the stored record.
+/// @param record The new record. An empty value deletes the stored record.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_NOT_HOLDER if the grant was lost. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
@@ -185,8 +185,9 @@ pub unsafe extern "C" fn tenure_gate_set_record(
 /// then campaigns again.
 ///
 /// @param gate Gate handle.
-/// @param record The result of tenure_gate_record() on which the decision was based. The call does
-///   nothing if the record has changed, because a newer primary may then hold the lease.
+/// @param record The handover record that the host read with tenure_gate_record() before it decided
+///   to preempt. The call does nothing if the record has changed, because a newer primary may then
+///   hold the lease.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_FORBIDDEN if a client lacks the `revoke` permission. Otherwise #TENURE_OK or
 ///   a common error.

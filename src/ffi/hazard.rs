@@ -1,8 +1,9 @@
 //! Hazard pointers (Michael, IEEE TPDS 2004) for the handle table, which maps C handles to objects.
-//! A reader keeps an object alive while another thread frees it. The reader publishes the address
-//! of the object in its *hazard slot*. Freeing only *retires* the object: the object is removed
-//! from the table at once, and destroyed when no hazard slot refers to it. Atomics and barriers are
-//! parameters, so that the model checker runs the production code.
+//! One thread may free an object while another thread, the reader, still uses the object. To keep
+//! the object alive, the reader publishes the object's address in a per-thread *hazard slot*.
+//! Freeing only *retires* the object: the object is removed from the table at once, and destroyed
+//! when no hazard slot refers to it. The functions take their atomics and barriers as parameters,
+//! so that the model checker can run the production code with its own.
 
 use std::ptr::null_mut;
 use std::sync::atomic::Ordering::{self, Acquire, Relaxed, Release, SeqCst};
@@ -14,7 +15,7 @@ pub(super) trait Pointer<T> {
     fn swap(&self, object: *mut T, order: Ordering) -> *mut T;
 }
 
-/// Number of objects that are unlinked but not yet destroyed.
+/// Number of objects that are retired but not yet destroyed.
 pub(super) trait Count {
     fn load(&self, order: Ordering) -> usize;
     fn add(&self, objects: usize);
@@ -80,7 +81,8 @@ pub(super) fn protect<T>(
 /// Clears the hazard slot. Returns true if any retired objects exist. The caller must then call
 /// [`collect`], because the caller may have been the last reader of one of them.
 ///
-/// `light` is the cheap side of an asymmetric barrier. The other side is `heavy` in [`collect`].
+/// `light` is the cheap side of an asymmetric memory barrier. It orders memory accesses only
+/// together with the expensive side, `heavy` in [`collect`].
 #[inline(always)]
 pub(super) fn leave<T>(
     hazard_slot: &impl Pointer<T>,

@@ -136,7 +136,7 @@ fn sound_with_two_readers() {
 #[test]
 fn every_mutant_is_detected() {
     let is_detected = |run: fn(usize)| catch_unwind(AssertUnwindSafe(|| run(1))).is_err();
-    assert!(is_detected(check_reclamation::<NO_REREAD>), "no reread");
-    assert!(is_detected(check_reclamation::<NO_LIGHT_BARRIER>), "no light barrier");
-    assert!(is_detected(check_reclamation::<NO_HEAVY_BARRIER>), "no heavy barrier");
+    assert!(is_detected(check_reclamation::<NO_REREAD>), "missed mutant NO_REREAD");
+    assert!(is_detected(check_reclamation::<NO_LIGHT_BARRIER>), "missed mutant NO_LIGHT_BARRIER");
+    assert!(is_detected(check_reclamation::<NO_HEAVY_BARRIER>), "missed mutant NO_HEAVY_BARRIER");
 }

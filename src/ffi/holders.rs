@@ -61,8 +61,8 @@ pub struct tenure_contenders {
     pub waiters: *const tenure_holder,
     /// Number of waiters.
     pub waiter_count: usize,
-    /// Remaining lock delay in ms: the time for which the lock stays unavailable because its
-    /// previous holder lost it.
+    /// Remaining lock delay in ms: the time for which the lock stays unavailable after its previous
+    /// holder lost the lock.
     pub delay_ms: u64,
 }
 
@@ -165,7 +165,7 @@ pub unsafe extern "C" fn tenure_session_contenders(
 /// @param node Node handle.
 /// @param prefix Key prefix, at most 1024 bytes. Empty matches every key.
 /// @param after Last key of the previous page, or empty for the first page.
-/// @param limit Maximum number of locks, 1 to 1048576. A shorter page is the last one.
+/// @param limit Maximum number of locks, 1 to 1048576. A page with fewer locks is the last page.
 /// @param out_locks Receives the array, or NULL if it is empty. Free it with tenure_free().
 /// @param out_count Receives the number of elements.
 /// @param err Receives error details. May be NULL.

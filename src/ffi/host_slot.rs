@@ -1,9 +1,11 @@
-//! Guarantees that no callback of a host runs after the host has freed its handle.
+//! Guarantees that no callback of a host runs after the host has freed its replica or catalog
+//! handle.
 //!
-//! After a replica or catalog is closed, a library thread may briefly keep a reference to its
-//! callbacks. But a C host needs to know when it may destroy the state that the callbacks use. The
-//! library therefore reaches the callbacks only through a *slot*. Freeing the handle empties the
-//! slot, and waits for the callbacks that are running.
+//! After a replica or catalog is closed, a library thread may briefly keep a reference to the
+//! host's callbacks. But a C host needs to know when it may destroy the state that the callbacks
+//! use. The library therefore reaches the callbacks only through a *slot*, a mutex-protected holder
+//! that can be emptied. Freeing the handle empties the slot, and waits for the callbacks that are
+//! running.
 
 use std::cell::Cell;
 use std::ffi::c_void;
@@ -39,7 +41,8 @@ pub(super) fn in_host_callback() -> bool {
     DEPTH.get() != 0
 }
 
-/// Fails inside a host callback. A close waits for running callbacks, so it would deadlock there.
+/// Fails inside a host callback. Closing waits for running callbacks, so a callback that closed a
+/// handle would wait for itself.
 pub(super) fn check_may_close() -> Result<()> {
     if in_host_callback() {
         let message = "cannot close inside a host callback: it would deadlock; use another thread";

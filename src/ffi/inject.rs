@@ -1,4 +1,4 @@
-//! Injects panics, to test the guards. Compiled only with the feature `inject`.
+//! Injects panics, to test that the C API catches them. Compiled only with the feature `inject`.
 
 #[cfg(feature = "inject")]
 mod armed {
@@ -29,10 +29,13 @@ mod armed {
         );
     }
 
-    /// Makes the library panic, to test how the host handles it. Only in test builds.
+    /// Makes the library panic, to test how the host handles a panic. Only test builds have this
+    /// function.
     ///
-    /// @param calls The n-th call on this thread from now on panics; 0 for none.
-    /// @param callbacks The n-th callback on any thread from now on panics; 0 for none.
+    /// @param calls If this is n, the n-th subsequent API call on this thread panics. 0 disables
+    ///   it.
+    /// @param callbacks If this is n, the n-th subsequent callback on any thread panics. 0 disables
+    ///   it.
     /// @note Thread-safe.
     #[unsafe(no_mangle)]
     pub extern "C" fn tenure_test_inject(calls: u32, callbacks: u32) {

@@ -68,7 +68,7 @@ pub struct tenure_lock_opts {
     /// The lock delay: time for which the lock stays unavailable after this grant is lost, in ms;
     /// at most 3600000. It does not apply after a release.
     pub lock_delay_ms: u64,
-    /// Metadata that others see with the holder, at most 1024 bytes.
+    /// Metadata that lock queries and watches report with the holder, at most 1024 bytes.
     pub metadata: tenure_bytes,
     /// A nonzero value makes the lock re-entrant. The value identifies the caller within the
     /// session, for example by thread ID. Nested acquisitions by the same owner return the same
@@ -84,7 +84,7 @@ pub(super) unsafe fn lock_options(input: *const tenure_lock_opts) -> Result<Lock
 }
 
 /// # Safety
-/// `input` must be NULL or readable for its `struct_size`. It and its metadata must remain
+/// `input` must be NULL or readable for its `struct_size`. The struct and its metadata must remain
 /// unchanged for `'a`.
 #[inline(always)]
 pub(super) unsafe fn lock_terms<'a>(input: *const tenure_lock_opts) -> Result<LockTerms<'a>> {
@@ -129,8 +129,8 @@ pub(super) unsafe fn lock_terms<'a>(input: *const tenure_lock_opts) -> Result<Lo
 /// @param opts Options, or NULL for the defaults.
 /// @param out_token Receives the fencing token.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_BUSY, with the holder's token in `err->token`; #TENURE_ERR_LOCK_DELAY.
-///   Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_BUSY, with the holder's token in `err->token`; #TENURE_ERR_LOCK_DELAY while
+///   the lock delay of a lost grant lasts. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe. Waits for the disk or a quorum unless the node is in memory, so call it from
 ///   a callback only on an in-memory node.
 #[unsafe(no_mangle)]
@@ -152,8 +152,8 @@ pub unsafe extern "C" fn tenure_session_try_acquire(
     })
 }
 
-/// Acquires a lock, waiting in FIFO order. Closing the session ends the wait, but freeing its
-/// handle does not.
+/// Acquires a lock, waiting in FIFO order. Closing the session ends the wait, but freeing the
+/// session's handle does not.
 ///
 /// @param session Session handle.
 /// @param key Lock key, 1 to 1024 bytes.
@@ -161,8 +161,9 @@ pub unsafe extern "C" fn tenure_session_try_acquire(
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param out_token Receives the fencing token.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_TIMEOUT; #TENURE_ERR_BUSY for a timeout of 0; #TENURE_ERR_EXPIRED or
-///   #TENURE_ERR_CLOSED if the session ends. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_TIMEOUT; #TENURE_ERR_BUSY if the lock is held and `timeout_ms` is 0;
+///   #TENURE_ERR_EXPIRED or #TENURE_ERR_CLOSED if the session ends. Otherwise #TENURE_OK or a
+///   common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_session_acquire(
@@ -236,7 +237,7 @@ pub unsafe extern "C" fn tenure_session_acquire_all(
 /// @param key Lock key, 1 to 1024 bytes.
 /// @param opts Options, or NULL for the defaults.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
-/// @param done Receives the result. The host must release the grant that it receives.
+/// @param done Receives the result. If the lock is granted, the host must release it later.
 /// @param user Passed to the callback.
 /// @param out_op Receives the ID for tenure_session_cancel(). May be NULL.
 /// @param err Receives error details. May be NULL.
@@ -275,9 +276,9 @@ pub unsafe extern "C" fn tenure_session_acquire_async(
 ///
 /// @param session Session handle.
 /// @param op Operation ID from the same session.
-/// @param out_cancelled Receives true if the callback will get #TENURE_ERR_CANCELLED. If the lock
-///   is granted at the same moment, the library releases it. Receives false if the operation had
-///   already completed. May be NULL.
+/// @param out_cancelled Receives true if the callback will get #TENURE_ERR_CANCELLED. Receives
+///   false if the operation had already completed. If the lock is granted while the operation is
+///   being cancelled, the library releases the lock. May be NULL.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe and non-blocking. May be called from a callback.
@@ -399,7 +400,7 @@ pub unsafe extern "C" fn tenure_session_release_all(
 }
 
 /// Extends a manually renewed grant to `ttl_ms` from now. A grant that the library renews keeps its
-/// own TTL, and this call only confirms that it is held.
+/// own TTL, and this call only confirms that such a grant is still held.
 ///
 /// @param session Session handle.
 /// @param key Lock key, 1 to 1024 bytes.
@@ -461,8 +462,8 @@ pub unsafe extern "C" fn tenure_session_remaining(
     })
 }
 
-/// Checks locally that a grant remains valid for at least `min_ms`. Call it before a step that
-/// takes that long.
+/// Checks locally that a grant remains valid for at least `min_ms`. Call it before starting work
+/// that may take `min_ms`.
 ///
 /// @param session Session handle.
 /// @param key Lock key, 1 to 1024 bytes.
@@ -544,8 +545,8 @@ pub unsafe extern "C" fn tenure_session_annotate(
     })
 }
 
-/// Requests the holders of a lock to release it, with a #TENURE_EVENT_KIND_REVOKE_REQUESTED event.
-/// Succeeds if the lock is free.
+/// Requests the holders of a lock to release the lock. Each holder receives a
+/// #TENURE_EVENT_KIND_REVOKE_REQUESTED event. Succeeds if the lock is free.
 ///
 /// A gate's lease is not reassigned until its holder confirms that the gate is closed, or the lease
 /// expires.
@@ -553,7 +554,7 @@ pub unsafe extern "C" fn tenure_session_annotate(
 /// @param session Session handle.
 /// @param key Lock key, 1 to 1024 bytes.
 /// @param token The grant to revoke, or 0 for all holders.
-/// @param reason Reason for the holders, at most 256 bytes of UTF-8.
+/// @param reason Reason that is sent to the holders, at most 256 bytes of UTF-8.
 /// @param force_after_ms Time in ms on the ledger clock until the lock is released by force: at
 ///   most 86400000, or TENURE_FOREVER. The lock delay starts at the forced release. A later request
 ///   can only bring this deadline forward.
@@ -585,9 +586,9 @@ pub unsafe extern "C" fn tenure_session_revoke(
     })
 }
 
-/// Releases another holder's lock by force. The holder may keep acting until it receives the `lost`
-/// event or its lease expires. Mutual exclusion is therefore guaranteed only if `delay_ms` is at
-/// least the holder's TTL.
+/// Releases another holder's lock by force. The holder may keep acting until it receives
+/// #TENURE_EVENT_KIND_LOST or its lease expires. Mutual exclusion is therefore guaranteed only if
+/// `delay_ms` is at least the holder's TTL.
 ///
 /// A gate's lease is not reassigned until its holder confirms that the gate is closed, or the lease
 /// expires.

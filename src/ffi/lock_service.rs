@@ -24,14 +24,14 @@ pub(super) struct HostLockService {
     pub(super) host: Arc<HostCallback<tenure_lock_service>>,
 }
 
-/// Capability: every grant has a fencing token from 1 to 2^63 - 1, higher than all earlier tokens
-/// of its key and distinct from those of other keys.
+/// Capability: every grant has a fencing token from 1 to 2^63 - 1, which is higher than all earlier
+/// tokens of the same key. No two keys share a token.
 pub const TENURE_LOCK_SERVICE_FENCING: u32 = 1;
 
 /// Capability: callers of `acquire` on all nodes are served in FIFO order.
 pub const TENURE_LOCK_SERVICE_FAIR: u32 = 2;
 
-/// Capability: `holder` is linearizable.
+/// Capability: the `holder` callback is linearizable.
 pub const TENURE_LOCK_SERVICE_LINEARIZABLE_READS: u32 = 4;
 
 /// The holder of a lock, for a lock service to fill in.
@@ -61,9 +61,9 @@ pub struct tenure_lock_holder {
 ///
 /// Each callback returns #TENURE_OK or a status listed in its description below. If the outcome is
 /// unknown, it returns #TENURE_ERR_UNAVAILABLE, and the library retries. Any other Tenure status is
-/// passed to the node's caller. An exception, or a return value that is not a Tenure status, counts
-/// as #TENURE_ERR_SERVICE_FAILED. A callback may describe a failure in `err->message`, which is
-/// initially empty; the other fields are ignored.
+/// returned by the API call that caused the callback. An exception, or a return value that is not a
+/// Tenure status, counts as #TENURE_ERR_SERVICE_FAILED. A callback may describe a failure in
+/// `err->message`, which is initially empty; the other fields of `err` are ignored.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_lock_service {
@@ -250,7 +250,7 @@ fn acquire_outcome(result: Result<()>, token: u64) -> Result<AcquireOutcome> {
     }
 }
 
-/// Maps `NotHolder` to false.
+/// Maps success to true and `NotHolder` to false. Other errors are passed on.
 fn had_holder(result: Result<()>) -> Result<bool> {
     match result {
         Ok(()) => Ok(true),

@@ -1,9 +1,10 @@
 //! Delivers the library's log to the host. Lines pass through a bounded queue to one thread, so a
 //! slow callback delays no other thread.
 //!
-//! Lines are `tracing` events. Only `tenure_log_set` installs the subscriber, and only in the copy
-//! of `tracing` that this library links. A Rust program that uses the crate therefore keeps its own
-//! subscriber. Nothing is written to a file descriptor.
+//! Lines are `tracing` events. The library installs its subscriber only when the host calls
+//! `tenure_log_set`, and only in the copy of `tracing` that this library links. A Rust program that
+//! uses the crate does not call that function, and therefore keeps its own subscriber. Nothing is
+//! written to a file descriptor.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -89,8 +90,8 @@ pub enum tenure_log_level {
 
 /// Receives log lines one at a time, on a library thread that holds no lock. `target` names the
 /// module, and `message` has no newline. Both are valid until the callback returns. If more than
-/// 1024 lines are queued, further lines are dropped and their number is logged. The rules of
-/// #tenure_done_fn apply otherwise.
+/// 1024 lines are queued, further lines are dropped and their number is logged. In all other
+/// respects, the rules of #tenure_done_fn apply.
 pub type tenure_log_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,
@@ -105,7 +106,7 @@ pub type tenure_log_fn = Option<
 ///
 /// @param level The most verbose #tenure_log_level to deliver.
 /// @param on_line The callback, or NULL to disable logging.
-/// @param user Passed to the callback. Must remain valid until another call replaces it.
+/// @param user Passed to the callback. Must remain valid until another call replaces the callback.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_IO if the log thread cannot be started. Otherwise #TENURE_OK or a common
 ///   error.
@@ -244,7 +245,7 @@ fn run(log: &'static ProcessLog) {
                 callback,
                 &LogLine { level: tenure_log_level::Warn as i32, target: "tenure::log", text },
             );
-            // The callback may have replaced itself and freed its `user`.
+            // Read the callback again: it may have called `tenure_log_set` and freed its `user`.
             current = lock(&log.queue).callback;
         }
         if let Some(current) = current {

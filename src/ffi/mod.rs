@@ -1,5 +1,5 @@
-//! The C API. Each function validates its arguments, calls the node layer and reports the result.
-//! The headers in `include/tenure` are generated from these modules.
+//! The C API. Each function validates its arguments, calls the Rust API in `crate::node` and
+//! reports the result. The headers in `include/tenure` are generated from these modules.
 //!
 //! Every function runs inside a [`guard`], so no panic reaches C. Objects are identified by handles
 //! from [`table`], so an invalid handle is never dereferenced. `docs/reference/c-api.md` is the

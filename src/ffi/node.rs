@@ -169,15 +169,16 @@ pub unsafe extern "C" fn tenure_node_open_abi(
     })
 }
 
-/// Opens a client of a cluster. A client supports all node calls, is not a member, and stores
-/// nothing on disk. This call does not wait for a connection. The first call that needs the cluster
+/// Opens a client of a cluster. A client is not a member and stores nothing on disk, but supports
+/// all node calls. This call does not wait for a connection. The first call that needs the cluster
 /// waits instead.
 ///
 /// Call it through the macro tenure_connect(), which supplies the first argument.
 ///
 /// @param abi_version TENURE_ABI_VERSION.
 /// @param addresses Member addresses, as `host:port,...`. One reachable member is enough.
-/// @param opts Options, or NULL for the defaults. They must not contain the setting `connect`.
+/// @param opts Options, or NULL for the defaults. The options must not contain the setting
+///   `connect`.
 /// @param out_node Receives the handle. Call tenure_node_close() and then tenure_node_free() on it.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_ABI_MISMATCH; #TENURE_ERR_UNKNOWN_OPTION. Otherwise #TENURE_OK or a common
@@ -234,10 +235,10 @@ pub unsafe extern "C" fn tenure_node_wait_ready(
 
 /// Closes a node. Idempotent, and allowed on a poisoned node.
 ///
-/// Orchestrators close first, within half of `timeout_ms` or 30 s, whichever is shorter. Then the
-/// gates close, the sessions close and release their locks, the threads exit, and pending callbacks
-/// run. No callback runs after this call returns. With `delivery = fd`, callbacks run inside this
-/// call.
+/// Orchestrators close first, within half of `timeout_ms` or 30 s, whichever is shorter. Next the
+/// gates close, and then the sessions close and release their locks. Finally the threads exit and
+/// pending callbacks run. No callback runs after this call returns. With `delivery = fd`, callbacks
+/// run inside this call.
 ///
 /// @param node Node handle.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
@@ -276,7 +277,8 @@ pub extern "C" fn tenure_node_free(node: tenure_node) {
         table::remove::<NodeObject>(node.id);
         table::remove::<SessionObject>(object.shared.session);
         if !object.shared.closed.load(SeqCst) {
-            // If no worker thread is available, the node is dropped here, which blocks.
+            // Dropping the node closes it, which blocks, so a worker thread does the drop. If no
+            // worker thread is available, the node is dropped here instead.
             let workers = object.node.workers();
             let _ = workers.submit(Box::new(move || drop(object)));
         }

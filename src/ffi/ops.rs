@@ -12,9 +12,10 @@ use crate::ops::{self, OpsRequest};
 
 const HEAD_MAX: usize = 1 << 16;
 
-/// Handles a probe or operator request as the `ops_listen` endpoint does, on any node.
-/// docs/operations/probes.md lists the paths. The host is responsible for access control, but a
-/// drain request must always carry the token from the file that the setting `ops_token_file` names.
+/// Handles an HTTP health probe or operator request in the same way as the built-in listener (the
+/// setting `ops_listen`). Works on any node. docs/operations/probes.md lists the paths. The host is
+/// responsible for access control. In addition, a drain request must always carry a token. The
+/// setting `ops_token_file` names the file that contains this token.
 ///
 /// @param node Node handle.
 /// @param method `GET`, `HEAD`, `POST` or `DELETE`.

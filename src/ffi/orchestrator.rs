@@ -51,8 +51,8 @@ pub struct tenure_orchestrator {
     pub id: u64,
 }
 
-/// Value for an `expected` parameter that skips the revision check, even if the schedule does not
-/// exist.
+/// Pass this value as `expected` to skip the check of a schedule's revision. The value also matches
+/// a schedule that does not exist.
 pub const TENURE_ANY_REVISION: u64 = u64::MAX;
 
 /// A time that never arrives.
@@ -70,14 +70,15 @@ pub struct tenure_orchestrator_opts {
     pub labels: *const tenure_pair,
     /// Number of labels.
     pub label_count: usize,
-    /// After this node becomes the driver, it limits the rate at which runs start for this long, in
-    /// ms; at most one day. Default: 30000.
+    /// Length of the ramp-up period in ms; at most one day. The period begins when this node
+    /// becomes the driver. During the period, the node limits the rate at which runs start.
+    /// Default: 30000.
     pub ramp_up_ms: u64,
     /// Unsafe option: offset added to the wall clock to simulate skew; at most one day.
     pub wall_offset_ms: i64,
     /// Maximum number of concurrent runs on this node; 0 for no limit.
     pub capacity: u32,
-    /// Whether this node may become the driver, which dispatches work. Default: true.
+    /// Whether this node may become the driver, which assigns runs to workers. Default: true.
     pub drive: bool,
     /// Unsafe option: keep schedules in memory and coordinate only through the lock of
     /// tenure_orchestrator_set_distributed_lock(). A tick can then run on several nodes.
@@ -267,7 +268,7 @@ pub unsafe extern "C" fn tenure_orchestrator_pause(
     })
 }
 
-/// Resumes a paused schedule. Its misfire policy applies to the missed ticks.
+/// Resumes a paused schedule. The schedule's misfire policy decides which of the missed ticks run.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param schedule Schedule ID, or empty to lift the pause of all schedules.
@@ -288,9 +289,10 @@ pub unsafe extern "C" fn tenure_orchestrator_unpause(
     })
 }
 
-/// Restarts a schedule. Use it after correcting a wall clock that was ahead. Without this call, the
-/// schedule is idle until the time that the wrong clock showed. Ticks that started too early run
-/// again.
+/// Restarts a schedule from the current time. Use it after correcting a wall clock that was ahead.
+/// That clock has already started or skipped future ticks, so without this call the schedule is
+/// idle until real time catches up. After the call, those ticks run at their scheduled times, even
+/// if they have already run once.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param schedule Schedule ID, or empty for all schedules.
@@ -311,7 +313,8 @@ pub unsafe extern "C" fn tenure_orchestrator_reset(
     })
 }
 
-/// Sets the limit of a budget, which is a cluster-wide semaphore. Runs keep the units they hold.
+/// Sets the limit of a budget, which is a cluster-wide semaphore. Active runs keep the units that
+/// they already hold.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param name Budget name.
@@ -421,7 +424,7 @@ pub unsafe extern "C" fn tenure_orchestrator_cancel(
 /// Sets a lock to acquire around each run on this node, like setDistributedLock() in the database
 /// ThemisDB. A run that cannot acquire the lock is skipped, and its history record names the lock's
 /// holder. Unless `lock_only` is set, the ledger still ensures that each tick starts only once.
-/// Runs in progress keep their lock.
+/// Runs in progress keep the lock that they acquired before this call.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param service The callbacks, of which `try_acquire`, `release` and `holder` are used; or NULL
@@ -476,8 +479,8 @@ pub unsafe extern "C" fn tenure_orchestrator_next_fires(
     })
 }
 
-/// Runs the orchestrator query named `query`, which yields JSON, and returns the result to the
-/// caller.
+/// Executes the orchestrator query named `query`, and writes its JSON result to `out_text`. `name`
+/// is a schedule ID, and `number` is a limit or a run ID, if the query needs them.
 ///
 /// # Safety
 /// `name` must satisfy [`text`], and the out parameters must be writable.
@@ -652,7 +655,7 @@ pub unsafe extern "C" fn tenure_orchestrator_health(
     unsafe { report_json(orchestrator, ("health", tenure_bytes::EMPTY, 0), out_text, out_len, err) }
 }
 
-/// Reports the task kinds that have a handler on this node as a JSON array.
+/// Reports, as a JSON array, the task kinds that have a handler on this node.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param out_text Receives the NUL-terminated result. Free it with tenure_free().

@@ -18,7 +18,7 @@ const NAME_MAX: usize = 1024;
 
 const NODES_MAX: usize = 1024;
 
-/// Collects the targets that a topology callback reports, and its first error.
+/// Collects the targets that a topology callback reports, and the first error in adding a target.
 #[derive(Default)]
 struct TargetCollector {
     targets: TargetList,
@@ -29,9 +29,9 @@ struct TargetCollector {
 /// postpones the run, and `err->message` may give the reason. `target` is empty if the schedule
 /// runs once per cluster.
 ///
-/// The callback runs concurrently on library threads. Throwing or taking more than 5 s postpones
-/// the run. The callback must not call longjmp, exit its thread or close the orchestrator. Its
-/// arguments are valid until it returns.
+/// The callback runs concurrently on library threads. If the callback throws an exception or takes
+/// more than 5 s, the run is postponed. The callback must not call longjmp, exit its thread or
+/// close the orchestrator. Its arguments are valid until it returns.
 pub type tenure_precondition_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,
@@ -69,8 +69,9 @@ pub type tenure_topology_fn = Option<
     ) -> i32,
 >;
 
-/// Adds a precondition that is checked before each attempt on this node. A postponed run does not
-/// fail: it reports the reason, and the precondition is checked again after 5 s.
+/// Adds a precondition that is checked before each attempt on this node. If the precondition is not
+/// met, the run is postponed and does not fail. The run reports the reason, and the precondition is
+/// checked again after 5 s.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param precondition The callback.
@@ -188,7 +189,7 @@ unsafe fn target_from_c(
     if count > NODES_MAX {
         return Err(Error::invalid(
             "nodes",
-            format_args!("{count} exceed the limit of {NODES_MAX}"),
+            format_args!("{count} names exceed the limit of {NODES_MAX}"),
         ));
     }
     if count > 0 && (nodes.is_null() || !nodes.is_aligned()) {

@@ -17,7 +17,7 @@ use crate::base::{Error, Result, Status};
 pub(super) struct Arena(Vec<Box<dyn Any>>);
 
 impl Arena {
-    /// Copies a byte string, and appends a NUL that its length does not include.
+    /// Copies a byte string and appends a NUL. The returned length does not include the NUL.
     pub(super) fn bytes(&mut self, bytes: impl AsRef<[u8]>) -> tenure_bytes {
         let bytes = bytes.as_ref();
         tenure_bytes { ptr: self.array([bytes, &[0]].concat()).cast(), len: bytes.len() }

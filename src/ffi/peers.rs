@@ -1,5 +1,5 @@
 //! Gossip peers and gossip keys. Nodes detect each other's failures through a gossip protocol. A
-//! peer is another node in that protocol, and the keys encrypt its datagrams.
+//! peer is another node in that protocol, and the keys encrypt the protocol's datagrams.
 
 use std::ffi::c_void;
 
@@ -20,7 +20,8 @@ pub enum tenure_peer_state {
     None = 0,
     /// The peer is healthy.
     Alive = 1,
-    /// The peer missed a probe, and can still refute the suspicion.
+    /// The peer missed a probe and is suspected to be dead. It can still refute the suspicion by
+    /// announcing that it is alive.
     Suspect = 2,
     /// The peer stayed unreachable, or its session expired.
     Dead = 3,
@@ -37,7 +38,7 @@ pub struct tenure_peer_change {
     pub old: i32,
     /// The new #tenure_peer_state.
     pub current: i32,
-    /// Increases when the peer restarts or refutes a suspicion.
+    /// A counter that increases when the peer restarts or refutes a suspicion.
     pub incarnation: u64,
     /// Node ID.
     pub node: tenure_bytes,
@@ -51,13 +52,14 @@ pub struct tenure_peer {
     pub node: tenure_bytes,
     /// Gossip address.
     pub address: tenure_bytes,
-    /// Increases when the peer restarts or refutes a suspicion.
+    /// A counter that increases when the peer restarts or refutes a suspicion.
     pub incarnation: u64,
     /// Time since this node learned the current state.
     pub since_ms: u64,
     /// A #tenure_peer_state.
     pub state: i32,
-    /// Whether requests to the peer fail immediately because it is unreachable.
+    /// Whether the circuit breaker is open: the peer is unreachable, so requests to it fail
+    /// immediately.
     pub breaker_open: bool,
 }
 
@@ -90,7 +92,8 @@ pub enum tenure_gossip_key {
 ///   tenure_node_close() returns.
 /// @param out_watch Receives the ID for tenure_node_unwatch(). May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_MISUSE without `gossip_listen`. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_MISUSE if the node lacks the setting `gossip_listen`. Otherwise #TENURE_OK
+///   or a common error.
 /// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_watch_peers(
@@ -129,7 +132,8 @@ pub unsafe extern "C" fn tenure_node_watch_peers(
 /// @param out_peers Receives the array, or NULL if it is empty. Free it with tenure_free().
 /// @param out_count Receives the number of elements.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_MISUSE without `gossip_listen`. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_MISUSE if the node lacks the setting `gossip_listen`. Otherwise #TENURE_OK
+///   or a common error.
 /// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_peers(

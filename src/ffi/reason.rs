@@ -7,7 +7,7 @@ use crate::gate::{DenialReason, GatePhase, RouteDenial, WriteClass};
 pub enum tenure_reason {
     /// The write is admitted.
     None = 0,
-    /// No lease was granted since the gate was opened or reset.
+    /// No lease was granted since the gate was created or reset.
     NeverGranted = 1,
     /// The lease has expired, or too little of it remains for a new write.
     Expired = 2,
@@ -20,13 +20,13 @@ pub enum tenure_reason {
     Clock = 5,
     /// The node is poisoned: a fatal error has stopped it.
     Poisoned = 6,
-    /// This process is a forked child of the one that opened the gate.
+    /// This process is a forked child of the process that created the gate.
     Forked = 7,
     /// The gate was closed permanently.
     Closed = 8,
     /// The machine was suspended, and no lease has been granted since.
     Suspended = 9,
-    /// The machine was restored from a snapshot, cloned or moved. A higher epoch reopens the gate.
+    /// The machine was cloned, moved, or restored from a snapshot. A higher epoch reopens the gate.
     Restored = 10,
     /// The host missed its watchdog ping.
     WatchdogExpired = 11,
@@ -59,7 +59,8 @@ pub enum tenure_write_class {
     /// A write that a replica applies from its primary. It is admitted while this node holds no
     /// lease. If this node holds the lease, the write is rejected as superseded.
     Replication = 1,
-    /// Data loaded before the node starts serving. Admitted like replication.
+    /// A write that loads data before the node starts serving. It is admitted under the same rule
+    /// as a replication write.
     Bootstrap = 2,
     /// A background write that can wait. Requires the lease, but its rejections are not counted.
     Deferrable = 3,

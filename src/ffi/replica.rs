@@ -2,7 +2,7 @@
 //!
 //! A group is a primary and its replicas. The host implements three callbacks, and admits client
 //! writes through the group's gate (tenure/permit.h). Tenure elects the replica with the most
-//! complete log, and tells the others to follow it.
+//! complete log, and makes the other replicas follow the new primary.
 //!
 //! @code
 //!   tenure_replica_open(node, group, &host, &opts, &replica, &err);
@@ -17,8 +17,8 @@
 //!   else report_unknown_outcome(client);
 //! @endcode
 //!
-//! For other commands, such as adding a replica, use the API in tenure/shards.h, and open its
-//! handle without host callbacks.
+//! For other commands, such as adding a replica, use the API in tenure/shards.h, and open that
+//! API's handle without host callbacks.
 //!
 //! @warning Experimental: this API may change in any release.
 
@@ -81,7 +81,7 @@ pub struct tenure_replica_opts {
     pub reserved0: u32,
     /// Address at which clients and other replicas reach this host.
     pub address: tenure_bytes,
-    /// Node labels. A group's replicas are spread across values of `zone`.
+    /// Node labels. A group's replicas are spread across the values of the label `zone`.
     pub labels: *const tenure_pair,
     /// Number of labels.
     pub label_count: usize,
@@ -91,7 +91,8 @@ pub struct tenure_replica_opts {
     /// selects 1000 in `sync` mode and 5000 in `async` mode. In `sync` mode, a lagging replica can
     /// delay writes for this long.
     pub lag_ms: u64,
-    /// Deadline of a callback, including its repetitions after #TENURE_ERR_AGAIN. Default: 10000.
+    /// Time within which a callback must succeed, including its retries after #TENURE_ERR_AGAIN.
+    /// Default: 10000.
     pub callback_timeout_ms: u64,
     /// A switchover is cancelled if the successor has not caught up within this time. Default:
     /// 5000.
@@ -107,10 +108,11 @@ pub struct tenure_replica_opts {
 /// When a group acknowledges a write.
 #[repr(i32)]
 pub enum tenure_replication_mode {
-    /// Once all in-sync replicas have it. A failover loses no acknowledged write.
+    /// A write is acknowledged once all in-sync replicas have it. A failover loses no acknowledged
+    /// write.
     Sync = 0,
-    /// Immediately. A switchover loses nothing, and a failover loses at most the lag limit plus one
-    /// lease TTL of writes.
+    /// A write is acknowledged immediately. A switchover loses nothing. A failover can lose the
+    /// latest writes, over a period of at most the lag limit plus one lease TTL.
     Async = 1,
 }
 
@@ -198,8 +200,8 @@ pub unsafe extern "C" fn tenure_replica_open(
         let host = host.ok_or_else(|| Error::invalid("host", "is NULL"))?;
         HostCallbacks::register(host.into(), |callbacks| {
             let replica = n.node.replica(group, callbacks.clone(), &options)?;
-            // Keep a clone. Otherwise a failed insertion would drop the last reference, and close
-            // the replica while the handle table is locked.
+            // Keep a clone. Otherwise a failed insertion would drop the last reference, which would
+            // close the replica while the handle table is still locked.
             let object = ReplicaObject { replica, callbacks };
             let id = table::insert(object.clone())?;
             // SAFETY: guaranteed by the caller.
@@ -209,7 +211,7 @@ pub unsafe extern "C" fn tenure_replica_open(
     })
 }
 
-/// Registers the node under its node ID, and starts calling the host. Idempotent.
+/// Registers the node under its node ID, and starts invoking the host's callbacks. Idempotent.
 ///
 /// @param replica Replica handle.
 /// @param err Receives error details. May be NULL.
@@ -397,7 +399,8 @@ pub(super) fn location_to_c(arena: &mut Arena, location: ShardLocation) -> tenur
     }
 }
 
-/// Runs a switchover to `to`, and returns the new primary to the caller if `out_text` is not NULL.
+/// Runs a switchover to `to`, and writes the new primary's node ID to `out_text` unless that is
+/// NULL.
 ///
 /// # Safety
 /// `to` must satisfy [`text`], and the out parameters must be NULL or writable.

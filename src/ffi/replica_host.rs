@@ -88,11 +88,11 @@ pub struct tenure_upstream {
 /// Returns the end of the local log. Offsets must increase with every record, and be comparable
 /// between replicas. Store the epoch where clients cannot delete it, and replicate it with the log.
 ///
-/// The position must cover every write that has been acknowledged or confirmed here. In a durable
-/// group, the position must cover only what has been persisted. The callback runs four times a
-/// second by default, and much more often during a switchover. Return an error if the storage
-/// cannot serve requests. A primary steps down once this callback has kept failing for one lease
-/// TTL.
+/// The position must cover every write that has been acknowledged or confirmed by this replica. In
+/// a durable group, the position must cover only what has been persisted. The callback runs four
+/// times a second by default, and much more often during a switchover. Return an error if the
+/// storage cannot serve requests. A primary steps down once this callback has kept failing for one
+/// lease TTL.
 pub type tenure_position_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,
@@ -103,10 +103,11 @@ pub type tenure_position_fn = Option<
 >;
 
 /// Starts replicating from `primary`, whose epoch is `epoch`, and discards the local records that
-/// the primary does not have. The callback need not wait for the connection.
+/// the primary does not have. The callback need not wait for the connection to the primary.
 ///
-/// If `primary` is NULL, detaches: stops accepting records and stops serving them. Once the detach
-/// has succeeded, the position must not change, and the host must not confirm any record.
+/// If `primary` is NULL, the host must detach: it stops accepting records and stops sending records
+/// to other replicas. Once the detach has succeeded, the position must not change, and the host
+/// must not confirm any record.
 pub type tenure_follow_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,
@@ -119,9 +120,9 @@ pub type tenure_follow_fn = Option<
 
 /// Makes this replica the primary. The host stops following, applies all received records, writes
 /// one log record with `epoch`, and starts serving replicas. The host writes that record without a
-/// permit, because the gate opens only afterwards. From then on, the position must have this epoch.
-/// Do not wait for replicas: they follow only after this callback has succeeded. After a failure,
-/// this node steps down.
+/// permit, because the gate opens only afterwards. Once that record is written, the replica's
+/// position must have this epoch. Do not wait for replicas: they follow only after this callback
+/// has succeeded. If the callback fails, this node steps down.
 pub type tenure_promote_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,

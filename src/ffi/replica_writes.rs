@@ -1,4 +1,5 @@
-//! Writes that wait for replicas.
+//! Finishes writes on the primary of a replica group. In `sync` mode, a write may be acknowledged
+//! only after all in-sync replicas have confirmed it.
 
 use std::ffi::c_void;
 use std::time::Duration;
@@ -27,8 +28,8 @@ pub type tenure_write_fn = Option<unsafe extern "C-unwind" fn(user: *mut c_void,
 /// any writes, their callbacks run inside this call.
 ///
 /// @param replica Replica handle.
-/// @param replica_id The ID that the other replica received in #tenure_upstream.
-/// @param position End of the other replica's log.
+/// @param replica_id The ID that the confirming replica received in #tenure_upstream.
+/// @param position End of the confirming replica's log.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe and non-blocking. May be called from a callback.
@@ -45,9 +46,10 @@ pub unsafe extern "C" fn tenure_replica_confirmed(
     })
 }
 
-/// Replaces tenure_gate_finish() for a write that is in the local log, and on disk if the group is
-/// durable. In `sync` mode, it waits until all in-sync replicas have confirmed the write. In
-/// `async` mode it does not wait, and tenure_gate_finish() is enough.
+/// Finishes a write; call it instead of tenure_gate_finish(). The write must already be in the
+/// local log. In a durable group, the write must also be on disk. In `sync` mode, this call waits
+/// until all in-sync replicas have confirmed the write. In `async` mode the call does not wait, and
+/// tenure_gate_finish() is enough.
 ///
 /// @param replica Replica handle.
 /// @param permit A permit of the group's gate. It is released even if the call fails.

@@ -24,7 +24,7 @@ pub enum tenure_run_scope {
     Singleton = 1,
     /// One run on every node that has the required handlers and labels.
     EachNode = 2,
-    /// One run for each target that the topology callback reports, on one of its nodes.
+    /// One run for each target that the topology callback reports, on one of that target's nodes.
     EachTarget = 3,
 }
 
@@ -72,13 +72,13 @@ pub enum tenure_overlap_policy {
     Skip = 0,
     /// Queue up to `overlap_limit` ticks.
     Buffer = 1,
-    /// Cancel the active run, and start once it has stopped.
+    /// Cancel the active run, and start the new run once the cancelled run has stopped.
     CancelOther = 2,
     /// Allow up to `overlap_limit` concurrent runs.
     Allow = 3,
 }
 
-/// Handling of a run whose window closes.
+/// Handling of a run that is still active when its time window closes.
 #[repr(i32)]
 pub enum tenure_window_close_policy {
     /// Cancel the run.
@@ -92,7 +92,7 @@ pub enum tenure_window_close_policy {
 /// Choice among the eligible workers.
 #[repr(i32)]
 pub enum tenure_placement_policy {
-    /// Rendezvous hashing, which keeps runs on the same worker.
+    /// Rendezvous hashing, which assigns successive runs to the same worker.
     Rendezvous = 0,
     /// The worker with the fewest runs.
     LeastLoaded = 1,
@@ -107,7 +107,7 @@ pub struct tenure_time_window {
     pub from_min: u16,
     /// Closing minute of the day, 0 to 1439.
     pub to_min: u16,
-    /// Days on which it opens: bit 0 is Sunday, and 0x7f is every day.
+    /// Days on which the window opens: bit 0 is Sunday, and 0x7f is every day.
     pub days: u8,
 }
 
@@ -171,9 +171,9 @@ pub struct tenure_task_spec {
     pub max_runtime_ms: u64,
     /// Maximum number of retries within an attempt.
     pub retry_max: u32,
-    /// Backoff before the first retry, doubled for each further one. Default: 1000.
+    /// Backoff before the first retry, in ms. It doubles for each further retry. Default: 1000.
     pub retry_base_ms: u32,
-    /// Maximum backoff. Default: 60000.
+    /// Maximum backoff in ms. Default: 60000.
     pub retry_cap_ms: u32,
     /// Randomly shortens each backoff by up to this percentage. Default: 20.
     pub retry_jitter_percent: u32,
@@ -181,7 +181,8 @@ pub struct tenure_task_spec {
     pub idempotent: bool,
 }
 
-/// A schedule definition. Without `cron` and `every_ms`, it runs only on request.
+/// A schedule definition. If neither `cron` nor `every_ms` is set, the schedule runs only on
+/// request.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_schedule {
@@ -195,7 +196,8 @@ pub struct tenure_schedule {
     pub tasks: *const tenure_task_spec,
     /// Number of tasks, 1 to 64.
     pub task_count: usize,
-    /// Cron expression with 5 fields, 6 with seconds first, or an alias such as `@daily`.
+    /// Cron expression, or an alias such as `@daily`. An expression has 5 fields, or 6 fields of
+    /// which the first is the seconds.
     pub cron: tenure_bytes,
     /// Fixed interval between ticks; 0 for none.
     pub every_ms: u64,
@@ -225,7 +227,8 @@ pub struct tenure_schedule {
     pub attributes: *const tenure_pair,
     /// Number of attributes.
     pub attribute_count: usize,
-    /// Time-of-day throttles. The first match overrides `intensity` and `bytes_per_s`.
+    /// Time-of-day throttles. The first throttle whose window is open overrides `intensity` and
+    /// `bytes_per_s`.
     pub throttle_windows: *const tenure_throttle_window,
     /// Number of time-of-day throttles, at most 64.
     pub throttle_window_count: usize,
@@ -234,7 +237,7 @@ pub struct tenure_schedule {
     /// Delay after which a tick that has not started counts as missed. 0 means 60 s if the misfire
     /// policy skips missed ticks, and otherwise no deadline.
     pub start_deadline_ms: u64,
-    /// Maximum start jitter.
+    /// Maximum delay that is added to a start to spread the load, in ms.
     pub jitter_ms: u64,
     /// Time limit per attempt; 0 for no limit.
     pub max_runtime_ms: u64,
@@ -261,11 +264,13 @@ pub struct tenure_schedule {
     pub placement: i32,
     /// A #tenure_misfire_policy.
     pub misfire: i32,
-    /// 1 to 10000 if the misfire policy uses it, otherwise 0.
+    /// Maximum number of missed ticks to run: 1 to 10000 if the misfire policy uses this limit,
+    /// otherwise 0.
     pub misfire_limit: u32,
     /// A #tenure_overlap_policy.
     pub overlap: i32,
-    /// 1 to 100 if the overlap policy uses it, otherwise 0.
+    /// Maximum number of queued ticks or concurrent runs: 1 to 100 if the overlap policy uses this
+    /// limit, otherwise 0.
     pub overlap_limit: u32,
     /// TTL of a run's lease in ms, 100 to 3600000. Default: 15000.
     pub lease_ms: u32,
@@ -276,7 +281,7 @@ pub struct tenure_schedule {
     pub lost_retries: i32,
     /// Minimum worker version.
     pub min_version: u32,
-    /// Higher priorities start first. A waiting run gains one level per second.
+    /// Higher priorities start first. A waiting run's priority rises by 1 per second.
     pub priority: u8,
     /// Whether a failed task stops the whole run.
     pub halt_on_failure: bool,

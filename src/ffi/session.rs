@@ -30,7 +30,7 @@ pub(super) struct SessionObject {
     pub(super) is_default: bool,
 }
 
-/// A session. It loses all its locks if it is not renewed within its TTL.
+/// A session. A session that is not renewed within its TTL loses all its locks.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_session {
@@ -54,8 +54,8 @@ pub struct tenure_grant {
 /// Returns the node's default session, which is named after the node.
 ///
 /// @param node Node handle.
-/// @param out_session Receives the handle, which is the same on every call. It is freed with the
-///   node's handle, and tenure_session_free() ignores it.
+/// @param out_session Receives the session handle, which is the same on every call. The session
+///   handle is freed with the node's handle; tenure_session_free() does not free it.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe. May be called from a callback.
@@ -171,8 +171,8 @@ pub unsafe extern "C" fn tenure_session_secret(
     })
 }
 
-/// Opens a session that replaces another one, whose process may have exited or stalled. The old
-/// session is closed, and its requests are rejected from then on.
+/// Opens a session that replaces an old session. The old session's process may have exited or
+/// stalled. The old session is closed, and its requests are rejected from then on.
 ///
 /// @param node Node handle.
 /// @param name Holder name, as for tenure_session_open().
@@ -249,8 +249,8 @@ pub unsafe extern "C" fn tenure_session_inherited(
     })
 }
 
-/// Borrows a lock key. An oversized key is rejected before it is read, and the Rust API rejects an
-/// empty key.
+/// Borrows a lock key. This function rejects an oversized key before reading it. An empty key is
+/// rejected later, by the Rust API.
 ///
 /// # Safety
 /// As [`bytes`].

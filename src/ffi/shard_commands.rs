@@ -51,8 +51,8 @@ pub enum tenure_shard_action {
     BalanceNow = 14,
     /// Corrects the routing table after cluster recovery: shards, group.
     Assign = 15,
-    /// Confirms the routing table after cluster recovery. Until then, actions other than assign
-    /// fail with #TENURE_ERR_UNSAFE.
+    /// Confirms the routing table after cluster recovery. Until the table is confirmed, all other
+    /// actions except assign fail with #TENURE_ERR_UNSAFE.
     Confirm = 16,
     /// Changes a group's settings: group, count (its size), min_in_sync, unclean_election,
     /// trust_restarted_disks. A field that is 0 keeps the current value.
@@ -90,7 +90,7 @@ pub struct tenure_shard_command {
     pub count: u32,
     /// Minimum number of in-sync replicas; 0 for the default.
     pub min_in_sync: u32,
-    /// Maximum write pause of the cutover; 0 for the default.
+    /// Maximum write pause of the cutover, in ms; 0 for the default.
     pub pause_ms: u32,
     /// A #tenure_replication_mode.
     pub mode: i32,
@@ -100,8 +100,8 @@ pub struct tenure_shard_command {
     /// furthest replica anyway.
     pub unclean_election: i32,
     /// A #tenure_toggle. Unsafe option for durable groups: if no safe election is possible for 10
-    /// s, count restarted replicas as proven, which assumes that their disks are current. A disk
-    /// that has lost its latest writes can then go undetected.
+    /// s, assume that restarted replicas still have every write that they confirmed. A disk that
+    /// has lost its latest writes can then go undetected.
     pub trust_restarted_disks: i32,
     /// Must be 0.
     pub reserved: u32,
@@ -143,7 +143,7 @@ pub unsafe extern "C" fn tenure_shards_execute(
 /// @param to Node ID of the successor, or empty for any in-sync replica.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param out_text Receives the new primary's node ID. Free it with tenure_free(). May be NULL.
-/// @param out_len Receives its length in bytes, without the NUL. May be NULL.
+/// @param out_len Receives the length of the node ID in bytes, without the NUL. May be NULL.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_UNSAFE if the group has no primary or the successor is not in sync;
 ///   #TENURE_ERR_CANCELLED if the successor did not catch up, in which case the primary keeps its
@@ -177,7 +177,7 @@ pub unsafe extern "C" fn tenure_shards_switchover(
 /// @param to Node ID of the successor, or empty for any in-sync replica.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param out_text Receives the new primary's node ID. Free it with tenure_free(). May be NULL.
-/// @param out_len Receives its length in bytes, without the NUL. May be NULL.
+/// @param out_len Receives the length of the node ID in bytes, without the NUL. May be NULL.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_NOT_HOLDER if this node is not the group's primary. Otherwise as
 ///   tenure_shards_switchover().
@@ -202,8 +202,8 @@ pub unsafe extern "C" fn tenure_shards_resign(
     })
 }
 
-/// Dry-runs a command. Reports, as a JSON object, why it would be rejected and which commands the
-/// rebalancer would issue afterwards.
+/// Dry-runs a command. The result is a JSON object. If the command would be rejected, the result
+/// gives the reason. The result also lists the commands that the rebalancer would issue afterwards.
 ///
 /// @param shards Shards handle.
 /// @param command The command, or NULL for the rebalancer's current plan.

@@ -42,15 +42,16 @@ pub struct tenure_shard_copy {
     pub range_count: usize,
     /// Source group, whose primary is this node.
     pub from: tenure_bytes,
-    /// This node's epoch. Send it with each batch, for the target's tenure_shards_enter_copy().
+    /// This node's epoch. Send the epoch with each batch of copied data. The target passes the
+    /// epoch to tenure_shards_enter_copy().
     pub epoch: u64,
     /// Target group.
     pub to: tenure_bytes,
     /// Primary of the target group.
     pub target: tenure_bytes,
-    /// Client address of that primary.
+    /// Address at which clients reach the target group's primary.
     pub address: tenure_bytes,
-    /// Epoch of that primary.
+    /// Epoch of the target group's primary.
     pub target_epoch: u64,
 }
 
@@ -85,8 +86,8 @@ pub struct tenure_copy_progress {
     /// Estimated total amount of existing data, in the same unit.
     pub total: u64,
     /// The offset in the source's log up to which the target has confirmed all writes to the
-    /// shards; TENURE_UNKNOWN until it has the existing data. The offset must also advance past log
-    /// records that belong to other shards.
+    /// shards; TENURE_UNKNOWN until the target has the existing data. The offset must also advance
+    /// past log records that belong to other shards.
     pub offset: u64,
 }
 
@@ -116,7 +117,7 @@ pub struct tenure_node_load {
     pub cpu: u64,
     /// 95th percentile of request latency, in microseconds.
     pub p95_us: u64,
-    /// Total data size.
+    /// Total data size, in bytes.
     pub bytes: u64,
 }
 
@@ -129,9 +130,9 @@ pub type tenure_shard_load_fn =
 /// Callbacks of a database that can also migrate shards. The library copies this struct. All
 /// callbacks except `load` and `free` are required.
 ///
-/// The rules of #tenure_replica_host apply. The calls for one migration never overlap, but they may
-/// run concurrently with any other callback. Repeated failures of `copy_begin` or `copy_poll` abort
-/// the migration.
+/// The rules of #tenure_replica_host apply. The callbacks for one migration never overlap each
+/// other, but they may run concurrently with any other callback. Repeated failures of `copy_begin`
+/// or `copy_poll` abort the migration.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_shard_host {
@@ -188,8 +189,9 @@ pub struct tenure_shard_host {
             err: *mut tenure_error,
         ) -> i32,
     >,
-    /// Deletes the data of shards that the group does not own, through the group's log. Called on
-    /// the primary. No copy writes to these shards during the call.
+    /// Deletes the data of shards that the group does not own. Write the deletion to the group's
+    /// log, so that the replicas apply it too. Called on the primary. No copy writes to these
+    /// shards during the call.
     pub drop_shards: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -234,7 +236,8 @@ unsafe impl Send for tenure_shard_host {}
 // SAFETY: as above.
 unsafe impl Sync for tenure_shard_host {}
 
-/// Fails with the name of the first callback for shards that the host lacks.
+/// Checks that the host provides all required shard callbacks. The error names the first missing
+/// callback.
 pub(super) fn require_shard_callbacks(host: &tenure_shard_host) -> Result<()> {
     let functions = [
         ("copy_begin", host.copy_begin.is_some()),

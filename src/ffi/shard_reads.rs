@@ -1,8 +1,8 @@
 //! Reads from replicas, using the read-index protocol.
 //!
 //! A replica asks the primary for its current log position, the read index. Once the replica has
-//! applied the log up to that position, it has every write that was acknowledged before it sent the
-//! request. The host carries these requests and responses over its own connections.
+//! applied the log up to that position, the replica has every write that was acknowledged before
+//! the request was sent. The host carries these requests and responses over its own connections.
 
 use std::ffi::c_char;
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub struct tenure_read {
 pub enum tenure_read_action {
     /// Serve the read now.
     Serve = 0,
-    /// Serve it after applying the given position.
+    /// Serve the read after this replica has applied the log up to the returned position.
     Wait = 1,
     /// No read-index response is recent enough: send a request, or wait for the next response.
     Request = 2,
@@ -49,8 +49,8 @@ pub enum tenure_read_action {
 ///
 /// @param shards Shards handle.
 /// @param level Consistency level: `strong` sees every write acknowledged before the read started,
-///   `bounded_staleness:SECONDS` sees every write acknowledged at least SECONDS earlier, and
-///   `eventual` sees whatever the replica has applied.
+///   `bounded_staleness:SECONDS` sees every write acknowledged at least SECONDS before the read
+///   started, and `eventual` sees whatever the replica has applied.
 /// @param out_read Receives the read, which needs no cleanup.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.
@@ -119,7 +119,7 @@ pub unsafe extern "C" fn tenure_shards_may_read(
 
 /// Builds a read-index request for the groups that this node replicates from a primary. Send a
 /// request over the replication link every 200 ms, and whenever tenure_shards_may_read() calls for
-/// a new request. The result is empty if there are no such groups.
+/// a new request. The result is empty if this node replicates no group from `peer`.
 ///
 /// @param shards Shards handle.
 /// @param peer Node ID of the primary.
@@ -146,8 +146,8 @@ pub unsafe extern "C" fn tenure_shards_read_index_request(
     })
 }
 
-/// Builds the primary's response to a read-index request. Calls the host's `position`, and waits up
-/// to 100 ms per group for in-flight writes.
+/// Builds the primary's response to a read-index request. Calls the host's `position` callback, and
+/// waits up to 100 ms per group for in-flight writes.
 ///
 /// @param shards Shards handle.
 /// @param request Bytes from tenure_shards_read_index_request().
@@ -195,8 +195,8 @@ pub unsafe extern "C" fn tenure_shards_read_index_receive(
     })
 }
 
-/// Returns a group's closed timestamp: all writes that started before this time have finished. It
-/// is for hosts with multi-version storage.
+/// Returns a group's closed timestamp: all writes that started before this time have finished. The
+/// timestamp is useful to hosts with multi-version storage.
 ///
 /// @param shards Shards handle.
 /// @param group Group name.

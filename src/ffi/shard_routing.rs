@@ -70,8 +70,8 @@ pub struct tenure_routing {
 }
 
 /// Returns the primary that serves a shard. The result may be this node, even while this node's
-/// gate is closed. A server that has rejected a request would then redirect the client to itself,
-/// so it must use tenure_shards_redirect() instead.
+/// gate is closed. After rejecting a request, call tenure_shards_redirect() instead. Otherwise this
+/// node could redirect the client back to this node.
 ///
 /// @param shards Shards handle.
 /// @param shard Shard number.
@@ -99,9 +99,9 @@ pub unsafe extern "C" fn tenure_shards_locate(
 /// back and forth between two nodes.
 ///
 /// If the call returns no location, then a cutover, an election or a switchover is in progress.
-/// Hold the request, and retry it when the routing version changes. To avoid missing a change, read
-/// the version before each attempt. After a rejection, hold the request only if the version is
-/// still the same.
+/// Hold the request, and retry it when the routing version (tenure_shards_routing_version())
+/// changes. To avoid missing a change, read the version before each attempt. After a rejection,
+/// hold the request only if the version is still the same.
 ///
 /// @param shards Shards handle.
 /// @param shard Shard number.

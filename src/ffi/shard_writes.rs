@@ -54,7 +54,8 @@ pub struct tenure_copy_permit {
     pub id: u64,
 }
 
-/// Like tenure_replica_confirmed(), for one of the node's groups.
+/// Reports that a replica has confirmed the primary's log up to `position`. This is
+/// tenure_replica_confirmed() for one of the node's groups.
 ///
 /// @param shards Shards handle.
 /// @param group Group name.
@@ -78,8 +79,8 @@ pub unsafe extern "C" fn tenure_shards_confirmed(
     })
 }
 
-/// Like tenure_replica_finish_at(), for any of the node's groups. For a #tenure_route_permit, pass
-/// its `gate` field.
+/// Finishes a write, and waits until it may be acknowledged. This is tenure_replica_finish_at() for
+/// any of the node's groups. For a #tenure_route_permit, pass its `gate` field.
 ///
 /// @param shards Shards handle.
 /// @param permit A permit of the group's gate. It is released even if the call fails.
@@ -135,7 +136,7 @@ pub unsafe extern "C" fn tenure_shards_finish_at_async(
 }
 
 /// Requests a permit for a client write to all shards of a group, such as `FLUSHALL`. Unlike
-/// tenure_route_enter(), this takes a mutex.
+/// tenure_route_enter(), this function locks a mutex.
 ///
 /// @param shards Shards handle.
 /// @param group Group name.
@@ -181,9 +182,10 @@ pub unsafe extern "C" fn tenure_shards_enter_all(
 /// @param out_permit Receives the handle. Free it with tenure_copy_permit_free().
 /// @param out_epoch Receives the target group's epoch, to store with the data. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_FENCED if the sender has been deposed, this node is not the target's
-///   primary, or the migration has cut over or ended: reject the batch; #TENURE_ERR_AGAIN after the
-///   timeout; #TENURE_ERR_DENIED if the gate is closed. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_FENCED if the sender has been deposed, this node is not the target group's
+///   primary, or the migration has cut over or ended (the host must then reject the batch);
+///   #TENURE_ERR_AGAIN after the timeout; #TENURE_ERR_DENIED if the gate is closed. Otherwise
+///   #TENURE_OK or a common error.
 /// @note Thread-safe. Unless `timeout_ms` is 0, it blocks, and returns #TENURE_ERR_WOULD_DEADLOCK
 ///   in a callback.
 #[unsafe(no_mangle)]
@@ -240,8 +242,9 @@ pub unsafe extern "C" fn tenure_copy_permit_group(
     })
 }
 
-/// Finishes the permit of a batch that is in the local log, and waits until the batch would survive
-/// a failover. Unlike a client write, this call waits for replicas even in `async` mode.
+/// Finishes the permit, and waits until the batch would survive a failover. Call this function
+/// after writing the batch to the local log. Unlike a client write, this call waits for replicas
+/// even in `async` mode.
 ///
 /// @param permit Permit handle. It must still be freed.
 /// @param offset End of the batch in the local log.

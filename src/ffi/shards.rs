@@ -71,8 +71,8 @@ pub struct tenure_shards_opts {
     pub lease_ttl_ms: u64,
     /// Maximum write pause of the first cutover attempt. Default: 200.
     pub pause_ms: u64,
-    /// Maximum write pause of later cutover attempts. It applies only if it exceeds `pause_ms`.
-    /// Default: 2000.
+    /// Maximum write pause of later cutover attempts. If this value is lower than `pause_ms`, then
+    /// `pause_ms` applies instead. Default: 2000.
     pub pause_max_ms: u64,
     /// A migration is aborted after this long without progress. Default: 3600000.
     pub abort_after_ms: u64,
@@ -107,17 +107,17 @@ pub struct tenure_shards_opts {
     pub balance_cpu: f32,
     /// Weight of data size in a shard's load. Default: 0.3f.
     pub balance_weight_bytes: f32,
-    /// Weight of the request rate. Default: 0.3f.
+    /// Weight of the request rate in a shard's load. Default: 0.3f.
     pub balance_weight_requests: f32,
-    /// Weight of CPU utilization. Default: 0.3f.
+    /// Weight of CPU utilization in a shard's load. Default: 0.3f.
     pub balance_weight_cpu: f32,
-    /// Constant weight per shard. Default: 0.1f.
+    /// Weight of the fixed load that every shard adds, even an idle shard. Default: 0.1f.
     pub balance_weight_count: f32,
 }
 
-/// Opens the node's shards. If `host` is given, the node holds replicas once you call
-/// tenure_shards_start(). No callback runs before that call. If `host` is NULL, the handle can only
-/// execute commands and queries.
+/// Opens the node's shards. If `host` is given, the node can store replicas after you call
+/// tenure_shards_start(). No callback runs before tenure_shards_start(). If `host` is NULL, the
+/// handle can only execute commands and queries.
 ///
 /// @param node Node handle.
 /// @param host The callbacks, or NULL. On success the library owns `host->user` until it calls
@@ -203,7 +203,7 @@ pub extern "C" fn tenure_shards_free(shards: tenure_shards) {
     guard_free_with(shards.id, |s: ShardsObject| close_and_release(&s.0, s.1.as_deref()));
 }
 
-/// Closes the shards without a switchover, and ends the host's callbacks.
+/// Closes the shards without a switchover, and stops calling the host's callbacks.
 pub(super) fn close_and_release(shards: &Shards, callbacks: Option<&HostCallbacks>) {
     if in_host_callback() {
         // This thread is running a callback, so `join` would wait for the thread itself.
@@ -216,8 +216,8 @@ pub(super) fn close_and_release(shards: &Shards, callbacks: Option<&HostCallback
     }
 }
 
-/// Returns the routing table for the inline functions of tenure/route.h, after checking that they
-/// use the library's memory layout.
+/// Returns the routing table for the inline functions of tenure/route.h, after checking that those
+/// functions use the library's memory layout.
 ///
 /// Call it through the macro tenure_shards_routes(), which supplies the first argument.
 ///
@@ -247,9 +247,9 @@ pub unsafe extern "C" fn tenure_shards_routes_abi(
 }
 
 /// Returns the cell of a group's gate: the memory that the inline permit functions check. Use the
-/// cell for writes outside the shards that the group owns, such as deletions. Request those permits
-/// with #TENURE_WRITE_CLASS_DEFERRABLE. Client writes use tenure_route_enter(), and incoming copies
-/// use tenure_shards_enter_copy().
+/// cell to take permits for writes to shards that the group does not own, such as deleting their
+/// data. Request those permits with #TENURE_WRITE_CLASS_DEFERRABLE. Client writes use
+/// tenure_route_enter(), and incoming copies use tenure_shards_enter_copy().
 ///
 /// Call it through the macro tenure_shards_gate(), which supplies the first argument.
 ///
@@ -259,7 +259,7 @@ pub unsafe extern "C" fn tenure_shards_routes_abi(
 /// @param out_cell Receives the cell. See tenure_gate_cell_of().
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_ABI_MISMATCH; #TENURE_ERR_INVALID_ARGUMENT if this node has no replica of
-///   the group, or has not learned of it yet. Otherwise #TENURE_OK or a common error.
+///   the group, or has not learned of its replica yet. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe. May be called from a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_shards_gate_abi(
@@ -283,7 +283,8 @@ pub unsafe extern "C" fn tenure_shards_gate_abi(
 /// Waits until this node sees that a migration has ended.
 ///
 /// @param shards Shards handle.
-/// @param id Migration ID from tenure_shards_execute(). 0 succeeds immediately.
+/// @param id Migration ID from tenure_shards_execute(). If the ID is 0, the call succeeds
+///   immediately.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_CANCELLED if the migration was aborted; #TENURE_ERR_TIMEOUT, with the

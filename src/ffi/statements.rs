@@ -28,7 +28,7 @@ struct StatementsObject {
     statements: Arc<Statements>,
 }
 
-/// An operator's SQL session, which holds the effects of `SET`.
+/// An operator's SQL session, which stores the settings that `SET` statements change.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_statements {

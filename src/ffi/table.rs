@@ -1,15 +1,16 @@
 //! The handle table, which turns stale, forged and mistyped handles into errors instead of invalid
 //! memory accesses.
 //!
-//! A handle is `generation:31 | type:8 | slot:24`, and must equal the handle stored in its slot.
-//! Each reuse increments the slot's generation. A slot is taken out of use before its generation
-//! would wrap, so handles are never reissued.
+//! A handle consists of three bit fields, `generation:31 | type:8 | slot:24`. A handle is valid
+//! only if it equals the handle stored in its slot of the table. Each reuse increments the slot's
+//! generation. A slot is taken out of use before its generation would wrap, so handles are never
+//! reissued.
 //!
 //! Lookups take no lock and write no shared cache line: the caller *pins* the object by publishing
-//! its address in a per-thread *hazard slot* (a hazard pointer). The caller then checks that the
-//! object is still in the table. Freeing a handle *unlinks* the object from the table. The object
-//! is destroyed once no hazard slot refers to it, at the latest when the last call that uses the
-//! object returns. If membarrier(2) is unavailable, the object may be destroyed one call later.
+//! the object's address in a per-thread *hazard slot* (a hazard pointer). The caller then checks
+//! that the object is still in the table. Freeing a handle *unlinks* the object from the table. The
+//! object is destroyed once no hazard slot refers to it, at the latest when the last call that uses
+//! the object returns. If membarrier(2) is unavailable, the object may be destroyed one call later.
 //! `hazard.rs` implements the protocol.
 
 use std::cell::{Cell, UnsafeCell};
@@ -97,8 +98,9 @@ struct FreeListCell(UnsafeCell<FreeList>);
 // SAFETY: all access goes through `with_free_list`, which holds a lock.
 unsafe impl Sync for FreeListCell {}
 
-// A spin lock, because the fork handlers must acquire it before a fork and release it in both
-// processes, so that the child inherits a consistent table.
+// The fork handlers acquire this lock before a fork, so that the child inherits a consistent table.
+// They then release the lock in both processes. A spin lock allows that, because it has no owner
+// thread.
 static LOCKED: AtomicBool = AtomicBool::new(false);
 static FREE_LIST: FreeListCell = FreeListCell(UnsafeCell::new(FreeList {
     generations: Vec::new(),
@@ -165,7 +167,8 @@ pub(super) fn insert<T: HandleObject>(value: T) -> Result<u64> {
         let handle = handle_of::<T>(*generation, at);
         let mut entry = entry;
         entry.head.handle = AtomicU64::new(handle);
-        // Read this only now that `with_free_list` has installed the fork counter.
+        // Read the fork counter here and not earlier: `with_free_list` installs the handler that
+        // updates the counter.
         entry.head.fork_generation = process::generation();
         slot.object.store(Box::into_raw(entry).cast(), SeqCst);
         Ok(handle)
@@ -256,8 +259,8 @@ pub(super) fn remove<T: HandleObject>(handle: u64) -> bool {
 
 #[cold]
 fn reclaim() {
-    // Objects are rarely freed while pinned, so this path pays for the barrier and readers pay
-    // nothing.
+    // An object that is still pinned requires a process-wide memory barrier. That barrier is
+    // expensive but rarely needed, and it lets `ObjectGuard::drop` omit a memory fence.
     let heavy = || drop(process_barrier());
     let free = with_free_list(|list| {
         hazard::collect(&mut list.retired, &RETIRED, is_used, || fence(SeqCst), heavy)
@@ -320,7 +323,8 @@ impl Drop for ThreadExitGuard {
     }
 }
 
-/// Claims a record until the thread exits. A record claimed during thread exit is leaked.
+/// Reserves a `HazardRecord` for this thread until the thread exits. A record that is reserved
+/// during thread exit is leaked.
 #[cold]
 fn claim() -> &'static HazardRecord {
     let free =

@@ -52,7 +52,7 @@ impl Drop for TaskHandleGuard {
     }
 }
 
-/// One try of one task.
+/// A handle to one try of a task, that is, to one call of the task's handler.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_task {
@@ -94,8 +94,9 @@ fn stop_to_c(reason: Stop) -> i32 {
 /// Handler flag: the handler returns immediately, and the host calls tenure_task_finish() later.
 pub const TENURE_TASK_DEFERRED: u32 = 1;
 
-/// Runs a task. Returns #TENURE_OK if the task succeeded or, if deferred, has started. Any other
-/// number or an exception fails the task, and `err->message` may give the reason.
+/// Runs a task. Returns #TENURE_OK if the task succeeded. A deferred handler returns #TENURE_OK
+/// once the task has started. Any other return value or an exception fails the task, and
+/// `err->message` may give the reason.
 ///
 /// By default, a handler runs on its own thread and may block. `task` is then valid until the
 /// handler returns. A deferred handler (TENURE_TASK_DEFERRED) runs on the orchestrator's thread and
@@ -136,15 +137,16 @@ pub struct tenure_task_info {
     pub kind: tenure_bytes,
     /// Task name within the schedule.
     pub name: tenure_bytes,
-    /// `schedule/target/tick`, the same for all attempts.
+    /// A key of the form `schedule/target/tick`. It is the same for all attempts of the run.
     pub idempotency_key: tenure_bytes,
-    /// Handler parameters: those of the run request if it has any, otherwise the task's, otherwise
-    /// the schedule's.
+    /// Handler parameters. They come from the first of these that has parameters: the request that
+    /// started the run, the task, or the schedule.
     pub params: tenure_bytes,
 }
 
-/// Registers or replaces the handler of a task kind. This node receives only runs for which it has
-/// all the handlers. A try that is in progress keeps the handler with which it started.
+/// Registers or replaces the handler of a task kind. This node receives a run only if the node has
+/// a handler for every task of that run. A try that is in progress keeps the handler with which it
+/// started.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param kind Task kind: 1 to 128 printable ASCII characters without spaces.
@@ -289,7 +291,7 @@ pub unsafe extern "C" fn tenure_task_check(
 /// Reports the run's progress, which is sent with the next lease renewal.
 ///
 /// @param task Task handle.
-/// @param per_mille Progress, 0 to 1000.
+/// @param per_mille Progress in thousandths, 0 to 1000.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe and non-blocking. May be called from a callback.
@@ -351,8 +353,8 @@ pub unsafe extern "C" fn tenure_task_save_checkpoint(
     })
 }
 
-/// Sleeps after a unit of work for as long as the schedule's throttle requires. Returns early if
-/// the handler must stop.
+/// Sleeps for as long as the schedule's throttle requires. Call this function after each unit of
+/// work. Returns early if the handler must stop.
 ///
 /// @param task Task handle.
 /// @param byte_count Bytes read and written since the previous call.

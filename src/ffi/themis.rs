@@ -148,7 +148,8 @@ pub unsafe extern "C" fn tenure_themis_schedules(
     unsafe { report_json(orchestrator, ("themis_list", tenant, 0), out_text, out_len, err) }
 }
 
-/// Returns a run as a JSON job; `null` if it is no longer in the history.
+/// Returns a run in ThemisDB's JSON format for jobs. The result is `null` if the run is no longer
+/// in the history.
 ///
 /// @param orchestrator Orchestrator handle.
 /// @param run Run ID.

@@ -5,9 +5,9 @@
 //! convert nanoseconds to TSC values. In this file, a *tick* is one TSC increment, and BOOTTIME is
 //! CLOCK_BOOTTIME.
 //!
-//! The TSC rate is measured over a baseline period and confirmed by a later sample before use.
-//! Every subsequent sample is checked against CLOCK_BOOTTIME. One mismatch permanently disables the
-//! TSC for that gate.
+//! The TSC rate is measured over a baseline period. The rate is used only after a later sample has
+//! confirmed it. Every subsequent sample is checked against CLOCK_BOOTTIME. One mismatch
+//! permanently disables the TSC for that gate.
 
 use crate::base::{Clock, Moment};
 
@@ -128,7 +128,7 @@ impl TscCalibration {
         self.failed = true;
     }
 
-    /// Checks a sample against earlier ones. Returns the current TSC value if it is reliable
+    /// Checks a sample against earlier ones. Returns the sample's TSC value if the TSC is reliable
     /// enough to base deadlines on.
     pub(super) fn observe(&mut self, now: &ClockReading) -> Option<u64> {
         let pair = now.tsc.filter(|_| !self.failed)?;
@@ -142,7 +142,8 @@ impl TscCalibration {
         let (last_ticks, last_ns) = *self.last.get_or_insert(reading);
         let (ticks, ns) = (pair.before.wrapping_sub(last_ticks), boottime.saturating_sub(last_ns));
         if self.rate != 0 {
-            // Allow about 0.1%, which covers the 500 ppm that NTP may slew BOOTTIME.
+            // Allow about 0.1%, which covers the 500 ppm by which NTP may speed up or slow down
+            // BOOTTIME.
             let tolerance = ns / 1_024 + GUARD_NS + self.ns(width);
             if self.ns(ticks).abs_diff(ns) > tolerance {
                 self.failed = true;

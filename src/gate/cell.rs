@@ -18,7 +18,8 @@ pub const SLOTS: usize = 1024;
 pub const STRIPES: usize = 32;
 /// Byte offset of the first slot from the start of the cell.
 pub const SLOTS_OFFSET: usize = 4096;
-/// Byte offset of the second set of counters within a slot. This bit is clear in every slot offset.
+/// Byte offset of the second set of counters within a slot. The value is a single bit that is clear
+/// in the offset of every slot, so masking out that bit yields the slot's offset.
 pub const PHASE: u32 = size_of::<PermitCounters>() as u32;
 /// Sentinel deadline that fails the check for every clock reading, which closes the gate.
 pub const NEVER: u64 = 1 << 63;
@@ -38,8 +39,8 @@ pub mod mode {
     pub const TSC: u32 = 3;
     /// Every write is admitted. Writes that would have been rejected are counted.
     pub const LOG_ONLY: u32 = 4;
-    /// Writes must take the slow path: they need a memory fence, the clock is injected, or the
-    /// gate is open before its first lease (`start_open`).
+    /// Writes must take the slow path. This mode is used if writers need a memory fence, if a
+    /// virtual clock is injected, or if the gate is open before its first lease (`start_open`).
     pub const LIBRARY: u32 = 5;
     /// Permanently closed.
     pub const SHUT: u32 = 6;
@@ -47,7 +48,7 @@ pub mod mode {
     pub const EXEMPT: u32 = 7;
     /// Permit for a batch with no writes. It is never rejected and can always be acknowledged.
     pub const EMPTY: u32 = 8;
-    /// Like [`BOOTTIME`], in a [`crate::gate::SharedGate`].
+    /// The cell is a [`crate::gate::SharedGate`]. Deadlines are checked against CLOCK_BOOTTIME.
     pub const SHARED: u32 = 9;
 }
 
@@ -59,8 +60,8 @@ pub mod kind {
     pub const TSC: u32 = 1;
     /// An injected clock, checked against the BOOTTIME deadlines.
     pub const INJECTED: u32 = 2;
-    /// CLOCK_BOOTTIME through the reading process's own vDSO, because shared memory cannot hold an
-    /// address.
+    /// CLOCK_BOOTTIME through the reading process's own vDSO, because a function address in shared
+    /// memory would not be valid in every process.
     pub const SHARED: u32 = 3;
 }
 
@@ -171,10 +172,10 @@ impl WriteClass {
     }
 }
 
-/// Deadlines for one clock source. A deadline `d` is valid at `now` if and only if
-/// `d - now < limit` in wrapping unsigned arithmetic. This one comparison covers three cases,
-/// because each makes the difference too large: the deadline has passed (the subtraction wraps),
-/// the deadline is [`NEVER`], or the clock has jumped back by more than `limit`.
+/// Deadlines for one clock source. A deadline `d` is valid at `now` if and only if `d - now <
+/// limit` in wrapping unsigned arithmetic. This one comparison covers three cases, because each
+/// case makes `d - now` too large: the deadline has passed (the subtraction wraps), the deadline is
+/// [`NEVER`], or the clock has jumped back by more than `limit`.
 #[repr(C)]
 #[derive(Debug)]
 pub struct DeadlineWindow<P: Platform = NativePlatform> {
@@ -257,9 +258,9 @@ pub struct PermitCounters<P: Platform = NativePlatform> {
     pub left: P::U64,
     /// Permits finished by other threads.
     pub left_remote: P::U64,
-    /// Bitwise complement of the smallest deadline margin of any write confirmed on the slow path,
-    /// in BOOTTIME nanoseconds. The margin is the time that was left until the completion deadline.
-    /// Storing the complement lets zeroed memory mean "no sample yet".
+    /// Bitwise complement of the smallest *margin* of any write confirmed on the slow path. A
+    /// write's margin is the time that was left until its completion deadline, in BOOTTIME
+    /// nanoseconds. Storing the complement lets zeroed memory mean "no sample yet".
     pub closest: P::U64,
 }
 

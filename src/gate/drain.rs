@@ -13,9 +13,9 @@ use super::permit::GateRef;
 use super::{platform, protocol, stats};
 use crate::base::{Error, Result, Status};
 
-/// Number of slot reads to spend spinning, which take a few hundred microseconds. Most writes
-/// finish within this time. Yielding right away would be slower, because a thread that yields may
-/// not be rescheduled for milliseconds.
+/// Number of slot reads in the spin phase. These reads take a few hundred microseconds in total.
+/// Most writes finish within this time. Yielding right away would be slower, because a thread that
+/// yields may not be rescheduled for milliseconds.
 const SPINS: u32 = 50_000;
 /// Number of polls after the spin phase that yield the CPU to writers.
 const YIELDS: u32 = 1_000;
@@ -70,12 +70,13 @@ impl GateRef {
 
     /// Waits until no permit is outstanding. Returns false if `expired` returns true first.
     ///
-    /// Call this after [`super::Publisher::begin_drain`]. Do not hold the lock of the publisher,
-    /// which tracks the gate's lease. The publisher must keep renewing the lease, so that in-flight
-    /// writes can still be acknowledged.
+    /// Call this after [`super::Publisher::begin_drain`]. Do not hold the publisher's lock during
+    /// the call. The *publisher* tracks the gate's lease, and must keep processing renewals so that
+    /// in-flight writes can still be acknowledged.
     pub fn wait_idle(self, expired: impl FnMut() -> bool) -> bool {
         let cell = self.fields();
-        // Read the sequence number before waiting, so the result is not credited to a later drain.
+        // Read the drain's sequence number before waiting. Otherwise this wait could mark a later
+        // drain as idle.
         let drain = cell.drain.load(Acquire);
         let idle = wait_until(self, || self.in_flight() == 0, expired);
         if idle {

@@ -1,5 +1,5 @@
 //! Gate events. The *publisher* ([`super::Publisher`]) tracks a gate's lease. It reports each
-//! change once, and never from a writer's thread.
+//! change once, and never from a host thread that is performing a write.
 
 use std::fmt;
 
@@ -55,7 +55,8 @@ pub enum GateEvent {
     /// The CPU's time stamp counter (TSC) disagreed with CLOCK_BOOTTIME or is unusable on this
     /// machine. The gate has permanently switched to CLOCK_BOOTTIME.
     ClockFallback,
-    /// Summary of rejected and late writes since the previous summary. Sent at most once a second.
+    /// Summary of rejected and uncertain writes since the previous summary. Sent at most once a
+    /// second.
     Rejected(RejectionCounts),
 }
 
@@ -86,9 +87,10 @@ impl GateEvent {
             | GateEvent::Drained { .. } => false,
             GateEvent::AtRisk { .. } | GateEvent::Overrun { .. } | GateEvent::ClockFallback => true,
             GateEvent::Lost { reason, .. } => *reason != DenialReason::Closed,
-            // A closed gate is meant to deny permits, and a host may poll it until it opens. A lost
-            // lease already has its own warning. Denials with reason `Clock` do warn here: the
-            // publisher did not refresh the deadline in time, and no other event reports that.
+            // A closed gate is meant to deny permits, and a host may poll the gate until it opens.
+            // A lost lease already has its own warning. Most denials therefore need no warning.
+            // Denials with reason `Clock` do warn here: the publisher did not refresh the deadline
+            // in time, and no other event reports that.
             GateEvent::Rejected(counts) => {
                 counts.passed != 0
                     || counts.uncertain != 0

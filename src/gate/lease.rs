@@ -45,8 +45,8 @@ pub(super) fn expiry_after(sent: Moment, ttl_ns: u64) -> Moment {
     }
 }
 
-/// Returns the per-clock maximum. Used so that a delayed renewal never shortens a lease within an
-/// epoch.
+/// Returns the later of `a` and `b`, separately for each clock. This keeps a delayed renewal from
+/// shortening a lease within an epoch.
 pub(super) fn later(a: Moment, b: Moment) -> Moment {
     Moment { boottime_ns: a.boottime_ns.max(b.boottime_ns), raw_ns: a.raw_ns.max(b.raw_ns) }
 }
@@ -58,7 +58,7 @@ pub struct Heartbeat {
     pub epoch: u64,
     /// Lease TTL in nanoseconds, counted from the time the nonce was issued.
     pub ttl_ns: u64,
-    /// A nonce issued by this gate. Required unless `trust_receipt` is set.
+    /// A nonce issued by this gate. Required unless the unsafe option `gate.trust_receipt` is set.
     pub nonce: Option<u64>,
 }
 
@@ -70,7 +70,7 @@ pub enum HeartbeatRejection {
     NoNonce,
     /// The nonce was not issued by this gate, or has been evicted or invalidated.
     UnknownNonce,
-    /// The lease had already expired when the message arrived.
+    /// The heartbeat's TTL had already elapsed when the heartbeat arrived.
     Expired,
     /// The gate is draining, or this epoch has already been drained.
     Draining,

@@ -22,8 +22,8 @@ use crate::base::{Error, Moment, Result, Rng, Status};
 
 impl Publisher {
     /// Grants or renews the gate's lease under `epoch`, based on a lease that this node acquired
-    /// itself. `sent` is the time the lease request was first sent. Such a lease is trusted, so
-    /// neither the epoch increase nor the TTL is limited.
+    /// itself. `sent` is the time the lease request was first sent. Such a lease is trusted, so the
+    /// limits that heartbeats have on the epoch increase and the TTL do not apply.
     ///
     /// # Errors
     /// [`Status::Fenced`] if a higher epoch has been seen or `epoch` belongs to another node;
@@ -201,8 +201,8 @@ impl Publisher {
         Ok(())
     }
 
-    /// Drops the lease and invalidates all nonces after a role change. The highest epoch seen is
-    /// retained.
+    /// Drops the lease and invalidates all nonces. Call this when the host changes its role, such
+    /// as from primary to replica. The highest epoch seen is retained.
     ///
     /// # Errors
     /// [`Status::Closed`] or [`Status::Poisoned`].

@@ -3,9 +3,9 @@
 //! [`GateMutant`] is enabled in turn and must be detected.
 //!
 //! The process-wide barrier is modelled as a sequentially consistent fence on both sides, because
-//! membarrier(2) promotes the writers' compiler barrier to such a fence. The system call does not
-//! reach the workers of a shared gate, so the workers' compiler barrier is modelled as no barrier
-//! at all.
+//! membarrier(2) promotes the writers' compiler barrier to such a fence. The workers of a shared
+//! gate are other processes, which the system call does not reach, so the workers' compiler barrier
+//! is modelled as no barrier at all.
 //!
 //! The *publisher* stores the gate's epoch and deadlines. A writer counts its permits in a *slot*,
 //! which has two sets of counters, called *phases*. A *stripe* is a slot that several threads
@@ -86,7 +86,7 @@ struct ModelledGate<const MUTANT: u8> {
 }
 
 impl<const MUTANT: u8> ModelledGate<MUTANT> {
-    /// A gate open under epoch 1 until `end`.
+    /// Creates a gate whose clock reads `now`, and which is open under epoch 1 until time `end`.
     fn new(now: u64, end: u64) -> Arc<Self> {
         let gate = ModelledGate {
             cell: GateCell::new(),
@@ -266,9 +266,10 @@ fn remote_finish<const MUTANT: u8>() {
     });
 }
 
-/// Freezes a log, waits for a grace period, then reads the log position. A writer that checks the
-/// frozen flag under its permit must not append afterwards. An earlier grace period flips the
-/// phase, possibly between the writer's phase load and its counter increment.
+/// Sets a flag that freezes a log, waits for a grace period, then reads the log position. A writer
+/// checks the flag while it holds a permit, and appends only if the flag is clear. No append may
+/// happen after the position was read. An earlier grace period flips the phase, possibly between
+/// the writer's phase load and its counter increment.
 fn frozen_log<const MUTANT: u8>() {
     explore(None, || {
         let gate = ModelledGate::<MUTANT>::new(5, 10);
@@ -351,7 +352,7 @@ fn finish_on_another_thread_is_counted() {
     remote_finish::<NO_MUTANT>();
 }
 
-/// Races threads that share a stripe against a drain.
+/// Races a drain against two writers that share a stripe.
 #[test]
 fn drain_waits_for_shared_stripes() {
     explore(Some(3), || {
@@ -509,8 +510,8 @@ fn reaping_a_slot_unblocks_the_drain_and_hides_no_later_write() {
 }
 
 /// The owner of a shared gate dies, and its published deadline is time 10. The next owner has no
-/// lease yet, so it publishes epoch 0 when it takes over. It later obtains epoch 2. A write under
-/// epoch 1 must not inherit the new deadline.
+/// lease when it takes over, so it publishes epoch 0. That owner later obtains epoch 2. A write
+/// under epoch 1 must not inherit the new deadline.
 #[test]
 fn new_owner_does_not_confirm_the_writes_of_its_predecessor() {
     explore(Some(3), || {

@@ -1,9 +1,10 @@
 //! Heartbeat nonces. A *heartbeat* is a message with which an external controller grants or renews
 //! a gate's lease. A *nonce* is a random number that the gate sends to the controller beforehand.
 //!
-//! If the TTL counted from receipt, a delayed heartbeat could renew a lease that the controller
-//! already considers expired. Instead, each heartbeat echoes a nonce issued by this gate, and the
-//! TTL counts from the time of issue, which is always before the controller sent the heartbeat.
+//! If the lease's TTL counted from the heartbeat's arrival, a delayed heartbeat could renew a lease
+//! that the controller already considers expired. Instead, each heartbeat echoes a nonce issued by
+//! this gate, and the TTL counts from the nonce's issue time. That time is always before the
+//! controller sent the heartbeat.
 
 use std::collections::VecDeque;
 

@@ -66,9 +66,11 @@ pub struct GateOptions {
     pub mode: GateMode,
     /// Clock source for deadline checks on the write path.
     pub clock: ClockPolicy,
-    /// Minimum heartbeat TTL. A heartbeat with a shorter TTL is rejected.
+    /// Minimum TTL of a lease that a controller grants in a heartbeat. A heartbeat with a shorter
+    /// TTL is rejected.
     pub ttl_min_ns: u64,
-    /// Maximum heartbeat TTL. A heartbeat with a longer TTL is rejected.
+    /// Maximum TTL of a lease that a controller grants in a heartbeat. A heartbeat with a longer
+    /// TTL is rejected.
     pub ttl_max_ns: u64,
     /// Refresh window. The gate stops admitting writes if the library's background thread does not
     /// refresh the gate's deadline within this time.
@@ -80,7 +82,9 @@ pub struct GateOptions {
     pub epoch_jump_max: u64,
     /// Unsafe option: admit writes from startup until the first grant.
     pub start_open: bool,
-    /// Unsafe option: accept heartbeats without a nonce, and count their TTL from receipt.
+    /// Unsafe option: accept heartbeats without a nonce, and count their TTL from their arrival. A
+    /// *nonce* is a random number that the gate issues and a heartbeat echoes. Normally the TTL
+    /// counts from the nonce's issue time.
     pub trust_receipt: bool,
     /// Action on lease expiry, in addition to closing the gate.
     pub on_expiry: OnExpiry,

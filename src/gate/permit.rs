@@ -57,13 +57,14 @@ impl GateRef {
         self.fields().shared_slots.load(Relaxed)
     }
 
-    /// Returns the shared gate to which this gate publishes its lease. The shared gate is still
-    /// returned after this gate has been shut down.
+    /// Returns the shared gate to which this gate publishes its lease. This method keeps returning
+    /// the shared gate after this gate has been shut down.
     pub(super) fn attached(self) -> Option<GateRef> {
         NonNull::new(self.fields().attached.load(Acquire) as usize as *mut GateCell).map(GateRef)
     }
 
-    /// Iterates over the cells in which this gate's writes are counted.
+    /// Iterates over the cells in which this gate's writes are counted: its own cell, then the
+    /// attached shared gate, if any.
     pub(super) fn with_attached(self) -> impl Iterator<Item = GateRef> {
         std::iter::once(self).chain(self.attached())
     }

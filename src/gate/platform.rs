@@ -88,8 +88,8 @@ pub trait Platform: Send + Sync + 'static {
     /// 64-bit atomic.
     type U64: AtomicWord<u64>;
     /// Compiler barrier between a writer's counter increment and its deadline load. The CPU may
-    /// still reorder the two accesses. The draining thread makes that harmless: it forces a memory
-    /// barrier on every thread with membarrier(2).
+    /// still reorder the two accesses. The thread that drains the gate makes that reordering
+    /// harmless: it forces a memory barrier on every thread with membarrier(2).
     fn light_barrier();
     /// Full memory fence. Writers use it when no process-wide barrier is available.
     fn full_fence();
@@ -129,8 +129,8 @@ impl Platform for NativePlatform {
     }
 }
 
-/// Registers this process for membarrier(2). Returns false if it is unavailable (old kernel,
-/// seccomp), in which case every writer must use a memory fence. Repeated calls are cheap.
+/// Registers this process for membarrier(2). Returns false if the system call is unavailable (old
+/// kernel, seccomp), in which case every writer must use a memory fence. Repeated calls are cheap.
 pub fn register_barrier() -> bool {
     platform::register_process_barrier().is_ok() && platform::process_barrier().is_ok()
 }
@@ -141,5 +141,5 @@ pub fn register_barrier() -> bool {
 /// [`crate::base::Status::Io`] if membarrier(2) fails even though [`register_barrier`] succeeded.
 pub fn process_barrier() -> Result<()> {
     fence(Ordering::SeqCst);
-    platform::process_barrier().map_err(|e| Error::io("membarrier", &e))
+    platform::process_barrier().map_err(|e| Error::io("cannot call membarrier(2)", &e))
 }

@@ -15,8 +15,8 @@
 //!   barrier. Where membarrier(2) is unavailable, or the writer is in another process, both sides
 //!   use a full fence.
 //! - The publisher clears the old deadlines, stores the epoch, then stores the new deadlines.
-//!   `verdict` reads in the opposite order: deadline, then epoch. If that epoch is the permit's
-//!   epoch, the deadline either belongs to that epoch or is cleared.
+//!   `verdict` reads in the opposite order: deadline, then epoch. If the epoch that `verdict` reads
+//!   is the permit's epoch, the deadline that it read first cannot belong to a later epoch.
 //! - `finish` computes the verdict *before* it counts the write as finished, so no write is
 //!   confirmed after a drain completes.
 //! - `grace` is an RCU-style grace period: it waits for existing permits without stopping
@@ -149,7 +149,8 @@ pub(super) fn verdict<P: Platform>(
         let current = cell.epoch.load(Acquire);
         (window.last.load(Acquire), current)
     } else {
-        // Deadline first: observing a newer epoch's deadline guarantees observing that epoch too.
+        // Load the deadline first. If it belongs to a newer epoch, the next load is guaranteed to
+        // see that newer epoch too.
         let last = window.last.load(Acquire);
         (last, cell.epoch.load(Acquire))
     };
@@ -176,8 +177,8 @@ pub(super) fn finish<P: Platform, V>(
 /// Returns the number of unfinished permits in `counters`.
 #[inline]
 pub(super) fn in_flight<P: Platform>(counters: &PermitCounters<P>) -> u64 {
-    // Load `entered` last. Every permit in the finish counts is then also included in `entered`, so
-    // the difference never undercounts.
+    // Load `entered` last. Every permit that is counted in `left` or `left_remote` is then also
+    // included in `entered`, so the difference never undercounts.
     let left = counters.left.load(Acquire).wrapping_add(counters.left_remote.load(Acquire));
     counters.entered.load(Acquire).wrapping_sub(left)
 }

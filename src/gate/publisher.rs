@@ -1,5 +1,6 @@
-//! The publisher tracks this node's lease and writes its deadlines to the gate's cell. It takes the
-//! time as an argument, persists epochs through a trait, and returns state changes as events.
+//! The publisher tracks this node's lease and writes the lease's deadlines to the gate's cell. The
+//! publisher takes the time as an argument, persists epochs through a trait, and returns state
+//! changes as events.
 //!
 //! The *cell* is the shared memory that writers check for every write. The cell holds an
 //! *admission* deadline for starting a write, and a later deadline for *confirming* the write
@@ -28,13 +29,13 @@ use crate::base::clock::holder_ttl;
 use crate::base::{Clock, Error, Moment, Result, Status};
 
 const MS: u64 = 1_000_000;
-/// Published deadlines are shortened by 1/8 of the remaining lease. Writers read only one clock,
-/// which may run slow between refreshes: the kernel can slew CLOCK_BOOTTIME by up to 10% plus
-/// 500 ppm.
+/// Published deadlines are shortened by 1/8 of the remaining lease. This margin is needed because
+/// writers read only CLOCK_BOOTTIME (or the TSC), which may run slow between refreshes: the kernel
+/// can slew CLOCK_BOOTTIME by up to 10% plus 500 ppm.
 const SLEW_DIVISOR: u64 = 8;
 /// In the last 1/4 of the time until the published confirmation deadline, writes finish in the
-/// library (the slow path) instead of the inline C code. The slow path records how close they came
-/// to the deadline.
+/// library (the slow path) instead of the inline C code. The slow path records how close those
+/// writes came to the deadline.
 const SLOW_PATH_DIVISOR: u64 = 4;
 /// Minimum interval between rejection summaries.
 const SUMMARY_INTERVAL_NS: u64 = 1_000 * MS;
@@ -50,7 +51,7 @@ pub struct GateSetup {
     pub options: GateOptions,
     /// Persistent storage for the highest epoch.
     pub epochs: Arc<dyn EpochStore>,
-    /// Replaces the system clock, for virtual time. The clock is leaked.
+    /// Replaces the system clock, for virtual time. The gate never frees this clock.
     pub injected: Option<Arc<dyn Clock>>,
     /// True if the kernel's current clocksource is `tsc`.
     pub kernel_uses_tsc: bool,
@@ -95,7 +96,8 @@ pub struct Publisher {
     /// Set once the gate is permanently closed.
     pub(super) shut_reason: Option<DenialReason>,
     pub(super) lease: Option<Lease>,
-    /// Open without a lease, until the first grant.
+    /// Whether the gate still admits writes without a lease. The unsafe option `gate.start_open`
+    /// allows that until the first grant.
     pub(super) start_open: bool,
     /// Whether the gate was admitting writes at the last refresh.
     pub(super) open: bool,
@@ -351,7 +353,8 @@ impl Publisher {
         let (admit_ns, confirm_ns) = (guarded(admission), guarded(remaining));
         // A write that is rejected before `lease_end` is reported as `clock` (a missed refresh).
         // TSC deadlines have a safety margin, so they pass slightly early. Move `lease_end` earlier
-        // too, by 1/256 plus 1 ms, so that an ordinary expiry is still reported as `expired`.
+        // too, by 1/256 of `admit_ns` plus 1 ms, so that an ordinary expiry is still reported as
+        // `expired`.
         let lease_end =
             now.moment.boottime_ns.saturating_add(admit_ns.saturating_sub(admit_ns / 256 + MS));
         self.cells().for_each(|cell| cell.lease_end.store(lease_end, Relaxed));
@@ -420,9 +423,9 @@ impl Publisher {
             (Some(_), _) => mode::SHUT,
             (_, GateMode::Disabled) => mode::DISABLED,
             (_, GateMode::LogOnly) => mode::LOG_ONLY,
-            // `start_open` needs the slow path because its permits have epoch 0. A cell that was
-            // zeroed by a fork also has epoch 0, and the inline C code could not tell the two
-            // apart.
+            // `start_open` needs the slow path because permits issued before the first grant have
+            // epoch 0. A cell that was zeroed by a fork also has epoch 0, and the inline C code
+            // could not tell the two cases apart.
             _ if self.needs_memory_fence || self.injected || self.start_open => mode::LIBRARY,
             _ if self.tsc_live => mode::TSC,
             _ => mode::BOOTTIME,
@@ -452,8 +455,8 @@ impl Publisher {
     /// Emits [`GateEvent::Drained`] once the last write of a lost epoch has finished.
     fn check_lost_epoch(&mut self, now: Moment, events: &mut Vec<GateEvent>) {
         let Some((since, epoch)) = self.lost_epoch else { return };
-        // A poisoned gate still reports the drain, because the host is waiting for the `Drained`
-        // event.
+        // A gate that was shut down by an internal failure (poisoned) still emits `Drained`,
+        // because the host is waiting for that event.
         let is_closed = self.shut_reason == Some(DenialReason::Closed);
         if self.open || is_closed || self.draining.is_some() {
             self.lost_epoch = None;

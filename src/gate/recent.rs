@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 const MINUTE_NS: u64 = 60_000_000_000;
-/// History length of a [`RecentCount`].
+/// Number of minutes of history that a [`RecentCount`] keeps.
 const MINUTES: usize = 60;
 
 /// Minimum over the last one to two minutes.
@@ -51,8 +51,8 @@ impl RecentCount {
         self.0.push_back((now_ns, total));
     }
 
-    /// Returns the counter's increase over the last `minutes`. The window may be up to one minute
-    /// longer.
+    /// Returns the counter's increase over the last `minutes`. `total` is the counter's current
+    /// value. Samples are a minute apart, so the result may cover up to one extra minute.
     pub(super) fn within(&self, minutes: u64, total: u64, now_ns: u64) -> u64 {
         let since_ns = now_ns.saturating_sub(minutes * MINUTE_NS);
         let before = self.0.iter().rev().find(|(at, _)| *at <= since_ns).or(self.0.front());

@@ -24,8 +24,8 @@ use super::permit::GateRef;
 use crate::base::platform::{self, ClockFn};
 use crate::base::{Clock, Error, Result};
 
-/// Size of a gate's mapping. Only touched pages use memory: one for the cell, and one per 32
-/// threads.
+/// Size of a gate's mapping. Only pages that have been touched use memory: one page for the cell,
+/// and one page per 32 threads.
 pub(super) const BYTES: usize = SLOTS_OFFSET + (SLOTS + STRIPES) * size_of::<CounterSlot>();
 
 /// Maps a new gate. It is never unmapped, so a stale pointer safely reads a closed gate.
@@ -75,7 +75,7 @@ struct GateListNode {
 static UNWIPED: AtomicBool = AtomicBool::new(false);
 
 /// Returns whether the kernel accepted MADV_WIPEONFORK for every gate. If not, the library still
-/// closes gates after fork(2), but they stay open in a child created by a raw clone(2).
+/// closes gates after fork(2), but the gates stay open in a child created by a raw clone(2).
 pub fn is_wiped_by_kernel() -> bool {
     !UNWIPED.load(Relaxed)
 }
@@ -94,7 +94,8 @@ fn register(cell: *mut GateCell) {
     }
 }
 
-/// Zeroes every cell, which closes it permanently. Runs in the single thread of a forked child.
+/// Zeroes every cell, which closes every gate permanently. Runs in the single thread of a forked
+/// child.
 extern "C" fn wipe_all() {
     let mut entry = LIST.load(Acquire);
     // SAFETY: entries are initialised before insertion. Entries and cells are never freed, and the

@@ -3,8 +3,8 @@
 //! replicas. All shards of a group use the same gate.
 //!
 //! A shard migration must stop writes to one shard without closing the gate that the shard shares
-//! with others. A writer loads the shard's entry, takes a permit from the gate in that entry, and
-//! reloads the entry. The write is admitted if the entry is unchanged. To stop writes, the
+//! with other shards. A writer loads the shard's entry, takes a permit from the gate in that entry,
+//! and reloads the entry. The write is admitted if the entry is unchanged. To stop writes, the
 //! [`RoutePublisher`] updates the entry. The code that requested the update then waits for a *grace
 //! period* ([`GateRef::grace`]), which lasts until all permits that were outstanding at its start
 //! have finished.
@@ -57,7 +57,7 @@ pub enum RouteDenial {
     Frozen,
     /// The shard does not exist, or its placement is not known yet.
     Unknown,
-    /// A write to all shards of a group is not possible while one of them is migrating.
+    /// A write to all shards of a group is not possible while one of those shards is migrating.
     Migrating,
 }
 
@@ -183,7 +183,8 @@ impl RouteRef {
             let word = atomic.load(Acquire);
             let gate = self.decode(word)?;
             let permit = gate.enter().map_err(RouteDenial::Gate)?;
-            // If the entry changed, a grace period may have missed this permit. Drop it and retry.
+            // If the entry changed, a grace period may have missed this permit. Drop the permit and
+            // retry.
             if atomic.load(Acquire) == word {
                 return Ok(RoutePermit { permit, routes: self, gate });
             }
@@ -199,7 +200,8 @@ impl RouteRef {
         self.decode(self.entry(shard).ok_or(RouteDenial::Unknown)?.load(Acquire))
     }
 
-    /// Returns a stamp if this process currently owns `shard` and may serve reads. Call this method
+    /// Returns a *stamp* if this process currently owns `shard` and may serve reads. The stamp is a
+    /// number that changes whenever the shard's entry or the gate's epoch changes. Call this method
     /// before and after a read: equal stamps prove ownership throughout the read.
     ///
     /// # Errors

@@ -8,15 +8,16 @@
 //! # Algorithm
 //! A *cell* ([`GateCell`]) holds a gate's epoch and deadlines. A shared gate is a second cell in
 //! shared memory, followed by one *slot* of permit counters per worker. The owner's [`Publisher`]
-//! stores every epoch and deadline in both cells. Drains, grace periods (waits for the outstanding
-//! permits) and statistics read the slots of both cells. Workers run the protocol of the `protocol`
-//! module, and need no thread of their own.
+//! stores every epoch and deadline in both cells. Drains, grace periods and statistics read the
+//! slots of both cells. A *grace period* waits for the outstanding permits without stopping
+//! admission. Workers run the protocol of the `protocol` module, and need no thread of their own.
 //!
 //! # Why it is safe
 //! - Workers read the clock themselves. If the owner dies or is paused, the deadline passes within
 //!   one refresh window (`gate.refresh_window_ms`), and before the lease expires.
-//! - A private membarrier(2) does not reach other processes, so workers issue a full fence between
-//!   counting a permit and reading the deadline. `model_test` checks this variant too.
+//! - The owner's membarrier(2) call affects only the threads of its own process, so workers issue a
+//!   full fence between counting a permit and reading the deadline. `model_test` checks this
+//!   variant too.
 //! - A shared gate has at most one owner. Another process can become the owner only after the
 //!   current owner has shut its gate down or exited. The new owner clears the old deadlines before
 //!   it stores its own epoch.
@@ -40,8 +41,8 @@ use crate::base::{Error, Result, Status, platform, process};
 /// Maximum number of slots of a [`SharedGate`].
 pub const SHARED_SLOTS_MAX: u32 = 1 << 20;
 
-/// A handle to a gate in memory that several processes share. It rejects writes until an owner
-/// publishes its lease there; see [`crate::node::Gate::share`].
+/// A handle to a gate in memory that several processes share. The shared gate rejects writes until
+/// an owner publishes a lease in that memory; see [`crate::node::Gate::share`].
 ///
 /// Each worker process uses its own *slot*, from any number of threads. All processes must be in
 /// the same PID and time namespaces.
@@ -166,8 +167,8 @@ impl SharedGate {
     }
 
     /// Releases the permits of a worker that has exited, so that drains no longer wait for them.
-    /// Call this method before the slot is reused. Reaping the slot of a live worker is unsafe: a
-    /// drain could then miss its writes.
+    /// Call this method before the slot is reused. Never call it for the slot of a live worker: a
+    /// drain could then miss that worker's writes.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if `slot` does not exist.
@@ -188,8 +189,8 @@ impl SharedGate {
         let claim = |owner| is_free(owner).then_some(namespace | u64::from(std::process::id()));
         self.0.fields().owner.fetch_update(AcqRel, Acquire, claim).map(drop).map_err(|owner| {
             let message = format!(
-                "cannot share the gate: process {} owns the shared gate; close its gate, or wait \
-                 until it has exited",
+                "cannot share the gate: process {} owns the shared gate; close the gate in that \
+                 process, or wait until it has exited",
                 owner as u32
             );
             Error::new(Status::Busy, message)
@@ -249,8 +250,9 @@ impl Publisher {
         Ok(())
     }
 
-    /// Lets another gate claim the shared gate. This gate keeps reading the workers' slots, because
-    /// it must not release the lease while their writes are in flight.
+    /// Gives up ownership of the shared gate, so that another gate can become its owner. This gate
+    /// keeps reading the workers' slots, because it must not release the lease while their writes
+    /// are in flight.
     pub(super) fn release_shared(&mut self) {
         if let Some(shared) = self.owned_shared() {
             self.owns_shared = false;

@@ -28,8 +28,8 @@ fn slot_access(cell: GateRef, offset: u32, own: bool) -> SlotAccess<'static, Nat
     }
 }
 
-/// Returns the deadlines, read function and kind of the active clock. A failed read returns
-/// [`FAILED_READ`].
+/// Returns the active clock's deadlines, a function that reads that clock, and the clock's kind. If
+/// a read fails, the function returns [`FAILED_READ`].
 #[inline]
 fn active_clock(cell: &GateCell) -> (&DeadlineWindow, impl Fn() -> u64 + '_, u32) {
     let kind = cell.kind.load(Acquire);
@@ -134,7 +134,7 @@ fn denial_reason(fields: &GateCell) -> DenialReason {
         _ => region::boottime(fields.clock.load(Relaxed)),
     };
     // If the lease is still valid, the deadline passed only because the publisher did not refresh
-    // it in time.
+    // the deadline in time.
     if now.is_some_and(|now| now < fields.lease_end.load(Relaxed)) {
         DenialReason::Clock
     } else {
@@ -173,8 +173,8 @@ pub fn precommit_slow(permit: &RawPermit) -> Verdict {
     permit.cell().map_or(Verdict::Uncertain, |cell| compute_verdict(cell.fields(), permit).0)
 }
 
-/// Returns the verdict and whether the write was late. In log-only mode, late writes are also
-/// reported as [`Verdict::Held`].
+/// Returns the verdict and whether the write was *late*, that is, finished without a provably valid
+/// lease. In log-only mode, late writes are also reported as [`Verdict::Held`].
 fn compute_verdict(fields: &GateCell, permit: &RawPermit) -> (Verdict, bool) {
     match fields.mode.load(Relaxed) {
         _ if permit.mode == mode::EMPTY => (Verdict::Held, false),

@@ -60,12 +60,13 @@ pub struct GateStatus {
     pub ttl_ms: u64,
     /// Clock source for deadline checks: `boottime`, `tsc` (an unsafe option) or `injected`.
     pub clock: &'static str,
-    /// How a drain synchronizes with writers: `membarrier`, or `fence`, a slower memory fence in
-    /// every write, if membarrier(2) is unavailable.
+    /// How a drain synchronizes with writers: `membarrier` or `fence`. `fence` means that
+    /// membarrier(2) is unavailable, so every write executes a memory fence, which is slower.
     pub barrier: &'static str,
     /// Unsafe option: writes are admitted until the first grant.
     pub start_open: bool,
-    /// Unsafe option: heartbeats without a nonce are accepted, and their TTL counts from receipt.
+    /// Unsafe option: heartbeats without a nonce are accepted, and their TTL counts from their
+    /// arrival. A *nonce* is a random number that the gate issues and a heartbeat echoes.
     pub trust_receipt: bool,
     /// Leases granted, excluding renewals while the gate was open.
     pub grants: u64,
@@ -100,7 +101,8 @@ pub struct GateStatus {
     /// Writes that finished without a provably valid lease (their outcome is uncertain).
     pub uncertain: u64,
     /// Latency of the last renewal in microseconds, from sending the request (or issuing the
-    /// heartbeat's nonce) to acceptance. This much of the TTL was already used up on arrival.
+    /// heartbeat's nonce) to acceptance. This much of the TTL had already elapsed when the renewal
+    /// arrived.
     pub round_trip_us: Option<u64>,
     /// Minimum remaining lease time at any renewal, in microseconds. `None` before the first
     /// renewal.

@@ -2,10 +2,11 @@
 //! thread's permit counters. When all [`SLOTS`] are taken, further threads share extra slots,
 //! called *stripes*.
 //!
-//! An index is reused only after the kernel confirms that its owner has exited. A thread-exit hook
-//! would release the index too early. The host's own exit hooks may run after the library's hook
-//! and still take permits, using the index that the C header caches in a thread-local variable. The
-//! table is lock-free because a forked child could inherit a held lock.
+//! An index is reused only after the kernel confirms that the thread that owned the index has
+//! exited. A thread-exit hook would release the index too early. The host's own exit hooks may run
+//! after the library's hook and still take permits, using the index that the C header caches in a
+//! thread-local variable. The table of index owners is lock-free because a forked child could
+//! inherit a held lock.
 
 use std::cell::Cell as Local;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, SeqCst};
@@ -19,9 +20,9 @@ use crate::base::platform;
 type IndexOwner = u64;
 /// Marks an index that is never reassigned.
 const RETIRED: u32 = u32::MAX;
-/// Number of assigned indices that a new thread checks for an exited owner before it takes an
-/// unused index. Checking two indices would be enough to keep up with threads that exit and start.
-/// If no unused index is left, the thread checks all assigned indices.
+/// A new thread first tries to reuse the index of an exited thread. It checks this many assigned
+/// indices before it takes an unused index. Two checks would already keep the table from growing as
+/// threads exit and start. If no unused index is left, the thread checks all assigned indices.
 const PROBES: usize = 4;
 
 struct ThreadTable {
@@ -65,7 +66,7 @@ fn claim() -> u32 {
         TABLE.pid.store(pid, SeqCst);
     }
     let index = TABLE.claim(platform::thread_id(), platform::has_thread_exited);
-    // Publish before this thread takes a permit, so that a drain scans its slot.
+    // Update `HIGHEST` before this thread takes a permit, so that a drain scans this thread's slot.
     HIGHEST.fetch_max(index, SeqCst);
     INDEX.set(index);
     index
@@ -82,9 +83,9 @@ impl ThreadTable {
         }
     }
 
-    /// Retires every index after a fork. The thread that called fork may still use its cached
-    /// index. That thread has a new thread ID in the child, so the table cannot tell which index
-    /// that is.
+    /// Marks every assigned index as never reusable. Called in a forked child. The thread that
+    /// called fork may still use its cached index. That thread has a new thread ID in the child, so
+    /// the table cannot tell which index belongs to that thread.
     fn retire_all(&self) {
         for owner in &self.owners[..self.assigned.load(Acquire).min(SLOTS)] {
             owner.store(u64::from(RETIRED), SeqCst);

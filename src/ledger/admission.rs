@@ -28,9 +28,9 @@ impl Request {
     /// Returns whether the request is idempotent: applying it twice gives the same state and the
     /// same outcome.
     pub fn is_idempotent(&self) -> bool {
-        // A request with a nonzero sequence number is deduplicated by its session. A release
-        // without a sequence number is not idempotent: the retry changes nothing, but wrongly
-        // reports that the lock was not held.
+        // The ledger deduplicates a session's requests by sequence number, if that number is
+        // nonzero. A release without a sequence number is not idempotent: the retry changes
+        // nothing, but wrongly reports that the lock was not held.
         self.seq != 0
             || match &self.op {
                 Op::OpenSession { .. }
@@ -157,7 +157,7 @@ impl LogEntry {
         // apply it.
         match codec::decode::<LogEntry>(EnvelopeKind::Entry, &out[start..], ENTRY_MAX) {
             Ok(decoded) if decoded == *self => Ok(()),
-            Ok(_) => reject(out, "cannot log entry: encoding is not reversible".to_owned()),
+            Ok(_) => reject(out, "cannot log entry: it decodes to another value".to_owned()),
             Err(error) => {
                 reject(out, format!("cannot log entry: decoding failed: {}", error.message()))
             }

@@ -13,8 +13,8 @@ pub const METADATA_MAX: usize = 1024;
 pub const KEYS_MAX: usize = 256;
 /// Maximum length of a cron expression, in bytes.
 pub const CRON_MAX: usize = 1024;
-/// Maximum number of labels that a worker (a node that runs scheduled tasks) can have or a schedule
-/// can require.
+/// Maximum number of labels of a worker (a node that runs scheduled tasks). It is also the maximum
+/// number of labels that a schedule can require.
 pub const LABELS_MAX: usize = 64;
 /// Maximum number of task kinds that one worker can handle.
 pub const KINDS_MAX: usize = 1024;
@@ -37,7 +37,7 @@ pub(super) fn check_bytes(
     }
 }
 
-/// Checks the name of a session, lease holder or gate. These have the syntax of a node ID.
+/// Checks the name of a session, lease holder or gate. These names have the syntax of a node ID.
 pub(super) fn check_node_name(field: &str, name: &str) -> Result<()> {
     check_bytes(field, name, NODE_ID_MAX)?;
     NodeId::from_argument(field, name).map(drop)

@@ -40,9 +40,9 @@ pub(crate) struct BoundedField {
 
 /// The session that [`setup_requests`] opens.
 pub(crate) const SESSION: SessionId = SessionId(1 << 24);
-/// The secret of that session.
+/// The secret of `SESSION`.
 pub(crate) const SECRET: u128 = 1;
-/// The token of that session's lock.
+/// The fencing token of the lock that `SESSION` holds.
 const LOCK: Token = Token(1);
 const RUN: u64 = 1;
 const ATTEMPT: Token = Token(2);
@@ -197,7 +197,7 @@ pub(super) fn catalog(op: CatalogOp) -> Op {
 
 /// Builds a catalog batch: an atomic list of steps, such as create or alter. The ledger treats a
 /// repeated batch ID as a retry. To keep IDs distinct, the ID is derived from the length of the
-/// first name and the number of steps.
+/// first step's object name and the number of steps.
 pub(super) fn batch(steps: Vec<CatalogStep>) -> Op {
     let id = steps.first().map_or(0, |step| step.name().name.len() as u128);
     catalog(CatalogOp::Commit { id: id << 64 | steps.len() as u128, steps, seed: 1 })

@@ -27,9 +27,10 @@ pub(super) const ROUNDING_MARGIN_MS: u64 = 1;
 
 /// A timestamp from the proposer's clock, which drives the ledger clock ([`ReplicatedClock`]).
 ///
-/// The proposer's clock is a running sum. Each reading adds the time elapsed since the previous
-/// reading, according to `CLOCK_MONOTONIC` (which NTP can speed up) or `CLOCK_MONOTONIC_RAW` (which
-/// NTP does not adjust), whichever is smaller. The sum thus never runs faster than either clock.
+/// The proposer's clock is a running sum. Each reading measures the time since the previous reading
+/// on two clocks: `CLOCK_MONOTONIC`, which NTP can speed up, and `CLOCK_MONOTONIC_RAW`, which NTP
+/// does not adjust. The smaller interval is added to the sum. The sum thus never runs faster than
+/// either clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Stamp {
     /// The Raft term in which the stamp was taken.

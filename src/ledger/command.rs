@@ -133,7 +133,8 @@ pub enum Op {
         /// grant event.
         req: u64,
     },
-    /// Acquires several locks atomically: all or none. `keys[i]` receives the token `first + i`.
+    /// Acquires several locks atomically: all or none. The keys receive consecutive fencing tokens,
+    /// in the order of `keys`.
     AcquireAll {
         /// The locks, without duplicates.
         keys: Vec<Key>,
@@ -144,8 +145,8 @@ pub enum Op {
         /// The request ID, as in `Acquire`.
         req: u64,
     },
-    /// Cancels request `req` on these keys: dequeues the request if it is waiting, and releases its
-    /// grant if it has one. If the request has not arrived yet, it is rejected on arrival.
+    /// Cancels request `req` on these keys: a waiting request is dequeued, and a granted request
+    /// releases its locks. If the request has not arrived yet, it is rejected on arrival.
     Cancel {
         /// The keys of the request.
         keys: Vec<Key>,
@@ -219,9 +220,9 @@ pub enum Op {
         /// If true, the old session's locks are transferred to the new session, each with a new
         /// token. If false, the locks are lost and their lock-delays start.
         keep_locks: bool,
-        /// Whether the caller has evidence that the old session's process has exited. If not, that
-        /// process may still be writing, so its gate leases are not transferred and stay
-        /// unavailable for one TTL.
+        /// Whether the caller has evidence that the old session's process has exited. Without such
+        /// evidence, the old process may still be writing. Its gate leases are then not
+        /// transferred, and stay unavailable for one TTL.
         predecessor_exited: bool,
     },
     /// Transfers an exclusive lock to the waiting session named `to`, bypassing earlier waiters.

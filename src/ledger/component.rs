@@ -58,8 +58,8 @@ pub trait Component: Send {
     where
         Self: Sized;
 
-    /// Returns whether the operation grows the state. Such operations are rejected while disk space
-    /// is low.
+    /// Returns whether the operation can make the state larger. Such operations are rejected while
+    /// disk space is low.
     fn grows_state(_op: &Self::Op) -> bool
     where
         Self: Sized,
@@ -136,8 +136,9 @@ pub trait Component: Send {
         Eligibility::Unrestricted
     }
 
-    /// Returns the component's watch key and current revision. Watchers of that key are notified of
-    /// every change and receive the revision as the key's token. The key cannot be locked.
+    /// Returns the component's current revision and its watch key, a pseudo lock key that clients
+    /// can watch. Watchers are notified of every change to the component, and receive the revision
+    /// in place of a fencing token. The key cannot be locked.
     fn watch_revision(&self) -> Option<(&'static [u8], u64)> {
         None
     }
@@ -160,8 +161,9 @@ pub trait Component: Send {
     /// Removes references to a session that the current operation has terminated.
     ///
     /// This cannot be deferred to [`Component::expire`]. The timing of the next `expire` call is
-    /// not replicated state, and it differs on a replica restored from a snapshot. Replicas would
-    /// remove the references at different log entries, and so diverge.
+    /// not replicated, so a replica that was restored from a snapshot can make that call at a
+    /// different time. Replicas would remove the references at different log entries, and so
+    /// diverge.
     fn remove_session(&mut self, _session: SessionId, _cx: &mut ComponentContext<'_>) {}
 }
 
@@ -251,7 +253,7 @@ impl ComponentContext<'_> {
         self.ledger.is_session_alive(session, self.now)
     }
 
-    /// Notifies a session's node that state relevant to it has changed. Session 0 addresses the
+    /// Notifies a session's node of a state change that concerns the node. Session 0 addresses the
     /// orchestrator's driver, the node that is elected to dispatch scheduled work.
     pub(super) fn wake(&mut self, session: SessionId) {
         self.to_wake.push(session);

@@ -4,9 +4,9 @@
 //! element accesses that [`work`] counts. The `rows!` lists below expand to exhaustive matches, so
 //! a new operation or query does not compile until it has a row.
 //!
-//! N is the size of the ledger's tables that any client can fill: locks, holders of one lock,
-//! queues, sessions, watches, claims of job ticks, and granter-issued leases. Schedules, shards,
-//! gate campaigns and the catalog stay small.
+//! N is the number of items in the tables that any client can fill. These tables hold the locks,
+//! holders of one lock, queues, sessions, watches, claims of job ticks, and granter-issued leases.
+//! Schedules, shards, gate campaigns and the catalog stay small.
 
 use std::collections::BTreeMap;
 
@@ -106,7 +106,8 @@ impl ScaledLedger {
         self.last_secret.into()
     }
 
-    /// Acquires a lock as its last holder, which is the worst case for a linear search.
+    /// Acquires a lock and returns the token. The new grant is last in the lock's holder list,
+    /// which is the worst case for a linear search.
     fn hold(&mut self, name: &str, mode: LockMode) -> Token {
         match self.apply(SESSION, acquire(name, mode, None, u64::MAX)) {
             Outcome::Granted { token, .. } => token,
@@ -365,7 +366,8 @@ fn queries() -> Vec<CostRow<Query>> {
     }
 }
 
-/// Work for one row, and the encoded size of its result in bytes.
+/// The cost of one operation or query. `steps` counts element accesses, and `result_bytes` is the
+/// encoded size of the result.
 struct Cost {
     name: String,
     steps: u64,
@@ -405,12 +407,13 @@ fn measure_all(size: u64) -> Vec<Cost> {
 #[test]
 fn every_operation_and_query_costs_log_n_plus_its_result() {
     let [small, large] = SIZES.map(measure_all);
-    // log(100,000) / log(100) is 2.5. The factor 4 and the 100 extra steps leave room for the
-    // uneven fill of B-tree nodes.
+    // An O(log N) operation should cost 2.5 times as much on the large ledger, because log(100,000)
+    // / log(100) is 2.5. The factor 4 and the 100 extra steps leave room for the uneven fill of
+    // B-tree nodes.
     let over_budget =
         |(small, large): &(&Cost, &Cost)| large.steps > 4 * small.steps + 100 + large.result_bytes;
     let report = |(small, large): (&Cost, &Cost)| {
-        format!("{} steps, then {}: {}", small.steps, large.steps, small.name)
+        format!("cost grew from {} to {} accesses: {}", small.steps, large.steps, small.name)
     };
     let failures: Vec<String> = small.iter().zip(&large).filter(over_budget).map(report).collect();
     assert!(failures.is_empty(), "{failures:#?}");

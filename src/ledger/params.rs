@@ -9,7 +9,8 @@ use crate::base::codec::{Decode, Encode};
 pub struct Params {
     /// Maximum amount by which one log entry advances the clock, in ms. If the process that
     /// timestamps the entries (in a cluster, the Raft leader) was suspended, the clock advances by
-    /// only this much. Holders thus have time to renew.
+    /// only this much. Lease holders thus have time to renew their leases after the process
+    /// resumes.
     pub max_step_ms: u64,
     /// Maximum number of grants, waiters and sessions that one log entry expires. Later entries
     /// process the remainder.

@@ -25,8 +25,8 @@
 //! *gap*) skips all their tokens.
 //!
 //! A fixed gap is not enough for a snapshot file. The file can be restored many times, and no disk
-//! remembers the earlier restores. Only the wall clock orders them, so a restore raises the token
-//! counter to the Unix time in microseconds. A cluster that averages less than one token per
+//! remembers the earlier restores. Only the wall clock orders the restores, so a restore raises the
+//! token counter to the Unix time in microseconds. A cluster that averages less than one token per
 //! microsecond never overtakes that clock, so each restore starts above all earlier tokens. This
 //! assumes that the clock is correct at each restore. Microseconds keep tokens below 2^53, which
 //! JSON and Prometheus represent exactly.
@@ -42,8 +42,8 @@ use super::locks::all_stripes::AllStripes;
 use super::locks::common::{OpContext, OpTime};
 use super::state::Ledger;
 
-/// The amount by which counters jump. It exceeds the number of values that a survivor's lost
-/// entries can have taken from any counter.
+/// The amount by which counters jump. The log entries that a survivor lacks cannot have advanced
+/// any counter this far.
 const COUNTER_GAP: u64 = 1 << 32;
 /// The gap for session serial numbers, which have only 40 bits. Unlike tokens, serial numbers need
 /// not follow the wall clock. Two clusters that were restored from the same state may issue the
@@ -147,7 +147,7 @@ impl Ledger {
     /// Ensures that future tokens exceed any token that a lost ledger can have issued. `last` is
     /// the last known token of that ledger. Call this before granting anything.
     pub(crate) fn skip_lost_tokens(&self, last: u64) {
-        // The cap leaves headroom below 2^63, the upper bound on tokens.
+        // Capping `last` at 2^62 leaves headroom below 2^63, the upper bound on tokens.
         self.advance_tokens_past(Token(last.min(1 << 62) + COUNTER_GAP));
     }
 }
@@ -172,8 +172,9 @@ mod tests {
     // I-05.
     #[test]
     fn restores_of_any_snapshots_in_any_order_issue_increasing_tokens() {
-        // Each cluster issues a million tokens per second for an hour, is saved, and is then lost.
-        // Each base-4 digit of `choices` selects the snapshot to restore in one round.
+        // In each round, a restored cluster issues a million tokens per second for an hour. It then
+        // saves a snapshot and is lost. Each base-4 digit of `choices` selects the snapshot to
+        // restore in one round.
         for choices in 0..4usize.pow(4) {
             let (mut saved, mut highest) = (vec![(700, START_US)], 900);
             for round in 0..4 {

@@ -17,8 +17,8 @@ pub enum LimitKind {
     MetadataBytes,
     /// The number of keys in one request.
     KeysPerRequest,
-    /// The number of granter-issued leases, of gates that are registered as candidates for a lease,
-    /// or of handover records.
+    /// One of three counts: the leases that granters have issued, the gates that are registered as
+    /// candidates for a lease, or the handover records.
     Leases,
     /// The number of locks that one session takeover transfers.
     LocksPerTakeOver,

@@ -1,10 +1,10 @@
 //! Writes and restores ledger snapshots as a stream of parts. The encoding is canonical: equal
 //! states produce equal bytes, regardless of their memory layout.
 //!
-//! Sessions are sorted by ID, grants by token and waiters by ticket (a number that gives their
-//! arrival order). Inserting them in that order reproduces every list and queue. Grants and waiters
-//! are together called *records*. Timers are not stored, because they can be rebuilt from the
-//! records.
+//! Sessions are sorted by ID, and grants by token. Waiters are sorted by ticket, a number that
+//! gives their arrival order. A restore inserts the items in the same order, which reproduces every
+//! list and queue. Grants and waiters are together called *records*. Timers are not stored, because
+//! they can be rebuilt from the records.
 //!
 //! A *stripe* is a partition of the lock table. An *image* is the form in which an item is stored
 //! in a snapshot. An *envelope* is one encoded message with its header.
@@ -30,7 +30,7 @@ use super::state::{Ledger, LogId};
 /// Maximum number of records in one part.
 const PART_ITEMS: usize = 512;
 /// Maximum size of a part accepted on restore, in bytes. It is larger than [`PART_BYTES`] because a
-/// single item, such as a schedule with its history, can exceed that size.
+/// single item, such as a schedule with its history, can exceed `PART_BYTES`.
 const PART_MAX: usize = 64 << 20;
 
 #[derive(Debug, Encode, Decode)]
@@ -55,7 +55,7 @@ enum SnapshotPart {
     Component(ComponentImage),
     /// Terminated sessions that await cleanup.
     TerminatedSessions(Vec<TerminatedSession>),
-    /// The checksum of everything before it. Always the last part.
+    /// The last part. It holds the checksum of the header and of all earlier parts.
     End {
         digest: u64,
     },
@@ -63,8 +63,9 @@ enum SnapshotPart {
     /// first part after the header. It is omitted at the initial level, so that the first release
     /// can read the snapshot.
     Level(FeatureLevel),
-    /// The lower bounds that a forced recovery has set. Present only after such a recovery, which
-    /// restarts the cluster from a state that lacks later log entries.
+    /// Present only after a forced recovery, which restarts the cluster from a state that lacks
+    /// later log entries. Holds the lower bounds that keep the ledger from repeating what those
+    /// entries may have done.
     Floors(RecoveryFloors),
 }
 
@@ -157,7 +158,7 @@ impl Ledger {
 
     /// Returns a hash of the entire state, in time proportional to its size.
     ///
-    /// Replicas that have applied the same entries have the same hash (I-13), regardless of their
+    /// Members that have applied the same entries have the same hash (I-13), regardless of their
     /// memory layout or the snapshots from which they were restored (I-14).
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! Tests for snapshots of large states and for headers with inflated counts.
+//! Tests for snapshots of large states and for snapshot headers that overstate their item counts.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use super::*;
@@ -97,8 +97,8 @@ fn budgets_are_split_into_parts() {
     assert_eq!(restore.finish().unwrap().state_hash().unwrap(), ledger.state_hash().unwrap());
 }
 
-// I-13: the original replica still has timers for the terminated sessions, but the restored replica
-// has none. The two must not diverge.
+// I-13: the original ledger still has timers for the terminated sessions, but a ledger restored
+// from its snapshot has no such timers. The two ledgers must not diverge.
 #[test]
 fn workers_of_terminated_sessions_are_removed_on_all_replicas() {
     let open = |secret, ttl_ms| Op::OpenSession { secret, name: format!("n{secret}"), ttl_ms };
@@ -215,5 +215,5 @@ fn total_size_of_schedules_and_runs_is_limited() {
 
     let remove = Op::from(OrchOp::Remove { schedule: "s0".into(), expected: None });
     apply(&mut ledger, remove);
-    assert_ne!(apply(&mut ledger, more), limit, "removing a schedule frees its runs");
+    assert_ne!(apply(&mut ledger, more), limit, "removing a schedule must free its runs");
 }

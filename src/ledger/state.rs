@@ -2,7 +2,7 @@
 //! events.
 //!
 //! A *stripe* is one partition of the lock table. A *lock-delay* keeps a key unavailable for a
-//! while after its holder has lost it.
+//! while after its holder has lost the lock.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -94,7 +94,7 @@ impl Ledger {
         outcomes: &mut Vec<Outcome>,
         events: &mut Vec<Event>,
     ) {
-        debug_assert!(at.index > self.applied.index, "entries are applied once, in order");
+        debug_assert!(at.index > self.applied.index, "entries must be applied once, in order");
         self.applied = at;
         self.level =
             entry.ops.iter().map(|r| r.op.feature_level()).fold(self.level, FeatureLevel::max);
@@ -103,9 +103,9 @@ impl Ledger {
         let now = self.clock.now();
         debug_assert!(
             now - before <= params.max_step_ms,
-            "an entry advances the clock by at most one step"
+            "an entry must not advance the clock by more than max_step_ms"
         );
-        debug_assert!(now == before || entry.stamp.term == at.term, "stale stamps add no time");
+        debug_assert!(now == before || entry.stamp.term == at.term, "a stale stamp added time");
         let mut all_stripes = AllStripes {
             stripes: &mut self.stripes,
             cx: OpContext::new(&self.common, OpTime::At(now), true),
@@ -120,22 +120,22 @@ impl Ledger {
             if let Outcome::Granted { token, remaining_ms, .. } = outcome {
                 debug_assert!(
                     token.0 <= all_stripes.cx.common.last_token(),
-                    "I-05: the token was issued"
+                    "I-05: a granted token must not exceed the last issued token"
                 );
                 debug_assert!(
                     remaining_ms <= u64::from(params.max_ttl_ms),
-                    "no lease exceeds the maximum TTL"
+                    "a lease must not exceed the maximum TTL"
                 );
             }
             outcomes.push(outcome);
             debug_assert!(
                 all_stripes.cx.common.last_token() >= tokens,
-                "I-05: tokens strictly increase"
+                "I-05: the token counter must not decrease"
             );
         }
         debug_assert!(
             !all_stripes.cx.escalated,
-            "no operation escalates when all stripes are held"
+            "an operation requested access to all stripes, which it already had"
         );
         events.append(&mut all_stripes.cx.events);
     }
@@ -188,12 +188,12 @@ impl Ledger {
         name_index.map_or(0, |name_index| stripe.count_waiters(&self.cx(), &hashed, name_index))
     }
 
-    /// Returns this replica's watch registry.
+    /// Returns the registry of the watches on this copy of the ledger.
     pub fn watch_registry(&self) -> &Arc<WatchRegistry> {
         &self.common.watch_registry
     }
 
-    /// Adopts the watch registry of `previous`, the ledger that this one replaces.
+    /// Adopts the watch registry of `previous`, the ledger that `self` replaces.
     pub fn inherit_watches(&mut self, previous: &Ledger) {
         self.common.watch_registry = previous.common.watch_registry.clone();
     }
@@ -293,9 +293,9 @@ impl Ledger {
         self.sessions().iter().map(|session| u64::from(session.ttl_ms)).max().unwrap_or(0)
     }
 
-    /// Returns the shortest TTL, in ms, among the session itself and the grants that are renewed
-    /// together with the session. The result can be too low, because it does not rise when a grant
-    /// is released. Returns 0 for an unknown session.
+    /// Returns the minimum of the session's TTL and the TTLs of the grants that are renewed
+    /// together with the session, in ms. The result can be too low, because it does not rise when a
+    /// grant is released. Returns 0 for an unknown session.
     pub fn shortest_ttl_ms(&self, session: SessionId) -> u32 {
         self.common.sessions.find(session).map_or(0, |slot| slot.min_ttl())
     }
@@ -329,7 +329,8 @@ impl Ledger {
         stripe.owns_grant(&self.cx(), &hashed, session, token)
     }
 
-    /// Returns whether the request is a retry, which will not be applied again.
+    /// Returns whether the request repeats an earlier request. The ledger does not apply such a
+    /// retry.
     pub(crate) fn is_retry(&self, request: &Request) -> bool {
         match &request.op {
             Op::OpenSession { secret, .. } | Op::TakeOver { secret, .. } => {

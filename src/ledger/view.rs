@@ -1,8 +1,8 @@
 //! Results of lock and session queries. An expired grant is never reported as held, even if the
 //! ledger has not removed it yet.
 //!
-//! A *lock-delay* keeps a key unavailable for a while after its holder has lost it. A *replica*
-//! here is one member's copy of the ledger.
+//! A *lock-delay* keeps a key unavailable for a while after its holder has lost the lock. A
+//! *replica* here is one member's copy of the ledger.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Key, SessionId, Token};
@@ -114,7 +114,7 @@ pub enum SessionAuth {
     WrongSecret,
     /// The session has terminated.
     Terminated,
-    /// This replica has not seen the session being opened.
+    /// This replica has not applied the log entry that opened the session.
     Unknown,
 }
 
@@ -166,7 +166,7 @@ impl KeyPattern {
     }
 }
 
-/// A key's first holder, as reported to watchers.
+/// A key's first holder (the holder with the lowest token), as reported to watchers.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct FirstHolder {
     /// The session that holds the key.
@@ -196,8 +196,8 @@ pub struct HolderChange {
 impl HolderChange {
     /// Returns whether the key is the watch key of a ledger component, such as the routing table.
     /// Such a key has no real holder: `holder` is a placeholder with session 0, and its token is
-    /// the component's revision. Prefix watches therefore do not receive the change; only watches
-    /// of that exact key do.
+    /// the component's revision. Because the holder is not real, only watches of that exact key
+    /// receive the change. Prefix watches do not.
     pub(crate) fn is_revision(&self) -> bool {
         self.holder.as_ref().is_some_and(|holder| holder.session.0 == 0 && holder.name.is_empty())
     }

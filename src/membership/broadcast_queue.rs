@@ -39,8 +39,8 @@ impl BroadcastQueue {
         self.queue.insert((priority, peer));
     }
 
-    /// Passes updates to `write` in priority order until it returns false, skipping any update
-    /// about the recipient `to`. An update is dropped after `limit` transmissions.
+    /// Passes updates to `write` in priority order until `write` returns false. Skips any update
+    /// about `to`, the recipient of the message. An update is dropped after `limit` transmissions.
     pub(super) fn piggyback(
         &mut self,
         to: PeerIndex,

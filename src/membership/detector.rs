@@ -53,8 +53,8 @@ pub enum GossipInput<'a> {
     /// [`Detector::next_deadline_ms`] has been reached. Deliver any pending messages first.
     Deadline,
     /// Requests an extra probe of the named peer. The caller sends this input when a connection to
-    /// the peer closes, or when a peer that this process depends on is suspected. If the direct
-    /// probe fails, the peer is suspected without indirect probes.
+    /// the peer closes. The caller also sends it when this process depends on the peer and the peer
+    /// becomes suspect. If the direct probe fails, the peer is suspected without indirect probes.
     ExtraProbe(&'a str),
     /// This process is about to close its session.
     Leave,
@@ -129,8 +129,9 @@ pub struct Detector {
     /// Source of timer and suspicion IDs.
     pub(super) last_id: u64,
     pub(super) probes: PendingProbes,
-    /// Local health score, from the Lifeguard extensions to SWIM. It rises when there are signs
-    /// that this process is itself slow. 0 is healthy; higher values slow down probing.
+    /// Local health score, from the Lifeguard extensions to the SWIM gossip protocol. It rises when
+    /// there are signs that this process is itself slow. 0 is healthy; higher values slow down
+    /// probing.
     health: u64,
     /// Whether a gossip round is scheduled.
     gossip_scheduled: bool,
@@ -277,7 +278,7 @@ impl Detector {
 
     /// Sends a message with piggybacked updates. If this process considers the recipient suspect,
     /// dead or departed, the first update reports that state, because only the recipient can refute
-    /// it.
+    /// the state.
     pub(super) fn send(&mut self, to: PeerIndex, kind: MessageKind, seq: u32, target: PeerIndex) {
         if self.listing == OwnListing::Replaced {
             return;
@@ -337,8 +338,8 @@ impl Detector {
                 }
             }
             GossipTimer::PingDead => {
-                // Recovery from partitions depends on this probe, so a bad local health score does
-                // not lengthen its interval.
+                // Pinging dead peers is how this process notices that a partition has healed. A bad
+                // local health score therefore does not lengthen this interval.
                 self.schedule(interval_ms, GossipTimer::PingDead);
                 if self.is_listed()
                     && let Some(peer) = self.table.random_dead(&mut self.rng)
@@ -399,7 +400,8 @@ impl Detector {
         }
     }
 
-    /// Notifies a sender that it is not considered alive, at most once per direct probe timeout.
+    /// If this process does not consider `sender` alive, notifies `sender` of that state. Sends at
+    /// most one such notification per direct probe timeout.
     fn notify_accused(&mut self, sender: PeerIndex) {
         let peer = &mut self.table[sender];
         let next_notice_ms = peer.notified_ms.map_or(0, |ms| ms + self.options.direct_timeout_ms);
@@ -417,7 +419,7 @@ impl Detector {
         }
     }
 
-    /// Returns false once this process has left or been replaced.
+    /// Returns false once this process has left, or a newer process has registered the same name.
     fn is_active(&self) -> bool {
         self.listing != OwnListing::Replaced && self.table[LOCAL].state != PeerState::Left
     }

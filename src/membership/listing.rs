@@ -31,13 +31,14 @@ pub enum OwnListing {
 pub(super) struct DepartedPeer {
     forget_ms: u64,
     peer: PeerIndex,
-    /// The peer's [`KnownPeer::last_listed`] at departure. If the peer is listed again, even with
-    /// the same session, its current value no longer equals this saved value.
+    /// The peer's [`KnownPeer::last_listed`] at departure. The peer's `last_listed` changes
+    /// whenever the peer is listed again, even with the same session. A mismatch therefore shows
+    /// that the peer has rejoined.
     last_listed: u64,
 }
 
 impl Detector {
-    /// Applies `directory` unless its revision is older than the current one.
+    /// Applies `directory` unless the detector already has a newer revision.
     pub(super) fn apply_directory(&mut self, directory: &Directory) {
         if directory.rev < self.rev {
             return;

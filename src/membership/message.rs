@@ -3,11 +3,10 @@
 //! ```text
 //! kind u8 | sender | incarnation u64 | rev u64 | seq u32 | target (pings) | n u8 | n updates
 //! update: state u8 | name | incarnation u64 | accuser (Suspect)          names: length u8, bytes
-//! ```
-//! Each gossip update describes one peer. An *incarnation* is a counter that a peer increments to
-//! refute a suspicion, and the *accuser* is the process that suspects it. `rev` is the sender's
-//! revision of the *directory*, the ledger's list of participants. Integers are little-endian.
-//! Decoding is strict: any deviation, including trailing bytes, is rejected.
+//! ``` Each gossip update describes one peer. An *incarnation* is a counter that a peer increments
+//! to refute a suspicion, and the *accuser* is the process that suspects the peer. `rev` is the
+//! sender's revision of the *directory*, the ledger's list of participants. Integers are
+//! little-endian. Decoding is strict: any deviation, including trailing bytes, is rejected.
 
 use super::peer::PeerState;
 use crate::base::ids::NODE_ID_MAX;
@@ -170,7 +169,8 @@ impl MessageWriter {
         self.bytes.extend_from_slice(name.as_bytes());
     }
 
-    /// Appends an update. Returns false, leaving the message unchanged, if it does not fit.
+    /// Appends an update. If the update does not fit, returns false and leaves the message
+    /// unchanged.
     pub(super) fn update(&mut self, update: &GossipUpdate<'_>) -> bool {
         let (start, count) = (self.bytes.len(), self.bytes[self.count_at]);
         self.bytes.push(update.state as u8);

@@ -23,11 +23,11 @@ struct PendingProbe {
     seq: u32,
     peer: PeerIndex,
     incarnation: u64,
-    /// An extra probe (`GossipInput::ExtraProbe`), which skips the indirect phase.
+    /// True for an extra probe (`GossipInput::ExtraProbe`), which fails without indirect probes.
     is_extra: bool,
     /// Relays that have sent neither an ack nor a nack.
     pending_relays: Vec<PeerIndex>,
-    /// A relay sent a nack, which proves that this process is reachable.
+    /// True if a relay sent a nack, which proves that this process is reachable.
     has_nack: bool,
 }
 
@@ -46,8 +46,8 @@ pub(super) struct PendingProbes {
 }
 
 impl PendingProbes {
-    /// Starts at a random sequence number, so that acks sent to this process before a restart match
-    /// no new probe.
+    /// Starts at a random sequence number, so that a late ack for a probe from before a restart
+    /// matches no new probe.
     pub(super) fn new(random: u64) -> PendingProbes {
         PendingProbes { last_seq: random as u32, own: Vec::new(), relayed: Vec::new() }
     }
@@ -140,9 +140,9 @@ impl Detector {
     fn fail_probe(&mut self, probe: PendingProbe) {
         if !probe.is_extra {
             // A relay should send a nack even if the target is dead. Each missing nack therefore
-            // suggests a fault in this process, and worsens its local health score, which slows
-            // down its probing (the Lifeguard extension to SWIM). If there was no relay to ask, the
-            // score worsens by 1.
+            // suggests a fault in this process, and worsens the local health score by 1. A worse
+            // score slows down this process's probing (the Lifeguard extension to the SWIM
+            // protocol). If there was no relay to ask, the score worsens by 1.
             let is_alone = probe.pending_relays.is_empty() && !probe.has_nack;
             self.adjust_health(if is_alone { 1 } else { probe.pending_relays.len() as i64 });
         }

@@ -41,8 +41,8 @@ impl Suspicion {
         is_new
     }
 
-    /// Returns when the suspect will be declared dead. With `few_peers`, uses the minimum timeout,
-    /// because too few peers are available to confirm.
+    /// Returns when the suspect will be declared dead. `few_peers` means that too few peers are
+    /// available to confirm the suspicion, in which case the minimum timeout applies.
     pub(super) fn deadline_ms(&self, few_peers: bool) -> u64 {
         let fraction = if few_peers {
             1.0

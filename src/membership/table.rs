@@ -1,8 +1,8 @@
 //! The gossip failure detector's table of peers, and the order in which it probes (pings) them.
 //!
 //! A peer is *listed* while it appears in the *directory*, the ledger's list of gossip
-//! participants. Its *incarnation* is a counter that it increments to refute a suspicion that it
-//! has failed.
+//! participants. A peer's *incarnation* is a counter that the peer increments to refute a suspicion
+//! that it has failed.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -196,7 +196,8 @@ impl PeerTable {
         self.round.swap(at, last);
     }
 
-    /// Delists and returns the peers that were absent from directory update number `update`.
+    /// Marks the peers that were absent from the latest directory update as not listed, and returns
+    /// them. `update` is the sequence number of that update.
     pub(super) fn delist_missing(&mut self, update: u64) -> Vec<PeerIndex> {
         let peers = &self.peers;
         let missing: Vec<_> =

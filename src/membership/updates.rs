@@ -46,7 +46,8 @@ impl Detector {
         }
     }
 
-    /// Looks up a peer, and checks that `incarnation` belongs to its session in the directory.
+    /// Looks up a peer, and checks that `incarnation` is in the range of the session that the
+    /// directory lists for that peer.
     fn find_current(&self, name: &str, incarnation: u64) -> Result<PeerIndex, GossipRejection> {
         let index = self.table.find(name);
         let peer = index.filter(|peer| *peer == LOCAL || self.table[*peer].is_listed);
@@ -76,8 +77,9 @@ impl Detector {
         }
     }
 
-    /// Merges an update into the table. The higher incarnation wins, then the higher state. A
-    /// repeated suspicion from a new accuser counts as a confirmation.
+    /// Merges an update into the peer table. The higher incarnation wins. At equal incarnations,
+    /// the state that is higher in the order of `PeerState` wins. A repeated suspicion from a new
+    /// accuser counts as a confirmation.
     fn merge(&mut self, peer: PeerIndex, incarnation: u64, state: PeerState, accuser: &str) {
         let known = &mut self.table[peer];
         if state != PeerState::Alive && !is_refutable(known.session, incarnation) {
@@ -111,7 +113,7 @@ impl Detector {
         }
     }
 
-    /// Sets a peer's state, and emits a change if it differs.
+    /// Sets a peer's state. Emits a `PeerChange` if the new state differs from the old state.
     pub(super) fn set_peer_state(&mut self, peer: PeerIndex, state: PeerState) {
         let old = self.table.set_state(peer, state);
         match state {
@@ -143,7 +145,8 @@ impl Detector {
     fn mark_reachable(&mut self, peer: PeerIndex) {
         let known = &mut self.table[peer];
         if known.unreachable_since_ms.take().is_some() {
-            // A restart goes from dead to alive in one step. Do not report it as unreachable.
+            // A restarted peer can become dead and then alive again while one input is handled. Do
+            // not report such a peer as unreachable.
             self.out.unreachable.retain(|name| *name != known.name);
         }
     }
@@ -195,9 +198,10 @@ impl Detector {
     }
 }
 
-/// Returns whether the session's range contains an incarnation above `incarnation`. If not, the
-/// peer could never refute a report that it is suspect, dead or has left. Such a report is ignored,
-/// because it would mark a live peer as failed for the rest of its session.
+/// Returns whether the session's range contains an incarnation above `incarnation`. Without a
+/// higher incarnation, the peer could never refute a report that it is suspect, is dead or has
+/// left. Callers ignore such a report, because it would mark a live peer as failed for the rest of
+/// its session.
 fn is_refutable(session: u64, incarnation: u64) -> bool {
     incarnation + 1 < incarnations_of(session).end
 }

@@ -7,7 +7,8 @@ use crate::base::codec::{Decode, Encode};
 pub enum AdminCommand {
     /// Transfers leadership to the named member or, if `None`, to the member with the longest log.
     TransferLeader(Option<String>),
-    /// Removes a member permanently. Its data directory is rejected from then on.
+    /// Removes a member permanently. From then on, the cluster rejects a node that uses the removed
+    /// member's data directory.
     RemoveMember {
         /// Name of the member.
         name: String,

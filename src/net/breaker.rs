@@ -1,8 +1,8 @@
 //! [`CircuitBreaker`]: fails calls immediately while a peer is connected but unresponsive.
 //!
 //! As in an electrical circuit, a *closed* breaker lets calls through and an *open* breaker blocks
-//! them. The breaker opens after several consecutive failures. While it is open, it admits one
-//! trial call after each waiting period, the *cooldown*, which grows exponentially. Any data
+//! them. The breaker opens after several consecutive failures. An open breaker admits one trial
+//! call after each waiting period, the *cooldown*. The cooldown grows exponentially. Any data
 //! received from the peer closes the breaker.
 //!
 //! A peer that is merely slow does not open the breaker. A timeout counts as a failure only if no
@@ -74,7 +74,7 @@ pub(super) struct CircuitBreaker {
     open_until: AtomicU64,
     /// Number of cooldowns since the breaker opened. Used as the backoff exponent.
     cooldowns: AtomicU32,
-    /// The last round in which the peer was pinged.
+    /// Number of the last round of background pings that included this peer.
     pub last_ping_round: AtomicU64,
 }
 

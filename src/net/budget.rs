@@ -34,9 +34,9 @@ impl MemoryBudget {
     }
 }
 
-/// Whenever the budget is exceeded, closes the connections that use the most memory until the rest
-/// fit. A client that reads its responses promptly uses almost no memory, so its connection stays
-/// open.
+/// Whenever the budget is exceeded, closes the connections that use the most memory until the
+/// remaining connections fit within the budget. A client that reads its responses promptly uses
+/// almost no memory, so its connection stays open.
 pub(super) async fn enforce_budget(shared: Weak<NetCore>) {
     loop {
         let Some((budget, mut closing)) =

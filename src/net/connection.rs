@@ -148,7 +148,8 @@ impl Drop for RequestBytesReservation {
 /// Identity of a connection's peer.
 #[derive(Clone, Debug)]
 pub struct RemoteIdentity {
-    /// The peer's hello, validated during the handshake.
+    /// The peer's *hello*: the handshake message in which the peer identified itself. The handshake
+    /// has validated it.
     pub hello: Hello,
     /// The peer's address, as reported by the transport.
     pub address: String,
@@ -166,7 +167,7 @@ pub enum ConnectionSide {
 }
 
 pub(super) struct OutstandingCall {
-    /// Remaining size allowance for the response, in bytes.
+    /// Number of further response bytes that the caller accepts.
     pub cap: usize,
     /// Response chunks received so far.
     pub chunks: BytesMut,
@@ -276,8 +277,8 @@ impl ConnectionCore {
     }
 
     pub fn state(&self) -> MutexGuard<'_, ConnectionState> {
-        // Only code in `net` runs under this lock. Handlers never do, so a handler panic cannot
-        // leave the state inconsistent.
+        // Only code in `net` runs under this lock. Handlers never run under it, so a handler panic
+        // cannot leave the state inconsistent.
         lock(&self.state)
     }
 
@@ -308,7 +309,7 @@ impl ConnectionCore {
             return Err(Error::new(
                 Status::Unavailable,
                 format!(
-                    "the send buffer is full: {} bytes are queued for {} (limit {})",
+                    "the send buffer is full: {} bytes are queued for {} (limit {} bytes)",
                     state.out.len(),
                     self.remote.hello.party,
                     self.limits.out_bytes
@@ -475,7 +476,7 @@ impl Connection {
 
     /// Waits until the connection is closed, and returns the reason.
     pub async fn closed(&self) -> Error {
-        // The sender lives in the core that `self` keeps alive, so waiting cannot fail.
+        // Waiting fails only if the channel's sender is dropped, and `self` keeps the sender alive.
         let _ = self.0.closed.subscribe().wait_for(|closed| *closed).await;
         self.0.state().close_reason.clone().unwrap_or_else(|| Status::Closed.into())
     }
@@ -487,7 +488,7 @@ impl Connection {
     }
 
     /// Waits until nearly all earlier responses on this connection have been written. Handlers call
-    /// this before building a large response, so that unread responses do not accumulate.
+    /// this method before building a large response, so that unread responses do not accumulate.
     ///
     /// # Errors
     /// The close reason, if the connection is closed.

@@ -235,7 +235,8 @@ impl DropCounts {
 mod tests {
     use super::*;
 
-    /// Resends until a datagram arrives. The first ones are lost while the DNS lookup is pending.
+    /// Resends until a datagram arrives, because datagrams are dropped while the DNS lookup is
+    /// pending.
     async fn assert_arrives(from: &UdpDatagrams, to: &UdpDatagrams, address: &str) {
         let mut buffer = [0; 4];
         let arrival = async {

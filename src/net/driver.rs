@@ -31,7 +31,8 @@ const READ_MAX: usize = 256 << 10;
 const READS_PER_POLL: usize = 16;
 /// An empty buffer releases its memory if its capacity exceeds this many bytes.
 const RETAINED_CAPACITY: usize = 1 << 20;
-/// Like [`RETAINED_CAPACITY`], but smaller because there may be thousands of client connections.
+/// Replaces [`RETAINED_CAPACITY`] on client connections. It is smaller because there may be
+/// thousands of them.
 const RETAINED_CAPACITY_CLIENT: usize = 32 << 10;
 /// Chunk size for responses that do not fit in one frame, in bytes.
 const CHUNK_BYTES: usize = 128 << 10;
@@ -57,7 +58,8 @@ impl Drop for ConnectionDriver {
 }
 
 impl ConnectionDriver {
-    /// `input` holds any bytes already read past the end of the handshake.
+    /// Creates the driver. `input` holds any bytes that were read from `stream` after the end of
+    /// the handshake.
     pub fn new(
         core: Arc<ConnectionCore>,
         stream: Box<dyn Duplex>,

@@ -270,7 +270,8 @@ pub(super) async fn dial(
     let hello = Hello::decode(EnvelopeKind::NetWelcome, &frame)?;
     let is_client = matches!(own.party, Party::Client(_));
     // Recovery changes the cluster incarnation, and a client must follow its cluster across that
-    // change. Clients therefore skip the incarnation check here and use `pin_cluster` below.
+    // change. Clients therefore skip the incarnation check here by passing 0, which matches any
+    // incarnation. `pin_cluster` below checks the incarnation instead.
     Hello { incarnation: if is_client { 0 } else { own.incarnation }, ..own.clone() }
         .check_compatible(&hello)?;
     check_certificate(&own, &hello, certificate.as_ref())?;
@@ -324,7 +325,7 @@ async fn read_proof(
 }
 
 /// Challenges the dialler to prove that it knows the secret. On success, returns the dialler's
-/// nonce, which this side's own proof must cover.
+/// nonce, which this side must include in the HMAC of its own proof.
 async fn challenge(
     shared: &NetCore,
     secret: &Secret,
@@ -412,9 +413,9 @@ fn validate_hello(
     let mut own = shared.hello_for(&hello);
     own.check_compatible(&hello)?;
     if matches!(hello.party, Party::Client(_)) {
-        // Reply with the current incarnation. If the client sent an incarnation from before a
-        // recovery, the client adopts the current one, and from then on rejects members that still
-        // have the old incarnation.
+        // Reply with the current incarnation. The client may have sent an incarnation from before a
+        // recovery. It then adopts the current incarnation, and from then on rejects members that
+        // still have the old incarnation.
         own = shared.own_hello();
     }
     if let (Some(to), Party::Node(me)) = (&hello.to, &own.party)
@@ -441,7 +442,8 @@ fn validate_hello(
             "this address accepts only clients; nodes must connect to the address in `peers`",
         ));
     }
-    // Members are exempt from the resource limits, so that clients cannot lock them out.
+    // Members are exempt from the resource limits, so that clients cannot lock members out by using
+    // up the connections.
     let is_member = shared.admission.is_member(&hello);
     if !is_member && low_on_fds {
         return Err(ConnectionRejection::new(

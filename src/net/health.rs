@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::codec::{Decode, Encode};
 
-/// Whether a member replicates the log. Only the leader can tell.
+/// Whether a member replicates the log. Only the Raft leader has this information.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberHealth {

@@ -122,7 +122,8 @@ pub struct Hello {
     pub class: ConnectionClass,
     /// The node that the dialler expects to reach, or `None` for any node.
     pub to: Option<String>,
-    /// The sender's client-only listen address, or empty if it has none.
+    /// The address on which the sender accepts only clients, or empty if the sender has no such
+    /// address.
     pub address: String,
 }
 

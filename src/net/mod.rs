@@ -212,8 +212,8 @@ pub(crate) struct NetCore {
     transport: Arc<dyn Transport>,
     security: TransportSecurity,
     hello: Mutex<Hello>,
-    /// Cluster incarnations that are accepted in addition to the current incarnation. The set is a
-    /// superset of the incarnations that the cluster had before its recoveries.
+    /// Cluster incarnations that are accepted in addition to the current incarnation. The set
+    /// includes every incarnation that the cluster had before a recovery, and may include others.
     former_incarnations: Mutex<BTreeSet<u128>>,
     settings: NetSettings,
     handler: Arc<dyn ConnectionHandler>,
@@ -257,7 +257,8 @@ impl NetCore {
         }
     }
 
-    /// Pins a client to the cluster incarnation of the first member that it reaches.
+    /// Pins this client to the cluster incarnation of the first member that it reaches. The client
+    /// then rejects members of other incarnations.
     ///
     /// `offered` is the incarnation that the client sent in its hello. A member accepts only its
     /// current incarnation and the incarnations that its cluster had before a recovery. If the
@@ -471,13 +472,15 @@ impl Net {
     pub fn set_incarnation(&self, incarnation: u128, former_incarnations: BTreeSet<u128>) {
         *lock(&self.0.former_incarnations) = former_incarnations;
         if std::mem::replace(&mut lock(&self.0.hello).incarnation, incarnation) == 0 {
-            // Clients learn the incarnation only during the handshake, so force them to reconnect.
+            // The incarnation was unknown (0) until now. Clients learn it only during the
+            // handshake, so force them to reconnect.
             let is_client = |hello: &Hello| matches!(hello.party, Party::Client(_));
             self.0.close_where(is_client, "the member has joined its cluster");
         }
     }
 
-    /// Sets the client-only address, to which clients that connect to the wrong port are referred.
+    /// Sets the address of the listener for clients. If a client connects to a port that accepts
+    /// only nodes, the rejection tells the client to use this address.
     pub fn set_address(&self, address: &str) {
         address.clone_into(&mut lock(&self.0.hello).address);
     }
@@ -520,8 +523,9 @@ impl Net {
         self.0.transport.resolve(address).await
     }
 
-    /// Returns the feature level of each connected node. If a node has several connections, the
-    /// newest connection is used, because the node may have restarted with a different release.
+    /// Returns the feature level of each connected node: the number that identifies the features of
+    /// the node's release. If a node has several connections, the newest connection is used,
+    /// because the node may have restarted with a different release.
     pub fn levels(&self) -> BTreeMap<String, FeatureLevel> {
         let connections = lock(&self.0.connections);
         let hellos = connections.values().filter(|c| c.is_open()).map(|c| &c.remote().hello);
@@ -697,8 +701,8 @@ fn start_handshake(
     let mut pending = lock(handshakes);
     if pending.len() >= shared.settings.max_handshakes {
         match pending.front() {
-            // The task takes this lock when it exits, but `abort` does not wait, so this cannot
-            // deadlock.
+            // The aborted task locks `handshakes` when it exits, and this thread holds that lock.
+            // There is no deadlock, because `abort` does not wait for the task.
             Some(oldest) if oldest.since.elapsed() >= HANDSHAKE_MIN => oldest.task.abort(),
             _ => return,
         }

@@ -27,7 +27,7 @@ use super::{NetCore, TransportSecurity};
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// DNS lookup timeout. A resolver waits 5 s before it retries an unresponsive server, so this
-/// allows for several retries.
+/// timeout allows for several retries.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A link is idle after this long without a call. Idle links are redialled less often.
@@ -96,7 +96,7 @@ impl PeerCore {
         }
     }
 
-    /// Returns the link whose breaker is open, if any, and that breaker.
+    /// If a link's breaker is open, returns that link and its breaker.
     fn open_breaker(&self) -> Option<(&ReconnectingLink, &CircuitBreaker)> {
         let links = self.links.iter().filter_map(OnceLock::get);
         let mut breakers = links.filter_map(|(link, _)| Some((&**link, link.breaker.as_deref()?)));
@@ -112,7 +112,8 @@ impl PeerCore {
 }
 
 /// Pings peers with an open breaker in round-robin order, to detect recovery even when no calls are
-/// made. A reply closes the breaker. Disconnected peers are redialled instead.
+/// made. A reply closes the breaker. A peer without an open connection is redialled instead of
+/// pinged.
 pub(super) async fn ping_unreachable(shared: Weak<NetCore>) {
     for round in 1.. {
         let Some((settings, mut closing)) =
@@ -293,8 +294,8 @@ async fn attempt(
 }
 
 /// Runs a potentially slow connection step, such as a DNS lookup, under two timeouts. After the
-/// connect timeout, the link is marked down, so calls that are waiting for it fail with an error
-/// that names the step. The step itself keeps running, and is abandoned only after `limit`.
+/// connect timeout, the link is marked down, so calls that are waiting for the link fail with an
+/// error that names the step. The step itself keeps running, and is abandoned only after `limit`.
 async fn slow_step<T>(
     shared: &NetCore,
     link: &ReconnectingLink,

@@ -49,7 +49,7 @@ pub(super) async fn check(
             ConnectionRejectionReason::Certificate,
             "the connection uses TLS, but this port is plain text",
         ),
-        // The initials of the HTTP methods.
+        // The first letters of HTTP methods, such as DELETE, GET and POST.
         Some(b'D' | b'G' | b'H' | b'O' | b'P') => {
             let message = "received an HTTP request; send it to the ops_listen address";
             let rejection = ConnectionRejection::new(ConnectionRejectionReason::Malformed, message);

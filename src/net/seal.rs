@@ -1,6 +1,6 @@
 //! Authenticated encryption and replay protection for datagrams. Only processes that hold a cluster
 //! key can create or read a datagram, and a receiver accepts each datagram at most once. To *seal*
-//! a message is to encrypt and authenticate it, and to *open* it is the reverse.
+//! a message is to encrypt and authenticate it, and to *open* it is to verify and decrypt it.
 //!
 //! ```text
 //! version u8 = 1 | key id u32 | instance ID u64 | counter u64 | sealed message | tag (16 bytes)
@@ -72,7 +72,8 @@ struct KnownSender {
     window: ReplayWindow,
     /// ID of the cluster key that the sender last used, and the key derived from it.
     key: Option<(u32, LessSafeKey)>,
-    /// Value of `opened_count` at the sender's latest datagram, for LRU eviction.
+    /// Value of `opened_count` when the sender's latest datagram was opened. The sender with the
+    /// lowest value is evicted first.
     last_used: u64,
 }
 
@@ -85,7 +86,7 @@ pub struct DatagramSealer {
     keys: Vec<(u32, [u8; 32])>,
     /// ID of the active cluster key, and the encryption key derived from it.
     sealing_key: Option<(u32, LessSafeKey)>,
-    /// Keyed by the sender's instance ID.
+    /// Replay window and cached key of each sender, by the sender's instance ID.
     senders: HashMap<u64, KnownSender>,
     opened_count: u64,
 }

@@ -32,7 +32,7 @@ pub(super) enum Prover {
     Acceptor,
 }
 
-/// The acceptor's nonce, which the dialler's proof must cover.
+/// The acceptor's nonce, which the dialler must include in the HMAC of its proof.
 #[derive(Encode, Decode)]
 pub(super) struct Challenge {
     pub nonce: u128,
@@ -41,7 +41,7 @@ pub(super) struct Challenge {
 /// Proof that the sender knows the secret.
 #[derive(Encode, Decode)]
 pub(super) struct Proof {
-    /// The sender's nonce, which the other side's proof must cover.
+    /// The sender's nonce, which the other side must include in the HMAC of its own proof.
     pub nonce: u128,
     mac: [u8; 32],
 }
@@ -67,7 +67,7 @@ impl Secret {
     }
 
     /// Builds the proof frame for `challenge`, the peer's nonce. `hello` is this side's encoded
-    /// hello, and `nonce` is this side's nonce, which the peer's proof must cover.
+    /// hello, and `nonce` is this side's nonce, which the peer must include in its own HMAC.
     ///
     /// # Errors
     /// Same as [`codec::encode`].

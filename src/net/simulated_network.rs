@@ -216,7 +216,8 @@ impl SimulatedNetwork {
         }
     }
 
-    /// Returns the total bytes delivered. Tests check this to avoid passing vacuously.
+    /// Returns the total bytes delivered. Tests check the total, so that they cannot pass without
+    /// any traffic.
     pub fn delivered(&self) -> u64 {
         self.state().delivered
     }

@@ -38,8 +38,8 @@ impl Default for TcpOptions {
     }
 }
 
-/// File descriptors reserved for the log, member connections and handshakes. Clients cannot use
-/// them.
+/// Number of file descriptors reserved for the Raft log, member connections and handshakes. Clients
+/// cannot use them.
 const RESERVED_DESCRIPTORS: u64 = 192;
 
 /// Returns whether the process is close to its file descriptor limit. The kernel allocates the

@@ -48,7 +48,8 @@ pub struct TlsFiles {
     pub revoked: Option<PathBuf>,
 }
 
-/// Device, inode, size and mtime (seconds, nanoseconds). Detects a replaced or rewritten file.
+/// A file's device, inode, size, mtime seconds and mtime nanoseconds. A different stamp means that
+/// the file was replaced or rewritten.
 type FileStamp = (u64, u64, u64, i64, i64);
 
 #[derive(Clone)]

@@ -16,7 +16,8 @@ use crate::base::{Error, Result, Status};
 
 use super::socket::{self, TcpOptions};
 
-/// Delay before the next address of a machine is dialled. Earlier attempts continue in parallel.
+/// If a machine has several addresses, the next address is dialled after this delay. Earlier
+/// attempts continue in parallel.
 const STAGGER: Duration = Duration::from_millis(250);
 
 /// The boxed future returned by this module's traits.

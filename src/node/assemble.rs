@@ -22,8 +22,8 @@ fn ledger_params(config: &Config) -> Result<Params> {
     })
 }
 
-/// Opens the engine and returns it with the node ID: `configured_id`, the ID stored in the data
-/// directory, or a generated one.
+/// Opens the engine and returns it with the node ID. The ID is `configured_id` if that is set.
+/// Otherwise the ID is read from the data directory or generated.
 pub(super) fn engine(
     config: &Config,
     configured_id: Option<NodeId>,

@@ -138,7 +138,7 @@ impl ClockComparator {
     }
 }
 
-/// The machine's boot ID and VM generation ID, where readable.
+/// The machine's boot ID and VM generation ID. An ID is `None` if its file cannot be read.
 struct MachineIdentity {
     boot_id_path: String,
     generation_path: String,
@@ -163,7 +163,7 @@ fn changed(before: &Option<Vec<u8>>, now: &Option<Vec<u8>>) -> bool {
 pub(super) struct ClockMonitor {
     clocks: ClockComparator,
     machine: MachineIdentity,
-    /// `None` for a node without a data directory.
+    /// Persists the VM generation ID. `None` for a node without a data directory.
     generations: Option<MachineGenerationStore>,
     /// Set if the VM generation ID has changed since the data directory was last open.
     pub(super) restored: bool,
@@ -228,7 +228,7 @@ impl ClockMonitor {
     }
 }
 
-/// Number of past renewals that each new renewal is compared with.
+/// Number of past session renewals whose timestamps are compared with those of each new renewal.
 const SAMPLES_MAX: usize = 32;
 /// After the local clock was found slow, this many renewals must show no discrepancy before gates
 /// request their leases again.
@@ -239,8 +239,8 @@ const TOLERANCE_MS: u64 = 10;
 
 /// Compares the local clock with the ledger clock over recent renewals. The ledger clock runs at
 /// most 1% fast and never jumps ahead to make up for a pause. A healthy local clock runs at most 1%
-/// slow. So if the ledger clock has advanced over 2% more than the local clock, the local clock is
-/// slow or was stopped.
+/// slow. Healthy clocks therefore differ by at most about 2%. If the ledger clock is further ahead
+/// than that, the local clock is slow or was stopped.
 #[derive(Default)]
 pub(super) struct LedgerClockCheck {
     samples: VecDeque<(Moment, u64)>,
@@ -254,9 +254,9 @@ impl LedgerClockCheck {
     /// local clock is slow against the ledger clock.
     pub(super) fn record_renewal(&mut self, sent: Moment, received: Moment, clock_ms: u64) -> bool {
         let is_slow = |(from, sample_clock_ms): &(Moment, u64)| {
-            // The span from sending the older renewal to receiving the newer one contains both
-            // ledger timestamps. Network latency can only lengthen that span, so it causes no false
-            // alarm.
+            // The time span from sending the older renewal to receiving the newer renewal's
+            // response contains both ledger timestamps. Network latency can only lengthen that
+            // span, so it causes no false alarm.
             let local_ms = from.elapsed_ns(received) / MS;
             let ledger_ms = clock_ms.saturating_sub(*sample_clock_ms);
             local_ms + TOLERANCE_MS < ledger_ms * 98 / 100

@@ -31,15 +31,16 @@ pub enum GossipKeyChange {
     Use(u32),
     /// Removes the key with this ID.
     Remove(u32),
-    /// Adds a new key, switches to it after a minute, and removes the old keys after a day.
+    /// Adds a new key, starts encrypting with it after a minute, and removes the old keys after a
+    /// day.
     Rotate,
 }
 
 /// Cluster administration.
 ///
-/// All calls except [`Node::members`] are forwarded to the leader, and fail
-/// with [`Status::Unavailable`] if it does not respond within `request_timeout_ms`. A call is safe
-/// to retry: the retry leaves intact whatever an earlier attempt has completed.
+/// All calls except [`Node::members`] are forwarded to the leader, and fail with
+/// [`Status::Unavailable`] if the leader does not respond within `request_timeout_ms`. A call is
+/// safe to retry: the retry leaves intact whatever an earlier attempt has completed.
 ///
 /// Common administration errors: [`Status::Misuse`] if the node is neither a member nor a client of
 /// a cluster, and [`Status::WouldDeadlock`] inside a callback.
@@ -68,8 +69,8 @@ impl Node {
         }
     }
 
-    /// Transfers Raft leadership to the member `to`, or to the voter with the most up-to-date log,
-    /// and waits for the transfer to complete.
+    /// Transfers Raft leadership to the member `to`, and waits for the transfer to complete. If
+    /// `to` is `None`, the voter with the most up-to-date log is chosen.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if `to` is not a voter; [`Status::Misuse`] if there is no other
@@ -118,8 +119,8 @@ impl Node {
     /// if none is set.
     ///
     /// # Errors
-    /// [`Status::Forbidden`] if a client has neither `admin` nor `read` on all names; the common
-    /// administration errors.
+    /// [`Status::Forbidden`] if this node is a client that has neither the `admin` permission nor
+    /// the `read` permission on all names; the common administration errors.
     pub fn acl(&self) -> Result<String> {
         self.cluster_engine()?;
         match self.0.context.engine.query_acl(AclQuery::Text)? {
@@ -131,9 +132,9 @@ impl Node {
         }
     }
 
-    /// Replaces the client ACL and quotas on all members at once. Each line has the form
-    /// `CLIENT PREFIX PERMISSION...` or `CLIENT quota N%`. Empty text reverts to each member's
-    /// `acl_file` setting. See `docs/operations/security.md`.
+    /// Replaces the client ACL and quotas on all members at once. Each line has the form `CLIENT
+    /// PREFIX PERMISSION...` or `CLIENT quota N%`. If `text` is empty, each member falls back to
+    /// its `acl_file` setting. See `docs/operations/security.md`.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`], naming the invalid line; [`Status::Forbidden`] if a client
@@ -205,9 +206,9 @@ impl Node {
         }
     }
 
-    /// Creates a single-use token that lets `node_id` join the cluster within `ttl`
-    /// ([`JOIN_TOKEN_TTL_MIN`] to [`JOIN_TOKEN_TTL_MAX`], on the cluster's clock). The cluster
-    /// stores only a digest of the token.
+    /// Creates a single-use token that lets `node_id` join the cluster within `ttl`. The TTL is
+    /// measured on the cluster's clock, and must be between [`JOIN_TOKEN_TTL_MIN`] and
+    /// [`JOIN_TOKEN_TTL_MAX`]. The cluster stores only a digest of the token.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] for an invalid name or TTL; [`Status::Limit`] if too many tokens

@@ -184,7 +184,8 @@ fn security(config: &Config, party: &Party, clock: &Arc<dyn Clock>) -> Result<Tr
     Ok(TransportSecurity::Tls(Arc::new(tls)))
 }
 
-/// Reads the shared secret that keeps other local users out when connections are unencrypted.
+/// Reads the shared secret, which authenticates unencrypted connections so that other users of the
+/// machine cannot connect.
 fn secret(config: &Config) -> Result<Option<Arc<Secret>>> {
     let file = config.get("secret_file")?;
     if file.is_empty() {

@@ -50,8 +50,8 @@ pub struct ClusterStatus {
     pub log: LogStatus,
     /// Operations that have not reached the log yet.
     pub pending: PendingStatus,
-    /// Maps the node ID of each member that rejects this member to the reason for the rejection.
-    /// Normally empty.
+    /// The other members that reject this member. Each entry holds a node ID and the reason for the
+    /// rejection. Normally empty.
     pub rejected_by: BTreeMap<String, String>,
     /// For each node, the index after the last log entry that the node is known to have persisted.
     /// A node that restarts with a shorter log has lost data and is rejected.

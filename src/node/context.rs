@@ -58,10 +58,10 @@ pub(super) struct NodeContext {
     pub(super) has_shard_host: AtomicBool,
     /// The last version issued in a `RoutingChanged` event.
     pub(super) routing_version: std::sync::atomic::AtomicU64,
-    /// Set while the node is drained or closing. During that time, gates do not request their
-    /// leases.
+    /// Set from the start of `Node::drain` until `Node::undrain`, and while the node is closing.
+    /// During that time, gates do not request their leases.
     pub(super) draining: AtomicBool,
-    /// Why the `ops_listen` endpoint is not serving probes, if it has failed.
+    /// Why the `ops_listen` endpoint is not serving health probes, if the endpoint has failed.
     pub(super) ops_listen_error: OnceLock<Arc<Mutex<Option<String>>>>,
     /// This node's state in the routing table, if it runs a shard host.
     pub(super) shard_node_state: Mutex<Option<NodeState>>,
@@ -155,7 +155,8 @@ impl NodeContext {
         self.history.record_cluster_change(change, self.clock.realtime_ns() / NS_PER_MS);
     }
 
-    /// Explains why a session is not open yet: the unreachable members, the causes and a remedy.
+    /// Explains why a session is not open yet. If the cluster is unavailable, the message names the
+    /// unreachable members, the causes and a remedy.
     #[cold]
     pub(super) fn explain_session_not_open(&self) -> String {
         #[cfg(feature = "cluster")]
@@ -170,8 +171,8 @@ impl NodeContext {
     }
 
     /// Returns the status of the node's storage. Returns `None` in a forked child, because reading
-    /// the status takes a mutex. If another thread held that mutex during the fork, it stays locked
-    /// forever.
+    /// the status takes a mutex. If another thread held that mutex during the fork, the child's
+    /// copy stays locked forever.
     pub(super) fn storage(&self) -> Option<StorageStatus> {
         if self.is_forked() { None } else { self.engine.storage() }
     }

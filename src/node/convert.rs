@@ -11,8 +11,8 @@ use crate::base::{Error, Key, Result, Status, Token};
 use crate::ledger::{self, Outcome, Spec, WaitAbortReason};
 
 /// Validates the options and returns whether they require the session to track the grant's deadline
-/// locally. Even if this returns false, a ledger in another process may require tracking (see
-/// `Session::is_tracked`).
+/// locally. If the ledger is in another process, the session may have to track the deadline
+/// regardless of the options (see `Session::is_tracked`).
 #[inline]
 pub(super) fn needs_tracking(terms: &LockTerms<'_>) -> Result<bool> {
     terms.check()?;
@@ -87,8 +87,8 @@ impl TokenSlot {
 
     /// Waits for the result. Returns `None` on timeout or interruption.
     pub(super) fn wait(&self, timeout: Option<Duration>) -> Option<Result<Token>> {
-        // A zero timeout means "do not queue for the lock". The response still takes as long as a
-        // commit, so wait for it without a limit.
+        // A zero timeout means "do not queue for the lock". It does not limit the wait for the
+        // ledger's response, which arrives only after a commit.
         let timeout = timeout.filter(|t| !t.is_zero()).unwrap_or(Duration::MAX);
         let deadline = Deadline::after(timeout);
         loop {

@@ -40,7 +40,7 @@ pub(super) struct NodeCore {
     pub(super) gates: Arc<GateRegistry>,
     clock_monitor: Mutex<ClockMonitor>,
     pub(super) clock_counters: ClockCounters,
-    /// Unset if gossip is disabled.
+    /// The node's gossip component. Unset if gossip is disabled.
     #[cfg(feature = "cluster")]
     pub(super) peers: OnceLock<Arc<NodePeers>>,
     /// Sessions that are currently open in the ledger, by session ID.
@@ -48,8 +48,8 @@ pub(super) struct NodeCore {
     /// All sessions that the keeper maintains, open in the ledger or not, by serial number.
     all_sessions: RwLock<BTreeMap<u64, Arc<SessionState>>>,
     last_serial: AtomicU64,
-    /// Set when the engine has skipped events, which may include lost grants. The keeper clears it
-    /// and checks each grant against the ledger.
+    /// Set when the engine has skipped events, which may include lost grants. The keeper clears the
+    /// flag and checks each grant against the ledger.
     pub(super) missed_events: AtomicBool,
     pub(super) session_timers: Mutex<SessionTimers>,
 }
@@ -97,7 +97,8 @@ impl NodeCore {
         }
     }
 
-    /// Opens a session, which replaces an old one if `takeover` is given.
+    /// Opens a session. If `takeover` is given, the new session replaces the session that
+    /// `takeover` identifies.
     pub(super) fn open_session(
         self: &Arc<Self>,
         name: String,
@@ -197,8 +198,9 @@ impl NodeCore {
     fn grant_lost_in_ledger(&self, session: SessionId, key: Key, token: Token, reason: LossReason) {
         let session_state = self.session(session);
         // Record the loss in the session's grant table first. A gate that is concurrently receiving
-        // this lease checks that table, and so sees the loss. Notify the host only if the session
-        // has not already detected the loss from its local deadline and reported the loss.
+        // this lease checks that table, and so sees the loss. The session may already have reported
+        // the loss when the grant's local deadline passed. In that case, do not notify the host
+        // again.
         let unnotified = session_state.filter(|s| s.grants.record_loss(token));
         if matches!(reason, LossReason::Forced | LossReason::Revoked) {
             // If the grant is a gate's lease, close the gate and release the lease. After a forced
@@ -325,7 +327,7 @@ impl EventSink for NodeEventSink {
                     });
                 }
             }
-            // The engine delivers these to watches directly.
+            // The engine delivers change events directly to the watches.
             ledger::Event::Changed(_) => {}
         }
     }

@@ -30,8 +30,8 @@ pub fn in_callback() -> bool {
     IN_CALLBACK.get()
 }
 
-/// Marks this thread as inside or outside a callback. Use it when the thread runs a callback on
-/// behalf of another thread that is waiting for the result.
+/// Marks this thread as inside or outside a callback. Call this function when one thread runs a
+/// callback on behalf of another thread that is waiting for the result.
 pub fn set_in_callback(is_inside: bool) {
     IN_CALLBACK.set(is_inside);
 }
@@ -60,7 +60,8 @@ pub(super) fn run_callback<R>(run: impl FnOnce() -> R) -> std::thread::Result<R>
     result
 }
 
-/// Lets a thread disable a host listener and wait for its current invocation to return.
+/// Lets a thread disable a *listener*, a host callback that receives events, and wait until the
+/// listener's current invocation returns.
 #[derive(Default)]
 pub(super) struct ListenerSwitch {
     is_disabled: AtomicBool,
@@ -128,7 +129,8 @@ pub(super) enum DeliveryMode {
 struct CallbackDispatcher {
     queue: CallbackQueue<QueuedCallback>,
     subscriptions: Mutex<Vec<Arc<EventSubscription>>>,
-    /// Readable while the queue is not empty. Only with [`DeliveryMode::Fd`].
+    /// The descriptor that the host polls. It is readable while the queue is not empty, and exists
+    /// only with [`DeliveryMode::Fd`].
     fd: Option<EventFd>,
 }
 

@@ -19,9 +19,9 @@ const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Result of [`Node::drain`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DrainReport {
-    /// One message for each gate that still has in-flight writes or a lease, one for each group
-    /// whose primary is still this node, and one if Raft leadership could not be transferred. Empty
-    /// if the drain is complete.
+    /// What the drain has not finished; empty if the drain is complete. There is one message for
+    /// each gate that still has in-flight writes or a lease, and one for each group whose primary
+    /// is still this node. A further message reports a failed transfer of Raft leadership.
     pub remaining: Vec<String>,
     /// Number of locks that the node's sessions still hold. Only the host can release them.
     pub locks: usize,
@@ -40,7 +40,7 @@ impl Node {
     ///
     /// # Errors
     /// [`Status::WouldDeadlock`] inside a callback; [`Status::Timeout`] if another drain is still
-    /// in progress; the common errors.
+    /// in progress; the common errors listed at `Node`.
     pub fn drain(&self, timeout: Duration) -> Result<DrainReport> {
         let (context, core) = (&self.0.context, &self.0.core);
         context.check()?;
@@ -72,8 +72,8 @@ impl Node {
     }
 
     /// Reverses [`Node::drain`]. Gates resume their campaigns, and gates that are still draining
-    /// admit writes again as long as their leases are valid. A drained gate that is driven by
-    /// heartbeats needs a higher epoch to reopen.
+    /// admit writes again as long as their leases are valid. If a drained gate gets its lease from
+    /// a controller's heartbeats, the gate reopens only for a higher epoch.
     ///
     /// # Errors
     /// The common errors; see [`Node`].

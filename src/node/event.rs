@@ -21,12 +21,12 @@ pub enum LossReason {
     Poisoned,
     /// The holder did not release the lock before a revocation deadline.
     Revoked,
-    /// Another process of the same owner took over the session.
+    /// Another process presented the session's secret and took over the session.
     Superseded,
     /// Renewals received no response: the quorum or the disk was unavailable for too long.
     NodeLost,
-    /// The local clocks disagree, as after a suspend, and the grant has expired according to one
-    /// clock.
+    /// The local clocks disagree, as after a suspend, and the grant has expired according to one of
+    /// those clocks.
     Clock,
     /// This process is a forked child: the grant belongs to its parent.
     Forked,
@@ -132,8 +132,8 @@ pub enum Event {
         /// back.
         note: String,
     },
-    /// The routing of requests may have changed: a shard was migrated, its writes were blocked or
-    /// unblocked for a migration, a group changed its primary, or a group's gate on this node
+    /// The routing of requests may have changed: a shard was migrated, a migration blocked or
+    /// unblocked a shard's writes, a group changed its primary, or a group's gate on this node
     /// opened or closed. The host should retry the requests that it has been holding back.
     RoutingChanged {
         /// The new routing version.

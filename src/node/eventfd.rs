@@ -9,7 +9,7 @@ use crate::base::{Error, Result, platform};
 
 pub(super) struct EventFd {
     reader: Descriptor,
-    /// `None` if `reader` is also the end to write to.
+    /// The descriptor to write to. `None` if writes also go to `reader`, as with a Linux eventfd.
     writer: Option<Descriptor>,
 }
 
@@ -27,8 +27,9 @@ impl EventFd {
         self.reader.raw()
     }
 
-    /// Makes the descriptor readable. Errors are ignored: a call to `lower` separates any two
-    /// writes, so a write fails only if the host has closed the descriptor.
+    /// Makes the descriptor readable. Errors are ignored. `lower` empties the descriptor's buffer
+    /// between any two writes, so the buffer cannot fill up. A write therefore fails only if the
+    /// host has closed the descriptor.
     pub(super) fn raise(&self) {
         // Check the reader first: a write to a socket whose peer is closed raises SIGPIPE.
         let Ok(reader) = self.reader.get() else { return };

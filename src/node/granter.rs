@@ -5,11 +5,12 @@
 //! lock, and is unrelated to Raft terms.
 //!
 //! A controller must not promote a successor while the old holder's lease may still be valid, even
-//! if the controller itself has failed over. The controller therefore acts only while it holds its
-//! own lock. It records each lease in the ledger before it sends the lease to the holder. The
-//! ledger times the lease on the ledger clock, and fences a deposed granter. The ledger also
-//! rejects a promotion until the recorded lease has expired or its holder has confirmed stepping
-//! down. Leases are thus as durable and as replicated as the ledger.
+//! if the controller itself has failed over. The controller therefore acts only while it holds the
+//! granter lock. The controller records each lease in the ledger before sending the lease to the
+//! holder. The ledger expires the lease by the ledger clock, and rejects updates from a granter
+//! that has lost the lock. The ledger also rejects a promotion until the recorded lease has expired
+//! or its holder has confirmed stepping down. Leases are thus as durable and as replicated as the
+//! ledger.
 
 use crate::engine::LedgerReader;
 use std::collections::HashMap;
@@ -33,7 +34,7 @@ use crate::ledger::{
 pub struct LeaseGrant {
     /// The lease's epoch.
     pub epoch: u64,
-    /// How long the holder may act, measured from when it issued the nonce.
+    /// How long the holder may act, measured from when the holder issued `nonce`.
     pub ttl: Duration,
     /// The random number that the holder's gate issued for this heartbeat. The holder measures
     /// `ttl` from the time at which it issued that number.
@@ -64,7 +65,8 @@ pub struct IssuedLease {
     pub term: Token,
 }
 
-/// Serializes a key without escapes, because programs pass it back to the API, which takes bytes.
+/// Serializes a key without escapes. Programs pass the serialized key back to the API, which takes
+/// raw bytes and would not decode escapes.
 pub(super) fn serialize_key<S: serde::Serializer>(
     key: &Key,
     s: S,
@@ -86,8 +88,8 @@ fn serialize_ms<S: serde::Serializer>(
 pub struct Granter {
     session: Session,
     granter_lock: RequiredLock,
-    /// Cached epoch and holder of each lease. Only this granter can change them while it holds its
-    /// lock.
+    /// Cached epoch and holder of each lease. The cache stays valid while this granter holds its
+    /// lock, because nobody else can then change the leases.
     lease_cache: Arc<Mutex<HashMap<Key, (u64, String)>>>,
 }
 

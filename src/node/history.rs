@@ -14,7 +14,8 @@ const EVENTS_MAX: usize = 50;
 /// Lock losses with the same reason are merged into one event if they are less than this far apart.
 const LOSS_MERGE_WINDOW_MS: u64 = 1_000;
 
-/// The scope of an event, used to merge the histories of several members.
+/// Where else an event is recorded. Tools use the scope to drop duplicates when they merge the
+/// histories of several members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EventScope {
@@ -66,7 +67,7 @@ impl EventHistory {
         let mut state = lock(&self.0);
         if let Event::Lost { reason, .. } = event {
             *state.loss_counts.entry(reason.as_str()).or_default() += 1;
-            // A session can lose thousands of locks at once.
+            // A session can lose thousands of locks at once, so record one event per burst.
             let last = state.last_loss.replace((*reason, now_ms));
             if last.is_some_and(|(r, at)| {
                 r == *reason && now_ms.saturating_sub(at) < LOSS_MERGE_WINDOW_MS
@@ -95,7 +96,8 @@ impl EventHistory {
     }
 }
 
-/// Returns an event's scope. Losses decided by the ledger also appear in the ledger's history.
+/// Returns an event's scope. If the ledger itself ended a grant, the loss also appears in the
+/// ledger's history.
 fn scope_of(event: &Event) -> EventScope {
     match event {
         Event::Lost {

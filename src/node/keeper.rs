@@ -26,7 +26,8 @@ const SLEEP_MAX_NS: u64 = 500_000_000;
 /// Poll interval while a closed gate still has in-flight writes.
 const IN_FLIGHT_POLL_INTERVAL_NS: u64 = 5_000_000;
 
-/// The sweep interval grows by 1 ms for every this many sessions, up to [`SLEEP_MAX_NS`].
+/// The interval between sweeps (rounds that visit all sessions), in ms, is the number of sessions
+/// divided by this constant. The interval is capped at [`SLEEP_MAX_NS`].
 const SESSIONS_PER_SWEEP_MS: usize = 20;
 
 /// Decides which sessions a round visits.
@@ -93,7 +94,8 @@ fn maintain_sessions(core: &NodeCore, now: Moment) -> u64 {
         }
         serials.into_iter().filter_map(|serial| core.session_by_serial(serial)).collect()
     };
-    // Unlock, because a visit can deliver events to the host.
+    // Unlock the timers, because a visit can deliver events, and host code must not run under this
+    // mutex.
     drop(timers);
     let visit = |session: &Arc<SessionState>| {
         work::count();
@@ -105,7 +107,7 @@ fn maintain_sessions(core: &NodeCore, now: Moment) -> u64 {
     timers.due.first().map_or(u64::MAX, |(at, _)| at.saturating_sub(now_ns))
 }
 
-/// Checks the clocks and the machine, and acts on anomalies.
+/// Detects and handles clock anomalies, and a suspend, restore or clone of the machine.
 fn check_clocks(core: &NodeCore) {
     let (anomalies, restored) = core.clock_monitor().check(&*core.context.clock);
     let counters = &core.clock_counters;

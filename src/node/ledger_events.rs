@@ -24,8 +24,9 @@ const CLOCK_PAUSE_THRESHOLD_MS: u64 = 10_000;
 pub struct LedgerEvent {
     /// Strictly increasing sequence number.
     pub number: u64,
-    /// Time of the event, in Unix ms. The ledger clock pauses while there is no quorum, so an event
-    /// that preceded an outage is reported with a time that is later than its real time.
+    /// Time of the event, in Unix ms. The ledger clock pauses while there is no quorum, and this
+    /// time is derived from the ledger clock. An event that preceded an outage is therefore
+    /// reported as later than it really was.
     pub at_ms: u64,
     /// `lock_lost`, `run_failed`, `switchover_requested`, `handed_over`, `switchover_failed` or
     /// `failover`.
@@ -36,18 +37,18 @@ pub struct LedgerEvent {
     pub holder: String,
     /// Fencing token of the grant or of the run; 0 for none.
     pub token: u64,
-    /// A [`LossReason`] name for a lost lock, the operator's name for a command, and otherwise free
-    /// text.
+    /// A [`LossReason`] name for a lost lock, the operator's name for an operator command, and
+    /// otherwise free text.
     pub reason: String,
     /// Number of further locks that the holder lost at the same time for the same reason.
     pub more: u64,
-    /// Name of the new or intended lease holder. Empty if any candidate may succeed, and for other
-    /// events.
+    /// Name of the new or intended lease holder. Empty if any candidate may become the successor,
+    /// or if the event does not transfer a lease.
     pub successor: String,
     /// Write downtime of a switchover, in microseconds. 0 for other events.
     pub downtime_us: u64,
     /// For a failover, an upper bound on the acknowledged writes that were lost, as a time span in
-    /// ms. `None` if an unbounded loss was accepted, and for other events.
+    /// ms. `None` if an unbounded loss was accepted, or if the event is not a failover.
     pub max_loss_ms: Option<u64>,
 }
 
@@ -99,9 +100,9 @@ impl Node {
         Ok(LedgerEvents { last: page.last, events })
     }
 
-    /// Estimates wall clock time minus ledger time. The ledger time that a query returns is that of
-    /// the last log entry, so it lags behind the present, which makes the observed offset too
-    /// large. The smallest offset observed is therefore the most accurate.
+    /// Estimates wall clock time minus ledger time. A query returns the ledger time of the last log
+    /// entry. That time lags behind the present, so the observed offset is too large. The smallest
+    /// offset observed is therefore the most accurate.
     fn wall_clock_offset_ms(&self, page: &HistoryPage) -> u64 {
         let now_ms = self.clock().realtime_ns() / NS_PER_MS;
         let observed_ms = now_ms.saturating_sub(page.clock_ms);

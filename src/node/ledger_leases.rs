@@ -1,4 +1,4 @@
-//! The gate leases in a node's copy of the ledger, for its report to operators.
+//! Lists the gate leases in a node's copy of the ledger, for the node's report to operators.
 //!
 //! A database server is usually a client of the cluster, and the status tools request reports only
 //! from members. The ledger is then the only source of information about that server's gates.
@@ -13,7 +13,8 @@ use crate::engine::{ClusterEngine, LedgerReader, LocalLedger};
 
 /// Maximum number of leases in a report.
 const LEASES_MAX: usize = 500;
-/// Maximum total size of their names and keys, so that the report fits in one RPC response.
+/// Maximum total size in bytes of the gate names and lease keys in a report, so that the report
+/// fits in one RPC response.
 const NAME_BYTES_MAX: usize = 128 << 10;
 /// Maximum number of candidates listed per lease.
 const CANDIDATES_MAX: usize = 8;
@@ -22,8 +23,8 @@ const CANDIDATES_MAX: usize = 8;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LedgerLease {
-    /// Name of the gate. For a lease issued by a granter, the ledger knows only the lease key,
-    /// which is used instead.
+    /// Name of the gate. For a lease issued by a granter, this is the lease key, because the ledger
+    /// does not know the gate's name.
     pub gate: String,
     /// The lease key, in the text form of [`escape`].
     pub lease_key: String,
@@ -37,8 +38,8 @@ pub struct LedgerLease {
     pub candidates: Vec<String>,
 }
 
-/// Returns up to 500 leases, those without a holder first. Returns `None` if the node has no copy
-/// of the ledger, or has stopped.
+/// Returns up to 500 leases. Leases without a holder come first. Returns `None` if the node has no
+/// copy of the ledger, or has stopped.
 pub(super) fn read(context: &NodeContext) -> Option<Vec<LedgerLease>> {
     context.check().ok()?;
     let age_ms = match context.engine.as_cluster() {

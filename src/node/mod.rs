@@ -63,7 +63,8 @@ mod table_feed;
 mod wake;
 mod watch;
 
-/// Synchronization primitives for `queue`. `queue_model_test` substitutes those of loom.
+/// Synchronization primitives for `queue`. `queue_model_test` replaces them with the primitives of
+/// loom, a concurrency model checker.
 mod sync {
     pub(super) use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 }
@@ -229,7 +230,7 @@ impl OpenNode {
         context.subsystems.close_all(&context.id, (timeout / 2).min(ORCHESTRATORS_TIMEOUT));
         core.gates.close_all();
         // Closing a session frees its leases for a successor, so in-flight writes must finish
-        // first. If they do not finish in time, the sessions are left to expire.
+        // first. If the writes do not finish in time, the sessions are left to expire.
         let finished = context.check().is_err() || wait_for_gate_writes(core, &deadline);
         #[cfg(feature = "cluster")]
         if let Some(peers) = core.peers.get() {
@@ -257,11 +258,11 @@ impl OpenNode {
             (true, true) => Ok(()),
             (true, false) => Err(Error::new(
                 Status::Timeout,
-                "timed out closing the sessions; they are left to expire",
+                "timed out closing the sessions; the sessions are left to expire",
             )),
             (false, _) => Err(Error::new(
                 Status::Timeout,
-                "cannot release a gate's lease: writes are still in flight; its session is left \
+                "cannot release a gate's lease: writes are still in flight; the session is left \
                  to expire",
             )),
         }
@@ -380,9 +381,10 @@ impl Node {
         let keep = policy == TakeOverPolicy::Keep;
         let mut takeover = secrets.as_ref().map_or(Ok(None), |store| store.takeover(keep))?;
         if let Some(takeover) = &mut takeover {
-            // `predecessor_exited` was inferred from the boot ID and the data directory's inode. A
-            // cloned machine shares both with the original, whose process may still run, so the
-            // inference is not valid on a clone.
+            // `predecessor_exited` means that the previous process on this data directory has
+            // exited. That was inferred from the boot ID and the directory's inode. A cloned
+            // machine has the same boot ID and inode as the original, but the process may still be
+            // running on the original. The inference is therefore not valid on a clone.
             takeover.predecessor_exited &= !clock_monitor.restored;
         }
         let context = NodeContext::new(ContextParts {
@@ -451,7 +453,7 @@ impl Node {
         &self.0.context.config
     }
 
-    /// Returns the node's default session, which holds its locks.
+    /// Returns the node's default session, which holds the node's locks.
     pub fn session(&self) -> Session {
         self.0.session.clone()
     }
@@ -491,7 +493,7 @@ impl Node {
     /// available after their lock-delays (see [`LockOptions::lock_delay`]).
     ///
     /// Gate leases are never inherited. The old process may still be writing, so these leases
-    /// remain unavailable for one TTL. A lock with a pending forced revocation is not inherited
+    /// remain unavailable for one TTL. A lock that is being forcibly revoked is not inherited
     /// either.
     ///
     /// # Errors
@@ -511,7 +513,7 @@ impl Node {
         self.0.core.open_session(name.to_owned(), options::ttl_ms(ttl)?, Some(takeover))
     }
 
-    /// Opens a gate. The `gate.*` settings in `overrides` override the node's.
+    /// Opens a gate. The `gate.*` settings in `overrides` take precedence over the node's settings.
     ///
     /// # Errors
     /// [`Status::Misuse`] if a gate with this name is already open; [`Status::InvalidArgument`] for
@@ -684,18 +686,19 @@ impl Node {
         self.0.context.workers.clone()
     }
 
-    /// Poisons the node: its gates deny all writes, and every call except status and close fails.
-    /// Use this if the host can no longer trust its own state. The C API calls it after a panic.
+    /// Poisons the node: its gates deny all writes, and every call fails, except the calls that
+    /// read the status or close the node. Use this if the host can no longer trust its own state.
+    /// The C API poisons the node after a panic.
     pub fn poison(&self, reason: &str) {
         self.0.core.poison(reason);
     }
 
     /// Shuts the node down. Idempotent.
     ///
-    /// Orchestrators are closed first, within half of `timeout` and at most 30 s. The node then
+    /// Orchestrators are closed first. They get half of `timeout`, but at most 30 s. The node then
     /// closes its gates, closes its sessions (releasing their locks), stops its threads and
-    /// delivers all queued callbacks. It waits up to `timeout` for the ledger to record that the
-    /// sessions are closed. Any session not recorded as closed by then is left to expire.
+    /// delivers all queued callbacks. The node waits up to `timeout` for the ledger to record that
+    /// the sessions are closed. Any session not recorded as closed by then is left to expire.
     ///
     /// # Errors
     /// [`Status::WouldDeadlock`] inside a callback, [`Status::Timeout`], [`Status::Forked`].
@@ -737,8 +740,8 @@ fn close_sessions(core: &NodeCore, timeout: Duration) -> bool {
     let (tx, rx) = std::sync::mpsc::channel();
     let mut waiting = 0;
     let sessions = core.session_list();
-    // Cancel all waits first. Otherwise closing one session could grant its locks to another
-    // session that is also about to close.
+    // Cancel all waiting lock requests first. Otherwise closing one session could grant its locks
+    // to another session that is also about to close.
     sessions.iter().for_each(|s| s.cancel_all());
     for state in sessions {
         let tx = tx.clone();

@@ -64,14 +64,16 @@ impl Node {
     /// so all callers compute the same value regardless of clock skew.
     ///
     /// A claimed tick is never reassigned, even if the caller exits before starting the job. After
-    /// [`Status::Unavailable`] the claim may have succeeded. If it did, repeating the same call on
-    /// this node returns success.
+    /// [`Status::Unavailable`] the claim may have succeeded. If the claim did succeed, repeating
+    /// the same call on this node returns its token.
     ///
     /// # Errors
     /// - [`Status::Busy`] if this tick or a later one is already claimed. The error carries the
-    ///   last claim's token. A restore from a snapshot claims all earlier ticks, without a token.
-    /// - [`Status::InvalidArgument`] for an invalid name, or a tick more than one day ahead of
-    ///   the clock of this node or of the member that it is connected to.
+    ///   last claim's token. After a restore from a snapshot, all ticks before the restore count as
+    ///   claimed, and the error carries no token.
+    /// - [`Status::InvalidArgument`] for an invalid name, or a tick more than one day in the
+    ///   future. The tick is checked against this node's clock and, on a client, against the
+    ///   connected member's clock.
     /// - [`Status::Limit`] if the ledger already has 16384 jobs. Jobs that have not been claimed
     ///   for 30 days are discarded.
     /// - [`Status::Unsupported`] on a lock service.
@@ -102,7 +104,7 @@ impl Node {
             ClaimOutcome::BeforeRestore { restored_ms } => {
                 let message = format!(
                     "cannot claim tick {tick_ms}: it may have run before the cluster was restored \
-                     from a snapshot at {restored_ms}"
+                     from a snapshot at {restored_ms} (Unix ms)"
                 );
                 Err(Error::new(Status::Busy, message))
             }
@@ -112,7 +114,7 @@ impl Node {
                         %job,
                         last_ms,
                         "the last claimed tick is more than a day ahead because a clock was \
-                         wrong; the job cannot run until then unless it is renamed"
+                         wrong; to run the job before that tick, rename the job"
                     );
                 }
                 let message =

@@ -45,9 +45,9 @@ pub struct LockOptions {
     /// the session; 0, the default, means that the lock is not reentrant.
     ///
     /// While this owner holds the lock, its further acquisitions succeed immediately and return the
-    /// same token. They share the grant, so the first acquisition's options stay in effect. Each
-    /// acquisition needs its own release. Other owners wait like any other contender. Calls for
-    /// one owner must not overlap.
+    /// same token. All these acquisitions share one grant, so the first acquisition's options stay
+    /// in effect. Each acquisition needs its own release. Other owners wait like any other
+    /// contender. Calls for one owner must not overlap.
     pub owner: u64,
     /// Up to [`METADATA_MAX`] bytes that are visible to holder queries and watches.
     pub metadata: Vec<u8>,
@@ -242,8 +242,9 @@ pub struct LocalHolder {
     /// Index of the last log entry that the replica had applied. 0 on an in-memory node, which has
     /// no log.
     pub applied: u64,
-    /// Time since the replica last applied an entry. This bounds the staleness, except for entries
-    /// that were in flight at that time. Zero on a standalone node.
+    /// Time since the replica last applied an entry. The replica is at most this stale, except that
+    /// it may also lack entries that were still being replicated at that time. Zero on a standalone
+    /// node.
     pub age: Duration,
 }
 

@@ -1,9 +1,9 @@
 //! Runs a planner on one cluster node at a time.
 //!
 //! A *planner* keeps a copy of replicated state, decides what should happen next, and submits its
-//! decisions to the ledger as *proposals*. It runs on the node that holds the election lock; the
-//! other nodes are *standbys*. The *owner* is the component that embeds the election and drives it
-//! from its own thread. A *term* here is one period of holding the lock, not a Raft term.
+//! decisions to the ledger as *proposals*. The planner runs on the node that holds the election
+//! lock; the other nodes are *standbys*. The *owner* is the component that embeds the election and
+//! drives it from its own thread. A *term* here is one period of holding the lock, not a Raft term.
 //!
 //! Nothing here blocks: responses arrive on any thread and wake the owner's thread.
 //!
@@ -56,7 +56,8 @@ pub(super) trait ElectedPlanner {
     fn new(now_ns: u64, token: Token) -> Self;
 
     /// Refreshes the planner's copy of replicated state, and plans. Returns the proposals that are
-    /// due, and the time in ns until the next pass if nothing changes earlier.
+    /// due, and the time in ns until the next pass is due. A change to the state can trigger that
+    /// pass earlier.
     fn plan(&mut self, owner: &Self::Owner) -> Result<(Vec<Self::Op>, Option<u64>)>;
 
     /// Handles the responses to `ops`, in the same order. The batch took `latency_ms`. Returns any
@@ -92,8 +93,8 @@ pub(super) struct PlannerElection<P: ElectedPlanner> {
 struct PlannerTerm<P: ElectedPlanner> {
     token: Token,
     planner: P,
-    /// Proposals whose responses have not been processed. They are dropped when the lock is lost,
-    /// so that their responses cannot reach a later planner on this node.
+    /// Proposals whose responses have not been processed. The batch is dropped when the lock is
+    /// lost, so that its responses cannot reach a later planner on this node.
     pending_batch: Option<ProposalBatch<P::Op>>,
 }
 
@@ -116,8 +117,8 @@ impl<P: ElectedPlanner> PlannerElection<P> {
         self.term.as_ref().map(|term| &term.planner)
     }
 
-    /// Returns the planner if this node is elected. Otherwise tries to acquire the lock, and should
-    /// be called again after [`LOCK_POLL_INTERVAL_NS`].
+    /// Returns the planner if this node is elected. Otherwise tries to acquire the lock. If the
+    /// result is `None`, call this again after [`LOCK_POLL_INTERVAL_NS`].
     pub(super) fn elect(&mut self, now_ns: u64) -> Option<&mut P> {
         if self.term.as_ref().is_some_and(|term| !self.session.is_held_locally(term.token)) {
             self.term = None;
@@ -161,7 +162,7 @@ impl<P: ElectedPlanner> PlannerElection<P> {
         PlannerLockRequest::send(&self.session, P::KEY, &self.wake)
     }
 
-    /// Releases the lock, including a grant that arrives later for a pending request.
+    /// Releases the lock. If a lock request is still pending, its grant is released on arrival.
     pub(super) fn resign(&mut self) {
         if let Some(term) = self.term.take() {
             self.session.release_later(P::KEY, term.token);
@@ -205,7 +206,8 @@ impl<P: ElectedPlanner> PlannerElection<P> {
     }
 }
 
-/// A request for the election lock. Dropping it releases any grant that was not collected.
+/// A request for the election lock. Dropping the request releases the grant, unless `take` has
+/// already returned that grant.
 struct PlannerLockRequest {
     session: Session,
     key: &'static [u8],

@@ -1,6 +1,6 @@
-//! Model checks the callback queue with loom, exploring the interleavings of two producers, a
-//! consumer and a thread that closes the queue. The checker must also catch each *mutant*, a
-//! deliberately introduced bug.
+//! Tests the callback queue with the model checker loom, which explores the interleavings of two
+//! producers, a consumer and a thread that closes the queue. The checker must also catch each
+//! *mutant*, a deliberately introduced bug.
 //!
 //! The *descriptor* is the file descriptor that the host polls to learn that callbacks are queued.
 

@@ -17,9 +17,9 @@ use crate::shards::ReadLevel;
 /// Page size for scans of the group locks.
 const LOCK_PAGE_SIZE: usize = 1_000;
 
-/// Reads the ledger for one request. At levels weaker than [`ReadLevel::Strong`], reads use the
-/// local ledger replica. A client uses the replica of the member that it is connected to. A bounded
-/// read falls back to a strong read if the replica is too stale.
+/// Reads the ledger on behalf of one request. A [`ReadLevel::Strong`] read is linearizable. Weaker
+/// reads use the local ledger replica. A client uses the replica of the member that it is connected
+/// to. A bounded read falls back to a strong read if the replica is too stale.
 pub(crate) struct LevelReader<'a> {
     engine: &'a Engine,
     level: ReadLevel,
@@ -143,7 +143,8 @@ impl LevelReader<'_> {
 }
 
 /// Returns the IDs of the groups that have a primary. Holding the group's lock is not enough: an
-/// elected replica holds it before its promotion, under an epoch that the table does not have yet.
+/// elected replica already holds the lock before it is promoted. A group has a primary only once
+/// the lock's token equals the group's epoch in the routing table.
 ///
 /// # Errors
 /// Any engine error.

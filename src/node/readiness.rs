@@ -14,7 +14,8 @@ pub enum NotReady {
     Closed,
     /// The node is draining, through [`Node::drain`] or an operator command.
     Draining,
-    /// An operator is permanently removing the node, and its shard groups are migrating away.
+    /// An operator is permanently removing the node, and its replicas are being migrated to other
+    /// nodes.
     Decommissioned,
     /// The member is still catching up and cannot vote yet.
     Learner,
@@ -54,7 +55,8 @@ impl Node {
         reasons.into_iter().filter_map(|(applies, reason)| applies.then_some(reason)).collect()
     }
 
-    /// Returns why this node has not bootstrapped or joined a cluster yet, if it is waiting to.
+    /// If this node is still waiting to bootstrap or join a cluster, returns the reason for the
+    /// wait.
     pub(crate) fn waiting_reason(&self) -> Option<String> {
         let context = &self.0.context;
         context.check().ok()?;

@@ -44,7 +44,7 @@ const OVERVIEW_RECORDS_MAX: u32 = 12;
 /// Maximum number of upcoming ticks (scheduled fire times) per schedule, in addition to the next
 /// one.
 const OVERVIEW_TICKS_MAX: usize = 48;
-/// Maximum number of groups in an overview's shard map. Also the largest shard count for which the
+/// Maximum length of `RouteOverview::groups`. This is also the largest shard count for which the
 /// overview lists the owner of each shard.
 const OVERVIEW_GROUPS_MAX: usize = 64;
 /// Maximum number of group statuses, and of callback errors, in an overview.
@@ -66,8 +66,8 @@ pub struct NodeReport {
     /// Why the `ops_listen` endpoint is not serving probes, if it has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ops_listen_error: Option<String>,
-    /// Catalog objects for which the host's change validation is taking longer than half of
-    /// `request_timeout_ms`.
+    /// Names of the catalog objects for which the host has been validating a schema change for
+    /// longer than half of `request_timeout_ms`.
     pub hung_checks: Vec<String>,
     /// Recent events, oldest first.
     pub events: Vec<RecentEvent>,
@@ -109,15 +109,16 @@ impl ProcessInfo {
 /// One member's response to [`Node::member_reports`].
 #[derive(Clone, Debug, Default)]
 pub struct MemberReportResult {
-    /// The member's node ID. Empty if the member is unreachable and no responding member has
-    /// `address` in its member list.
+    /// The member's node ID. For an unreachable member, the ID is looked up by `address` in the
+    /// member list, and is empty if the address is not listed.
     pub name: String,
     /// Address that was queried.
     pub address: String,
     /// Round-trip time, or `None` if the member is unreachable.
     pub round_trip: Option<Duration>,
-    /// The member's [`NodeReport`], in the schema of its own version. `None` if the member is
-    /// unreachable, runs a version without reports, or denies this client access.
+    /// The member's [`NodeReport`], as JSON whose fields depend on the member's Tenure version.
+    /// `None` if the member is unreachable, runs a version without reports, or denies this client
+    /// access.
     pub report: Option<Value>,
     /// Why the member is unreachable. Empty if it responded.
     pub error: String,
@@ -266,7 +267,7 @@ pub(super) struct OperationsState {
     routes: Mutex<RouteTable>,
     /// Wall clock time minus ledger time. `None` until first measured.
     pub(super) wall_clock_offset_ms: Mutex<Option<u64>>,
-    /// Per-node state of higher layers, keyed by type.
+    /// Per-node state of the modules that are built on top of `node`, keyed by type.
     attached: Mutex<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>,
 }
 
@@ -299,7 +300,8 @@ pub(super) fn handle_call(core: &NodeCore, origin: &CallOrigin) -> Result<Vec<u8
 
 /// Operator reports.
 impl Node {
-    /// Registers the slot in which the `ops_listen` server records its failure.
+    /// Registers the variable in which the `ops_listen` server records its error, so that the
+    /// node's report can include the error.
     pub(crate) fn report_ops_listen(&self, failure: Arc<Mutex<Option<String>>>) {
         let _ = self.0.context.ops_listen_error.set(failure);
     }
@@ -444,7 +446,8 @@ impl Node {
         &*self.0.context.clock
     }
 
-    /// Returns a higher layer's per-node state of type `T`, creating it on first use.
+    /// Returns this node's value of type `T`, creating the value on first use. Modules built on top
+    /// of `node` keep their per-node state in such values.
     pub(crate) fn attached<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
         let mut attached = lock(&self.0.operations.attached);
         let state = attached.entry(TypeId::of::<T>()).or_insert_with(|| Arc::<T>::default());

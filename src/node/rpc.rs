@@ -9,7 +9,8 @@ use crate::ledger::{ENTRY_MAX, Request};
 pub(super) enum NodeCall {
     /// Requests the member's [`super::NodeReport`]. The response is JSON.
     Report,
-    /// Requests a check of a catalog change; see [`super::catalog::handle_check`].
+    /// Requests that the member's host validate a proposed schema change; see
+    /// [`super::catalog::handle_check`].
     CheckChange { change: Request, timeout_ms: u64 },
 }
 

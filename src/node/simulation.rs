@@ -29,15 +29,15 @@ struct SimulatedNode {
     clock: VirtualClock,
     orchestrator: Orchestrator,
     tasks: Arc<Mutex<VecDeque<TaskContext>>>,
-    /// Time at which the next [`Node::step`] is due. That call runs the node's background work,
-    /// such as session renewals, once per simulated hour.
+    /// Time at which the next [`Node::step`] is due. The simulation calls that method once per
+    /// simulated hour, to run the node's background work, such as session renewals.
     next_step_ns: AtomicU64,
 }
 
 impl SimulatedNode {
-    /// Runs one round of the node and its orchestrator. If `is_done` is still false afterwards,
-    /// advances the clock to the time of the next round, but not beyond `until_ns`. Returns false
-    /// once the clock has reached `until_ns`.
+    /// Runs one *round*: the background work that is due on the node and in its orchestrator. If
+    /// `is_done` is still false afterwards, advances the clock to the time of the next round, but
+    /// not beyond `until_ns`. Returns false once the clock has reached `until_ns`.
     fn run_round(&self, until_ns: u64, is_done: &dyn Fn() -> bool) -> bool {
         let now = self.clock.realtime_ns();
         if now >= self.next_step_ns.load(SeqCst) {

@@ -38,17 +38,18 @@ pub struct NodeStatus {
     pub sessions: u64,
     /// Number of lock names in use.
     pub keys: u64,
-    /// Number of grants and of waiting requests.
+    /// Number of grants plus the number of waiting requests.
     pub locks: u64,
     /// Last fencing token issued. On a client, the highest token that it has received.
     pub last_token: u64,
-    /// Number of times the ledger clock advanced by less than the leader had measured, because the
-    /// gap between two log entries exceeded the maximum advance per entry.
+    /// Number of times that an advance of the ledger clock was capped. One log entry can advance
+    /// the clock by only a limited amount, even if the leader has measured a longer gap since the
+    /// previous entry.
     pub clock_clamped: u64,
     /// Number of unreadable log entries skipped since the node was opened. Should be 0.
     pub skipped_entries: u64,
     /// Client ACL mode: `all` if every client has full access, otherwise `by name`. Present only on
-    /// members, which know the mode without an RPC.
+    /// members, because a client would need an RPC to read the mode.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub acl: Option<&'static str>,
     /// Capabilities of the host's lock service, if the node uses one.
@@ -62,8 +63,9 @@ pub struct NodeStatus {
     /// This member's or client's view of the cluster.
     #[cfg(feature = "cluster")]
     pub cluster: Option<super::ClusterStatus>,
-    /// Gossip status, if enabled: the revision of the peer list, the IDs of the gossip keys, this
-    /// node's own health, and counts of datagrams sent, received and dropped (by reason).
+    /// Gossip status, if gossip is enabled. It has the revision of the peer list, the IDs of the
+    /// gossip keys and this node's own health. It also counts the sent, received and dropped
+    /// datagrams.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gossip: Option<serde_json::Value>,
 }

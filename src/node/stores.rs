@@ -86,8 +86,8 @@ pub(super) enum TakeOverPolicy {
     Keep,
 }
 
-/// Parses the `take_over` setting, and returns the policy and, unless the policy is `Expire`, the
-/// secret store.
+/// Parses the `take_over` setting. Returns the policy and the secret store. The store is `None` if
+/// the policy is `Expire`.
 pub(super) fn take_over_policy(
     config: &Config,
     engine: &Engine,

@@ -25,8 +25,8 @@ pub(super) trait NodeSubsystem: Any + Send + Sync {
         Vec::new()
     }
 
-    /// Returns the delays between scheduled fire times and the start of the corresponding runs on
-    /// this node, or `None` if the subsystem executes no runs.
+    /// Returns a histogram of how long after their scheduled times the runs on this node have
+    /// started. Returns `None` if the subsystem executes no runs.
     fn start_lags(&self) -> Option<DurationSummary> {
         None
     }

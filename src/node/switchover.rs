@@ -108,8 +108,9 @@ impl Node {
     /// - [`Status::Misuse`] for a replica group's lease. Use `Shards::switchover` instead.
     /// - [`Status::Forbidden`] if a client lacks the `admin` permission.
     ///
-    /// After the command has been issued: [`Status::Cancelled`], with the holder's reason, if the
-    /// transfer failed, and [`Status::Timeout`] if the holder did not respond.
+    /// Two errors can occur after the command has been issued. [`Status::Cancelled`] means that the
+    /// transfer failed, and carries the holder's reason. [`Status::Timeout`] means that the holder
+    /// did not respond.
     pub fn switchover(
         &self,
         gate: &[u8],
@@ -191,7 +192,8 @@ impl Node {
             }
             _ => return Err(self.unknown_gate_error(lease_key.as_bytes())),
         };
-        // A holder that accepts in time may report its outcome after the deadline.
+        // Wait longer than `timeout`: a holder that accepts the command in time may report the
+        // outcome later.
         let deadline = Deadline::after(timeout.saturating_add(session.request_timeout() * 2));
         loop {
             let entries = commands(&context.engine, GateQuery::Command(lease_key.clone()))?;
@@ -210,7 +212,7 @@ impl Node {
                 _ => {
                     let message = format!(
                         "outcome unknown: {holder} has not reported the result of the \
-                                 switchover of {lease_key}"
+                         switchover of {lease_key}"
                     );
                     return Err(Error::new(Status::Timeout, message));
                 }
@@ -254,7 +256,8 @@ impl Node {
     }
 }
 
-/// Returns `(lease, gate name)` pairs in which either name matches `name`.
+/// Returns the `(lease key, gate name)` pairs whose key or gate name is `name`. An empty `name`
+/// matches every pair.
 fn find_leases(ledger: &impl LedgerReader, name: &[u8]) -> Result<Vec<(Key, String)>> {
     let limit = LISTED_LEASES_MAX as u64;
     let query = GateQuery::Leases { name: name.to_vec(), after: None, limit };
@@ -266,7 +269,8 @@ fn find_leases(ledger: &impl LedgerReader, name: &[u8]) -> Result<Vec<(Key, Stri
     }
 }
 
-/// Returns the leases of all registered gates, held or not, followed by those of replica groups.
+/// Returns the leases of all registered gates, held or not, followed by the leases of replica
+/// groups.
 pub(super) fn read_gate_leases(ledger: &impl LedgerReader) -> Result<Vec<GateLease>> {
     let mut rows = Vec::new();
     for (key, gate) in find_leases(ledger, b"")? {

@@ -1,5 +1,5 @@
-//! Incremental updates for local copies of the routing table and of the locks that the primaries of
-//! replica groups hold.
+//! Keeps a node's local copies of ledger data current by reading the changes. The copied data is
+//! the routing table, and the locks that the primaries of replica groups hold.
 
 use crate::base::change_feed::FeedReadyCallback;
 use crate::base::{Error, Result, Status};
@@ -14,7 +14,8 @@ use crate::ledger::{
 /// Delay before a failed watch is reopened.
 const REOPEN_DELAY_US: u64 = 1_000_000;
 
-/// A feed of changes to one lock or prefix, backed by a watch that is reopened when it fails.
+/// Reports the changes to one lock, or to all locks with a prefix. It uses a ledger watch, and
+/// reopens the watch after a failure.
 pub(super) struct LockFeed {
     pattern: KeyPattern,
     /// Called when there are changes.
@@ -112,7 +113,8 @@ pub(super) fn read_table<C: Default>(
         return Ok(TableUpdate::Changes(page));
     }
     // There are too many changes, so read the whole table page by page. The table can change
-    // between pages. Replaying all changes since the first page makes the copy consistent.
+    // between pages. To make the copy consistent, finally apply all changes that were made since
+    // the first page was read.
     let (mut copy, mut after, mut first) = (C::default(), None, None);
     loop {
         let RouteQueryResult::Rows(page) = query_table(ledger, RouteQuery::Page(after))? else {

@@ -84,11 +84,11 @@ impl WatchSource<WatchEvent> for engine::KeyWatch {
 /// A watch on one lock, a lock name prefix, or a node's peers. Thread-safe. The watch closes when
 /// it is dropped or its node closes.
 ///
-/// A lock watch first reports the current state (for a prefix, every held lock), then changes in
-/// per-lock order. A slow reader may miss intermediate states but never the latest: once 1024
-/// events are queued, a lock's newer state replaces its older one. Events come from the local
-/// ledger replica, or, on a client, from the connected member. Watches neither poll nor write to
-/// the ledger.
+/// A lock watch first reports the current state (for a prefix, every held lock), and then reports
+/// the changes. Each lock's changes arrive in order. A slow reader may miss intermediate states but
+/// never the latest: once 1024 events are queued, a lock's newer state replaces its older one.
+/// Events come from the local ledger replica, or, on a client, from the connected member. Watches
+/// neither poll nor write to the ledger.
 pub struct Watch<E: 'static = WatchEvent> {
     context: Arc<NodeContext>,
     inner: Arc<dyn WatchSource<E>>,
@@ -98,12 +98,12 @@ pub struct Watch<E: 'static = WatchEvent> {
 /// Pushes a watch's events to a listener.
 struct WatchSubscription<E> {
     switch: ListenerSwitch,
-    /// Set while a delivery batch is queued.
+    /// Set while a job is queued that will pass a batch of events to the listener.
     queued: AtomicBool,
     listener: WatchListener<E>,
 }
 
-/// Calls its function if dropped during a panic.
+/// A guard that calls its function if the guard is dropped during a panic.
 struct RunOnPanic<F: Fn()>(F);
 
 impl<F: Fn()> Drop for RunOnPanic<F> {

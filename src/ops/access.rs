@@ -26,9 +26,9 @@ pub(super) enum Audience {
 /// restricts access; see [`crate::node::Node::restricts_access`].
 ///
 /// HTTP must not bypass the cluster's own access control. Every route therefore requires the bearer
-/// token, with two exceptions. This function treats some routes as public. And a loopback listener
-/// needs no token if the cluster does not restrict access, because local users could connect to the
-/// cluster directly.
+/// token, with two exceptions. First, the health checks, the metrics and the files of the status
+/// page are public. Second, a loopback listener needs no token if the cluster does not restrict
+/// access, because local users could connect to the cluster directly.
 ///
 /// # Errors
 /// The response to send if access is denied.
@@ -38,13 +38,15 @@ pub(super) fn check(
     is_loopback: bool,
     is_restricted: impl FnOnce() -> bool,
 ) -> Result<Audience, OpsResponse> {
-    // A web page could otherwise reach a loopback listener by DNS rebinding.
+    // Reject other host names, because a web page could use such a name to reach a loopback
+    // listener by DNS rebinding.
     if is_loopback && !request.host.is_none_or(is_localhost_or_ip) {
         return Err(OpsResponse::text(421, "invalid Host header; use localhost or an IP address"));
     }
     let path = request.path();
     if path == "/metrics" || health::READINESS_PATHS.contains(&path) {
-        // A wrong token is not an error, because some scrapers send their own to every target.
+        // A wrong token is not an error, because some scrapers send their own token to every
+        // target.
         let has_token =
             || request.authorization.is_some() && check_read_token(settings, request).is_none();
         return Ok(if !is_restricted() || has_token() {
@@ -53,7 +55,8 @@ pub(super) fn check(
             Audience::Public
         });
     }
-    // A drain checks the token itself. The page's files contain no cluster data.
+    // These routes are public. `/health/drain` is among them, but its handler checks the token
+    // itself. The files of the status page contain no cluster data.
     if path.starts_with("/health") || page::file(path).is_some() {
         return Ok(Audience::Public);
     }
@@ -63,7 +66,8 @@ pub(super) fn check(
     check_read_token(settings, request).map_or(Ok(Audience::Operator), Err)
 }
 
-/// Returns whether `Host` is `localhost` or an IP address, which an attacker's DNS cannot rebind.
+/// Returns whether `Host` is `localhost` or an IP address. An attacker cannot use either of those
+/// for DNS rebinding.
 fn is_localhost_or_ip(host: &str) -> bool {
     let name = match host.strip_prefix('[') {
         Some(v6) => v6.split(']').next(),

@@ -1,5 +1,6 @@
-//! Alert rules, shared by the status page, `tenure status`, the alert metrics and the Prometheus
-//! rules that use those metrics. `docs/operations/monitoring.md` has a section for each rule.
+//! Alert rules. The status page, `tenure status` and the alert metrics all use these rules, and the
+//! Prometheus rules are based on those metrics. `docs/operations/monitoring.md` has a section for
+//! each rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -189,7 +190,7 @@ fn doctor(member: &MemberRow) -> String {
     }
 }
 
-/// Returns a finding about a node whose `fix` must be run on the node's own machine.
+/// Returns a finding about `node`. Its text tells the operator to run `fix` on that node's machine.
 fn machine_finding(node: &str, title: String, text: &str, fix: String) -> Finding {
     let text = format!("{text} Run the suggested command on the machine of {}.", escaped(node));
     Finding { node: node.to_owned(), subject: String::new(), title, text, fix }
@@ -200,14 +201,15 @@ fn no_quorum(status: &StatusView) -> Vec<Finding> {
         return Vec::new();
     }
     let VoterCounts { responding, quorum, total, .. } = voter_counts(status);
-    // There is no leader. If a member responds and has an error, it must be waiting to join.
+    // There is no leader. Without a leader, a responding member has an `error` only while the
+    // member is waiting to join the cluster.
     let mut responded = status.members.iter().filter(|member| member.rtt_us.is_some());
     let waiting = responded.find_map(|member| Some((&member.name, member.error.as_ref()?)));
     let (title, text) = if let Some((name, reason)) = waiting {
         ("No leader".to_owned(), format!("{} is not a member yet: {reason}.", escaped(name)))
     } else if status.whole_cluster && responding < quorum {
         let text = format!(
-            "A quorum requires {quorum}. Start the other members with their existing data \
+            "A quorum requires {quorum} members. Start the other members with their existing data \
              directories. Do not wipe a directory: a member that has lost its state is rejected."
         );
         (format!("No quorum: {}", responding_members(responding, total)), text)
@@ -358,7 +360,7 @@ fn gate_no_holder(status: &StatusView) -> Vec<Finding> {
     let finding = |(lease_key, gate): (&str, &GateRow)| {
         let remedy = match name_list(gate.candidates.iter().map(String::as_str)) {
             candidates if candidates.is_empty() => {
-                "No server is campaigning for it; start or resume one.".to_owned()
+                "No server is campaigning for the lease; start or resume a server.".to_owned()
             }
             candidates => format!("Candidates: {candidates}."),
         };
@@ -640,7 +642,7 @@ fn version_skew(status: &StatusView) -> Vec<Finding> {
         "Finish the upgrade or roll it back: both versions use the same data format."
     } else {
         "Finish the upgrade: until then, operations that require the newer version are rejected. \
-         You can roll back until one of them is used."
+         You can roll back until such an operation is used."
     };
     vec![Finding {
         node: String::new(),
@@ -668,7 +670,7 @@ fn unsafe_option(status: &StatusView) -> Vec<Finding> {
             node: String::new(),
             subject: group.name.clone(),
             title: format!("Group {} has an unsafe option enabled", escaped(&group.name)),
-            text: format!("{option}: an election may lose acknowledged writes without a bound."),
+            text: format!("{option}: an election may lose any number of acknowledged writes."),
             fix: command(
                 status,
                 &format!(

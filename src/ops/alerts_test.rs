@@ -126,7 +126,8 @@ const CASES: &[Case] = &[
     (|s| group(s).replicas[1].state = "syncing", &["group_under_replicated"]),
     (|s| group(s).replicas[1].state = "down", &["group_under_replicated"]),
     (|s| s.gates[1].lease = "free".to_owned(), &["gate_no_holder"]),
-    // A gate whose state is unknown does not show that another server is serving the writes.
+    // The gate on `a` is in an unknown state, so nothing proves that `a` serves the writes that `b`
+    // rejects.
     (
         |s| (s.gates[0].phase, s.gates[1].rejected_recent) = ("unknown".to_owned(), 4),
         &["writes_rejected"],

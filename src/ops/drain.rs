@@ -1,8 +1,8 @@
 //! Node drain over HTTP. `POST` starts a drain and waits for it to finish; `DELETE` undoes the
 //! drain.
 //!
-//! Draining a node drains each of its gates, releases their leases and transfers Raft leadership,
-//! so that the process can be stopped without waiting for a lease to expire.
+//! Draining a node drains each of its gates, releases their leases and transfers Raft leadership.
+//! The process can then be stopped without waiting for a lease to expire.
 
 use std::time::Duration;
 

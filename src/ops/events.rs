@@ -28,11 +28,11 @@ pub struct ClusterEvents {
     pub last: u64,
     /// The events, oldest first.
     pub events: Vec<ClusterEvent>,
-    /// Why the ledger's events could not be read.
+    /// Why the ledger's events could not be read; `None` if they were read.
     pub error: Option<String>,
 }
 
-/// An event from either source. In JSON, both have `at_ms`, `level` and `text`.
+/// An event from the ledger or from a member. In JSON, both kinds have `at_ms`, `level` and `text`.
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
 pub enum ClusterEvent {
@@ -89,7 +89,7 @@ impl MemberEvent {
 /// report from a member repeats its earlier events.
 #[derive(Debug, Default)]
 pub struct SeenEvents {
-    /// The latest time of each event, by member and text.
+    /// The time at which each event last occurred. The key is the event's member and text.
     latest_ms: HashMap<(Option<String>, String), u64>,
 }
 

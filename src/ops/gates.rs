@@ -50,8 +50,8 @@ pub(super) fn last_seen_row(gate: &GateRow, age_ms: u64) -> GateRow {
     }
 }
 
-/// Combines the gates of processes with the ledger's leases. Without a quorum, the leases may be
-/// out of date, so they only identify the last known holders.
+/// Combines the gates that processes have reported with the leases that the ledger records. Without
+/// a quorum, the leases may be out of date, so they only identify the last known holders.
 pub(super) fn merge(
     mut gates: Vec<GateRow>,
     leases: &[LedgerLease],
@@ -80,9 +80,9 @@ pub(super) fn merge(
 }
 
 fn add_held_lease(gates: &mut Vec<GateRow>, lease: &LedgerLease, holder: &str, has_quorum: bool) {
-    // Match the gate to the lease by gate name, node name and epoch. Two matches are enough,
-    // because either name can differ. A session need not be named after its node, and the ledger
-    // does not know the gate's name if a granter issued the lease.
+    // Match the gate to the lease by gate name, node name and epoch. It is enough that two of the
+    // three values match, because either name can differ. A session need not be named after its
+    // node, and the ledger does not know the gate's name if a granter issued the lease.
     let is_same = |gate: &GateRow| {
         let matches = [gate.name == lease.gate, gate.node == holder, gate.epoch == lease.epoch];
         gate.lease_key.is_none() && matches.into_iter().filter(|is_equal| *is_equal).count() >= 2
@@ -114,7 +114,7 @@ fn add_free_lease(gates: &mut Vec<GateRow>, lease: &LedgerLease) {
             ..GateRow::default()
         });
     }
-    // A gate that is open has acquired the lease since the ledger was read.
+    // Skip an open gate: it must have acquired the lease after the ledger was read.
     for gate in gates.iter_mut().filter(|gate| is_candidate(gate) && !gate.is_open()) {
         set_lease(gate, lease, "free");
     }

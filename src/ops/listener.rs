@@ -182,7 +182,8 @@ async fn accept(listener: TcpListener, served: &Arc<ServedNode>) {
     };
     let _fork_guard = CloseOnFork::new(&listener);
     let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    // Connections in order of arrival, each with a flag that is set once its request is complete.
+    // The connections, in order of arrival. A connection's flag is set once its request line and
+    // headers have arrived.
     let mut open: VecDeque<(AbortHandle, Arc<AtomicBool>)> = VecDeque::new();
     loop {
         match listener.accept().await.and_then(|(stream, _)| move_above_stdio(stream)) {
@@ -277,7 +278,7 @@ async fn respond(served: Arc<ServedNode>, head: Parts) -> Response<String> {
 
 impl ServedNode {
     fn handle(&self, head: &Parts) -> OpsResponse {
-        // A non-text value becomes an empty string, which fails every access check.
+        // A header value that is not text becomes an empty string, which fails every access check.
         let header = |name| head.headers.get(name).map(|v| v.to_str().unwrap_or_default());
         let request = OpsRequest {
             method: head.method.as_str(),

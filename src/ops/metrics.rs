@@ -22,9 +22,9 @@ use crate::node::{Node, NodeCallbackError, NodeMetrics, RaftMetrics};
 /// The samples of one metric, each with its labels.
 type Series<T> = Vec<(Vec<(&'static str, String)>, T)>;
 
-/// The labels that [`Audience::Public`] may see. They name processes, this process's own gates, or
-/// one of a fixed set of values. The exception is `subject`, whose value `redact` clears. Any other
-/// label is assumed to reveal the ledger's contents.
+/// The labels that [`Audience::Public`] may see. The value of such a label is the name of a
+/// process, the name of one of this process's own gates, or a constant. The exception is `subject`,
+/// whose value `redact` clears. Any other label is assumed to reveal the ledger's contents.
 const PUBLIC_LABELS: [&str; 10] =
     ["gate", "id", "member", "name", "node", "peer", "reason", "state", "subject", "version"];
 
@@ -44,7 +44,8 @@ enum MetricValues {
     Histogram(Series<DurationSummary>),
 }
 
-/// Metrics in output order: name without the `tenure_` prefix, help text and values.
+/// The metrics, in output order. Each entry has a name without the `tenure_` prefix, a help text
+/// and the values.
 #[derive(Debug, Default)]
 struct MetricTable(Vec<(&'static str, &'static str, MetricValues)>);
 
@@ -252,7 +253,8 @@ fn table(report: &ReportedNode, cluster: &StatusView, node_metrics: NodeMetrics)
     table
 }
 
-/// Returns the process metrics that Prometheus client libraries export under these names.
+/// Returns the memory metrics of the process, under the standard names that Prometheus client
+/// libraries use.
 fn process_table() -> MetricTable {
     let memory = platform::process_memory();
     let [resident, mapped] =
@@ -484,7 +486,7 @@ fn add_group_metrics(table: &mut MetricTable, cluster: &StatusView) {
     );
     table.gauges(
         "group_max_loss_seconds",
-        "Upper bound on the writes that are lost if the primary fails.",
+        "Maximum number of seconds of recent writes that are lost if the primary fails.",
         each(|group| group.epoch.map(|_| group.max_loss_ms as f64 / 1e3)),
     );
     let options = cluster.known_groups().flat_map(|group| {

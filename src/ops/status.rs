@@ -52,11 +52,12 @@ struct StatusHistory {
     /// For each member, the time of its last response in Unix milliseconds, and the gates that it
     /// had open at that time.
     last_seen: BTreeMap<String, (u64, Vec<GateRow>)>,
-    /// When each active alert first appeared, in Unix milliseconds, by rule ID, node and subject.
+    /// When each active alert first appeared, in Unix milliseconds. The key is the alert's rule ID,
+    /// node and subject.
     since: BTreeMap<(&'static str, String, String), u64>,
 }
 
-/// Separate state for process status and cluster status.
+/// Holds one history for this process's status and one for the whole cluster's status.
 #[derive(Default)]
 struct StatusCache {
     own: Mutex<StatusHistory>,
@@ -105,7 +106,8 @@ pub fn view_with_timeout(node: &Node, timeout: Duration) -> Arc<StatusView> {
     Arc::new(build(node, Some(timeout), &mut history))
 }
 
-/// Builds a status. Queries the other members only if there is a `timeout` for their reports.
+/// Builds a status. If `timeout` is set, queries the other members and waits that long for their
+/// reports.
 fn build(node: &Node, timeout: Option<Duration>, history: &mut StatusHistory) -> StatusView {
     let report = node.report();
     let own = ReportedNode::parse(serde_json::to_value(&report).unwrap_or_default());
@@ -116,8 +118,8 @@ fn build(node: &Node, timeout: Option<Duration>, history: &mut StatusHistory) ->
     let mut status = from_reports(&own, responses.as_deref(), history);
     status.whole_cluster = timeout.is_some() && (responses.is_some() || !queries_members);
     status.command = command(node, &status);
-    // A client has no local copy of the ledger and must query the cluster, which would block
-    // without a quorum.
+    // Read the ledger only if a leader is known. A client has no local copy of the ledger and must
+    // query the cluster, and that query would block without a quorum.
     if status.leader.is_some()
         && (queries_members || own.status.engine != "client")
         && let Ok(overview) = node.ledger_overview(LOCKS_SHOWN)
@@ -246,7 +248,7 @@ fn gate_rows(
     rows
 }
 
-/// Returns the gate leases from the most recent copy of the ledger.
+/// Returns the gate leases from the report of the member that has applied the most log entries.
 fn ledger_leases(reports: &BTreeMap<String, (ReportedNode, Option<u64>)>) -> &[LedgerLease] {
     let copies = reports.values().filter_map(|(report, _)| {
         let applied_end = report.status.cluster.as_ref().map(|cluster| cluster.log.applied_end);

@@ -30,8 +30,8 @@ pub struct StatusView {
     pub engine: String,
     /// Wall-clock time of the responding process, in Unix milliseconds.
     pub now_ms: u64,
-    /// The oldest release that can read the ledger, and thus the oldest downgrade target. This
-    /// value advances when an operation from a newer release is used.
+    /// The oldest release that can read the ledger. The cluster cannot be downgraded below that
+    /// release. This value advances when an operation from a newer release is used.
     pub oldest_release: Option<String>,
     /// Whether all members were queried.
     pub whole_cluster: bool,
@@ -65,8 +65,8 @@ pub struct StatusView {
     pub locks: Vec<LockRow>,
     /// Schedules.
     pub schedules: Vec<ScheduleRow>,
-    /// Up to 200 replica groups, sorted by name; the least healthy ones if there are more. Null if
-    /// they cannot be read, for example without a quorum.
+    /// The replica groups, sorted by name. If there are more than 200, only the 200 least healthy
+    /// groups are listed. Null if the groups cannot be read, for example without a quorum.
     pub groups: Option<Vec<GroupStatus>>,
     /// The last error of each host callback on each node: up to 200 errors, starting with the
     /// callbacks that are still failing. Null if the errors cannot be read.
@@ -170,7 +170,7 @@ pub struct MemberRow {
     pub skipped_entries: u64,
     /// Unsafe options that are enabled.
     pub unsafe_options: Vec<String>,
-    /// Arguments for the commands that alerts suggest.
+    /// The member's PID and file paths, which alerts insert into their suggested commands.
     #[serde(skip)]
     pub process: ProcessInfo,
 }
@@ -202,7 +202,7 @@ pub struct GateRow {
     /// `open`, `draining`, `closed`, or `unknown` if the server is unreachable or is a client of
     /// the cluster. Clients do not report their gates to other processes.
     pub phase: String,
-    /// What the ledger records: `held` by this server, `free`, or `unknown`.
+    /// State of the lease according to the ledger: `held` (by this server), `free` or `unknown`.
     pub lease: String,
     /// Key of the lease, if the ledger records it.
     pub lease_key: Option<String>,
@@ -227,7 +227,8 @@ pub struct GateRow {
     pub rejected_recent: u64,
     /// Writes admitted without a lease (log-only mode) in the last one to two minutes.
     pub passed_recent: u64,
-    /// Minimum remaining lease time at renewal over the last one to two minutes, in milliseconds.
+    /// The least time that was left on the lease when a renewal arrived, in milliseconds. Covers
+    /// the last one to two minutes.
     pub min_remaining_ms: Option<u64>,
     /// `block-write`, or the name of an unsafe mode. Empty if unknown.
     pub mode: String,
@@ -337,8 +338,8 @@ pub struct ScheduleRow {
     pub blocked_reason: String,
 }
 
-/// Shard primaries and replicas. Each column is one shard, or one group if there are more than 64
-/// shards.
+/// The placement of shards on nodes, which the status page draws as a grid. Each column is one
+/// shard, or one group if there are more than 64 shards.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct ShardMap {
     /// Nodes that host shards.

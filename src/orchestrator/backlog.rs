@@ -23,7 +23,7 @@ use super::proposals::RunProposal;
 
 /// Wait after which a start can no longer be overtaken by later starts that need the same budget,
 /// in ms. Each second of waiting is worth one priority level, and the highest priority is 255.
-/// After 256 s, a start is therefore ahead of every new start.
+/// A start that has waited for 256 s therefore ranks ahead of every new start.
 const STARVATION_MS: i64 = 256_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,7 +40,8 @@ enum MissingResource {
 /// Sort key: rank, schedule ID, and a sequence number within the schedule.
 type BacklogRank = (i64, String, u32);
 
-/// Free resources according to the planner's cached state, minus assignments made since.
+/// Free resources according to the planner's cache, minus the resources of the runs that the
+/// planner has assigned since the cache was updated.
 #[derive(Debug, Default)]
 pub(super) struct AvailableCapacity {
     pub workers: Vec<Worker>,
@@ -111,7 +112,8 @@ fn decrement_slots(free_slots: u32) -> u32 {
 pub(super) struct ProposalBacklog {
     by_resource: BTreeMap<MissingResource, BTreeMap<BacklogRank, RunProposal>>,
     by_schedule: BTreeMap<String, Vec<(MissingResource, BacklogRank)>>,
-    /// Blocked proposals by every budget that they need, even if they wait for another resource.
+    /// Lists each blocked proposal under every budget that it needs, even if the proposal waits for
+    /// another resource.
     by_budget: BTreeMap<String, BTreeMap<BacklogRank, MissingResource>>,
 }
 

@@ -29,12 +29,13 @@ fn index(schedule: &Schedule, name: &str) -> Option<usize> {
     schedule.tasks.iter().position(|t| t.name() == name)
 }
 
-/// Returns the next step and marks the tasks that can never start. If `stop` is set, no further
-/// task starts.
+/// Returns the run's next step, and marks the tasks that can never start as `UpstreamFailed`. If
+/// `stop` is set, no further task starts.
 pub fn advance(schedule: &Schedule, stages: &mut [TaskStage], stop: bool) -> DagDecision {
     let failed =
         |s: &TaskStage| matches!(s, TaskStage::Finished(false) | TaskStage::UpstreamFailed);
-    // Each pass propagates failures along at least one edge, so one pass per task is enough.
+    // Each pass propagates failures along at least one edge. No dependency chain is longer than the
+    // number of tasks, so that many passes are enough.
     for _ in 0..stages.len() {
         for (at, task) in schedule.tasks.iter().enumerate() {
             if stages[at] == TaskStage::Waiting

@@ -19,7 +19,8 @@ pub struct DueTicks {
     /// The ticks to skip before any tick starts: (last skipped tick, number of ticks, reason). The
     /// number is capped at `MAX_MISSED_COUNT`.
     pub skip: Option<(i64, u64, SkipReason)>,
-    /// Ticks to start, oldest first. All but the last wait until the target has no active run.
+    /// Ticks to start, oldest first. Each tick except the last must wait until the target has no
+    /// active run.
     pub start: Vec<i64>,
     /// When to re-evaluate the target if nothing changes earlier, in Unix ms.
     pub next_check_ms: Option<i64>,
@@ -66,8 +67,8 @@ pub fn due_ticks(
     };
     // A clock that ran ahead may have started some ticks early. Those ticks split the overdue ticks
     // into several ranges, and this call handles only the range before `end_ms`. `limit` applies to
-    // all ranges together and the newest ticks count first, so reduce `limit` by the number of due
-    // ticks at or after `end_ms`.
+    // all ranges together, and the newest ticks use it up first. Therefore reduce `limit` by the
+    // number of due ticks at or after `end_ms`.
     let later = std::iter::successors(calendar.latest(now_ms), |tick| before(*tick));
     let keep = limit - later.take(limit).take_while(|tick| *tick >= end_ms).count();
     let mut at = Some(last);

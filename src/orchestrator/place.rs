@@ -11,7 +11,7 @@ use crate::ledger::schedules::{PlacementPolicy, Schedule, Worker};
 /// Placement constraints of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct PlacementRequest<'a> {
-    /// The definition against which the ledger checks the worker's eligibility.
+    /// The schedule definition that the ledger uses to check whether a worker is eligible.
     pub schedule: &'a Schedule,
     /// Node or target name; empty for a schedule that runs once for the whole cluster.
     pub target: &'a str,
@@ -111,7 +111,8 @@ mod tests {
         assert_eq!(at(&single, &schedule(0), None, first), first);
         assert_eq!(at(&all, &Schedule { min_version: 2, ..schedule(0) }, None, None), None);
         assert_eq!(at(&all, &schedule(0), Some(&["node3".to_owned()]), None), Some(SessionId(3)));
-        // If the preferred worker is at capacity, the next one gets the run.
+        // If the preferred worker is at capacity, the worker with the next highest score gets the
+        // run.
         let full = all.iter().position(|w| Some(w.session) == first);
         let request = PlacementRequest {
             schedule: &schedule(0),

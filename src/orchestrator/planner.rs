@@ -1,4 +1,4 @@
-//! The planner: computes the proposals of the driver, which is the node that dispatches runs.
+//! The planner decides which runs to start. It runs on the *driver*, the node that assigns runs.
 //!
 //! A *proposal* asks the ledger to start or skip a run. A *claim* is a proposal to start the run
 //! for a *tick* (a scheduled fire time). A *worker* is a node that executes runs, and a *budget* is
@@ -30,8 +30,8 @@ use super::proposals::{
     CachedSchedule, ScheduleProposals, TargetLookup, UNAVAILABLE_POLL_MS, schedule_proposals,
 };
 
-/// Backoff before retrying a rejected proposal, in ms. A change to its schedule cancels the
-/// backoff.
+/// Backoff before retrying a rejected proposal, in ms. A change to the proposal's schedule cancels
+/// the backoff.
 const REJECTION_BACKOFF_MS: i64 = 250;
 /// Maximum number of schedules evaluated per planning round.
 const MAX_SCHEDULES_PER_ROUND: usize = 4_096;
@@ -167,8 +167,9 @@ impl Planner {
                 None => (None, BTreeMap::new()),
             };
             cached.waiting_since = waiting_since;
-            // The definition may come from a node with different time zone data, and fail to parse
-            // here. The schedule's ticks then wait for a driver that can parse the definition.
+            // The definition may come from a node with different time zone data, so parsing it may
+            // fail on this node. The schedule's ticks then wait for a driver that can parse the
+            // definition.
             cached.calendar =
                 calendar.unwrap_or_else(|| Calendar::new(&cached.definition).ok().map(Arc::new));
             self.pending_assignments.retain(|(schedule_id, ..)| *schedule_id != id);
@@ -323,7 +324,7 @@ impl Planner {
         }
     }
 
-    /// Suspends planning for the schedule of a rejected proposal for `backoff_ms`. Returns the
+    /// Stops planning the schedule that `op` belongs to until `backoff_ms` has passed. Returns the
     /// schedule's ID.
     fn back_off(&mut self, op: &OrchOp, now_ms: i64, backoff_ms: i64) -> Option<String> {
         let id = self.schedule_id_of(op)?;
@@ -391,7 +392,8 @@ impl Planner {
         }
     }
 
-    /// Handles a proposal that got no response. It is retried if the cache still shows it as due.
+    /// Handles a proposal that got no response. After a backoff, the proposal is retried if the
+    /// cache shows that it is still due.
     pub fn on_no_response(&mut self, op: &OrchOp, wall_ms: i64) {
         self.back_off(op, self.now_ms(wall_ms), REJECTION_BACKOFF_MS);
     }

@@ -26,8 +26,9 @@ pub(super) const UNAVAILABLE_POLL_MS: i64 = 1_000;
 /// Placeholder for the worker until one is chosen.
 const UNASSIGNED: SessionId = SessionId(0);
 
-/// Looks up a schedule's targets, each with the names of its nodes. Returns `None` if they are not
-/// known yet; the caller must call [`super::planner::Planner::invalidate`] once they are.
+/// Looks up a schedule's targets, each with the names of its nodes. Returns `None` if the targets
+/// are not known yet. Once they are known, the caller must call
+/// [`super::planner::Planner::invalidate`].
 pub type TargetLookup<'a> = &'a dyn Fn(&Schedule) -> Option<Vec<(String, Vec<String>)>>;
 
 /// The parts of a run that planning needs.
@@ -37,12 +38,12 @@ pub(super) struct CachedRun {
     target: String,
     /// True if the run is assigned to a worker.
     running: bool,
-    /// Earliest start on the local clock, in ms; `None` unless the run is waiting.
+    /// Earliest start time of a waiting run on the local clock, in ms; `None` for other runs.
     due_at: Option<u64>,
     manual: bool,
     force: bool,
     since: u64,
-    /// Last worker of a run whose lease has expired at least once.
+    /// The run's last worker, if the run's lease has expired at least once.
     failed_worker: Option<SessionId>,
     /// The definition against which the ledger validates the run.
     pub definition: Arc<Schedule>,
@@ -144,8 +145,8 @@ pub(super) struct RunProposal {
     target: String,
     allowed_nodes: Option<Vec<String>>,
     failed_worker: Option<SessionId>,
-    /// True if the tick overlaps an active run of its target. The ledger applies the overlap policy
-    /// immediately, which needs no worker or budget.
+    /// True if the tick overlaps an active run of its target. Such a claim needs no worker or
+    /// budget, because the ledger only applies the schedule's overlap policy to it.
     pub overlaps: bool,
     op: OrchOp,
 }
@@ -312,8 +313,8 @@ fn propose_assignments(
     }
 }
 
-/// Proposes claims and skips for a target's due ticks. If a tick needs a worker, returns the
-/// target's name and the time since which the target has waited.
+/// Proposes claims and skips for a target's due ticks. If a claim is proposed that needs a worker,
+/// returns the target's name and the time since which the target has waited.
 fn propose_ticks(
     cached: &CachedSchedule,
     calendar: &Calendar,
@@ -431,8 +432,8 @@ fn rank(definition: &Schedule, at_ms: i64) -> i64 {
     at_ms.saturating_sub(i64::from(definition.priority) * 1_000)
 }
 
-/// Returns the tick's identity. It must be the scheduled time, on which all nodes agree. Using the
-/// current time is a deliberate bug that only mutation tests enable.
+/// Returns the tick's identity. The identity must be the scheduled time, on which all nodes agree.
+/// Using the current time is a deliberate bug that only mutation tests enable.
 fn nominal(tick_ms: i64, now_ms: i64) -> i64 {
     if mutant!("tick-from-wall-clock") { now_ms } else { tick_ms }
 }

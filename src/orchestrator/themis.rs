@@ -3,7 +3,8 @@
 //! each run, a node holds the schedule's *run lock*, so that no other node starts an overlapping
 //! run.
 //!
-//! Fields with no Tenure equivalent are stored as attributes, so a round trip is lossless.
+//! Fields with no Tenure equivalent are stored in the Tenure schedule's `attributes` map, so a
+//! round trip is lossless.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -102,13 +103,14 @@ pub fn short_ttl_warning(entry: &ScheduleEntry) -> Option<String> {
     (ttl_ms < min_ttl_ms).then(|| {
         format!(
             "schedule {}: lock_ttl_ms is {ttl_ms}, but a recent run took {longest_ms} ms, so a \
-             peer may start an overlapping run; set it to at least {min_ttl_ms}",
+             peer may start an overlapping run; set lock_ttl_ms to at least {min_ttl_ms}",
             entry.definition.id
         )
     })
 }
 
-/// Returns whether the schedule specifies a run lock TTL, directly or through a ThemisDB window.
+/// Returns whether the schedule specifies a run lock TTL, which is true of every schedule that was
+/// imported from ThemisDB's format.
 pub fn has_ttl(schedule: &Schedule) -> bool {
     window_of(schedule).is_some()
 }
@@ -147,7 +149,7 @@ fn cron(frequency: &str, hour: u16, custom: &str) -> Result<String> {
 }
 
 impl ThemisSchedule {
-    /// Validates the schedule and converts it.
+    /// Validates the schedule and converts it to Tenure's format.
     fn import(self) -> Result<Schedule> {
         if self.name.as_deref() == Some("") {
             return Err(Error::invalid("name", "must not be empty"));
@@ -197,7 +199,8 @@ impl ThemisSchedule {
         Ok(schedule)
     }
 
-    /// Converts a definition. The output-only fields are left empty.
+    /// Converts a Tenure schedule definition to ThemisDB's format. The output-only fields are left
+    /// empty.
     fn from_definition(schedule: &Schedule) -> ThemisSchedule {
         let text = |name: &str| attribute::<String>(schedule, name);
         let (start, end) = window_of(schedule).unwrap_or((0, 0));
@@ -228,7 +231,8 @@ impl ThemisSchedule {
         }
     }
 
-    /// Converts a schedule and its state. `next_run_ms` is the schedule's next tick, in Unix ms.
+    /// Converts a schedule and its state to ThemisDB's format. `next_run_ms` is the schedule's next
+    /// tick, in Unix ms.
     pub fn export(info: &ScheduleInfo, next_run_ms: Option<i64>) -> ThemisSchedule {
         let last = info.last.as_ref();
         let last_run = last.map(|record| record.run).filter(|run| *run != 0);
@@ -309,7 +313,8 @@ pub fn apply_patch(schedule: &Schedule, patch: JsonObject) -> Result<Schedule> {
         return Err(Error::invalid("id", "cannot be changed"));
     }
     let mut current = ThemisSchedule::from_definition(schedule);
-    // Patching the cron expression implies the `custom` frequency, unless the patch sets one.
+    // Patching the cron expression implies the `custom` frequency, unless the patch also sets
+    // `frequency`.
     if patch.contains_key("cron_expression") {
         current.frequency = Some("custom".to_owned());
     }

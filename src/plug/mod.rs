@@ -30,12 +30,13 @@ pub struct Capabilities {
     pub wait: bool,
     /// Waiters in [`LockService::acquire`] are granted the lock in FIFO order, across all nodes.
     pub fair: bool,
-    /// [`LockService::holder`] reflects all previously completed calls. Otherwise it may be stale.
+    /// [`LockService::holder`] reflects all previously completed calls. Otherwise its result may be
+    /// stale.
     pub linearizable_reads: bool,
     /// TTL resolution, at least 1 ms. The library rounds TTLs up to a multiple of it.
     pub ttl_granularity: Duration,
-    /// Minimum TTL. The library raises a shorter TTL to this value, but the holder still relies
-    /// only on the TTL that it requested.
+    /// Minimum TTL. If a holder requests a shorter TTL, the library sends this value to the
+    /// service. The holder still counts its lease by the shorter TTL.
     pub ttl_min: Duration,
     /// Maximum TTL. A request for a longer TTL is rejected.
     pub ttl_max: Duration,
@@ -116,8 +117,8 @@ pub struct ReportedHolder {
 
 /// An external lock service provided by the host.
 ///
-/// The library calls it concurrently from its own threads. Acquire, renew and release calls for the
-/// same key never overlap, unless an earlier call was abandoned.
+/// The library calls the service concurrently from its own threads. Acquire, renew and release
+/// calls for the same key never overlap, unless an earlier call was abandoned.
 ///
 /// A call that cannot complete within `timeout` should fail with [`Status::Unavailable`]. If the
 /// call blocks for longer, the library *abandons* it: the library stops waiting, leaves the thread
@@ -192,8 +193,9 @@ pub trait HandoverService {
     /// [`Status::Unavailable`].
     fn record(&self, key: &[u8], timeout: Duration) -> Result<Vec<u8>>;
 
-    /// Stores the lock's handover record, which outlives the grant. An empty record deletes it.
-    /// Returns false, with no effect, if `token` does not match the current grant.
+    /// Stores the lock's handover record, which outlives the grant. Passing an empty `record`
+    /// deletes the stored record. Returns false, with no effect, if `token` does not match the
+    /// current grant.
     ///
     /// # Errors
     /// [`Status::Unavailable`] if the outcome is unknown.

@@ -6,8 +6,9 @@ use crate::base::mutant::mutant;
 use crate::base::{SessionId, Token};
 use crate::ledger::routes::{LogPosition, REPLICAS_MAX, ReplicationMode};
 
-/// Maximum number of replica sessions whose confirmations are retained. A replica may confirm
-/// before the primary has seen its session, so an unknown session ID cannot simply be ignored.
+/// Maximum number of replica sessions whose confirmations are retained. A replica may confirm a
+/// write before the primary has seen that replica's session. Confirmations from unknown sessions
+/// must therefore be kept too, and this limit bounds their number.
 const CONFIRMATIONS_MAX: usize = 4 * REPLICAS_MAX;
 
 /// What a primary's writes must wait for.
@@ -39,8 +40,8 @@ pub enum WriteKind {
 
 /// The writes of one group that are waiting for replicas. `W` is the caller's handle to a write.
 ///
-/// Every method that can complete writes returns them, each with a flag that is true if the write
-/// is replicated and false if it has been abandoned.
+/// The methods return the writes that have stopped waiting. Each write comes with a flag: true if
+/// the write is replicated, and false if it has been abandoned.
 #[derive(Debug)]
 pub struct AckTracker<W> {
     rule: AckRule,
@@ -83,7 +84,8 @@ impl<W> AckTracker<W> {
     }
 
     /// Registers a write that was admitted under `epoch` and ends at `offset`. Returns the write
-    /// immediately if it is already replicated or `epoch` is not current.
+    /// immediately if it is already replicated (flag true), or if `epoch` is not current (flag
+    /// false).
     pub fn wait(
         &mut self,
         (epoch, offset): (Token, u64),

@@ -1,12 +1,12 @@
 //! [`Balancer`]: plans the commands that repair groups, decommission nodes and balance load.
 //!
 //! A *group* is a set of replicas that store the same shards. A *cooldown* is a period after a move
-//! during which the rebalancer does not move the same thing again.
+//! during which the rebalancer does not move the same shard, replica or primary role again.
 //!
-//! Nodes fail, join and leave, and load shifts between shards. The rebalancer must restore each
-//! group's replica count and even out the load, without oscillating or overloading a node with
-//! copies. Each round computes a plan from the routing table and the nodes' load reports, in
-//! priority order:
+//! Nodes fail, join and leave, and load shifts between shards. The *rebalancer* (`Balancer`) must
+//! restore each group's replica count and even out the load, without oscillating or overloading a
+//! node with copies. Each round computes a plan from the routing table and the nodes' load reports,
+//! in priority order:
 //! 1. Replace the replicas on nodes that have had no session for `replace_after_ms`.
 //! 2. Replace the replicas on nodes that are being decommissioned.
 //! 3. Add replicas to groups that are below their target size.
@@ -48,8 +48,8 @@ pub struct BalancePlan {
 #[derive(Clone, Debug, Default)]
 pub struct Balancer {
     options: ShardOptions,
-    /// Nodes without a session, each with the ledger time in ms at which the node was first seen
-    /// without a session.
+    /// For each node that has no session, the ledger time at which the rebalancer first noticed
+    /// this, in ms.
     down_since: BTreeMap<String, u64>,
     spreader: LoadSpreader,
 }

@@ -16,7 +16,7 @@ use crate::ledger::routes::{
 /// Interval between rounds, in ms.
 const ROUND: u64 = 30_000;
 
-/// A routing table whose primaries execute every command instantly.
+/// A model of a cluster in which every planned command completes instantly.
 struct BalanceModel {
     table: RouteTable,
     primaries: BTreeMap<String, GroupPrimary>,
@@ -234,7 +234,7 @@ struct SteadyRun {
     balanced_round: Option<u32>,
     /// Number of times that a shard returned to a previous owner.
     returns: usize,
-    /// Number of commands in the last 20 rounds.
+    /// Number of *late commands*: those planned in the last 20 rounds.
     late_commands: usize,
     plans: Vec<BalancePlan>,
 }
@@ -490,7 +490,7 @@ fn replica_hosts_receive_no_shards_and_join_only_their_own_group() {
 }
 
 /// Stops and decommissions nodes at random. Eventually every replica on such a node must be
-/// replaced, unless no node can take it.
+/// replaced, provided that another node is eligible for the replica.
 #[test]
 fn replicas_on_lost_and_decommissioned_nodes_are_replaced() {
     let mut replaced = 0;

@@ -140,7 +140,8 @@ impl LoadBins<'_> {
         (self.gap(from, to) + min_gap) / slope
     }
 
-    /// Returns the largest transfer that takes neither `from` below the mean nor `to` above it.
+    /// Returns the largest transfer that keeps `from` at or above the mean utilization, and `to` at
+    /// or below it.
     pub(super) fn surplus(&self, from: usize, to: usize) -> f64 {
         let above = |index: usize| self.bins[index].load - self.mean * self.bins[index].capacity;
         above(from).min(-above(to))

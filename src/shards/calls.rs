@@ -1,10 +1,10 @@
 //! Bookkeeping of the driver's calls: deadlines, retries and the errors of host callbacks.
 //!
-//! The *driver* is the state machine that runs a node's replica groups and shard migrations. A
-//! command whose result the driver expects back is a *call*. Each call belongs to a *lane* (a
-//! [`CallLane`]), which identifies the part of the driver that issued the call. A lane runs at most
-//! one host callback at a time. A callback that hangs therefore occupies only one thread and blocks
-//! only its own lane.
+//! The *driver* is the state machine that runs a node's replica groups and shard migrations. The
+//! driver issues commands, which the node executes. A command that returns a result is a *call*.
+//! Each call belongs to a *lane* (a [`CallLane`]), which identifies the part of the driver that
+//! issued the call. A lane runs at most one host callback at a time. A callback that hangs
+//! therefore occupies only one thread and blocks only its own lane.
 
 use std::collections::BTreeMap;
 
@@ -40,9 +40,9 @@ pub(super) enum CallCompletion {
     RetryAt(u64),
 }
 
-/// Flow control for a state machine: at most one call in flight, and no new call until the local
-/// routing table reflects the last change that the state machine submitted to the ledger. `K`
-/// identifies the kind of call.
+/// Limits a state machine to one call in flight. After the state machine has submitted a change to
+/// the ledger, the next call waits until the local routing table shows that change. `K` identifies
+/// the kind of call.
 #[derive(Debug)]
 pub(super) struct CallPacer<K> {
     pub(super) call: Option<(CallId, K)>,
@@ -127,8 +127,8 @@ pub(super) struct CallTable {
     busy_lanes: BTreeMap<CallLane, CallId>,
     /// The callback that keeps returning `Again` in a lane, and the time of its first call.
     waiting: BTreeMap<CallLane, (&'static str, u64)>,
-    /// The errors of each callback: one per group in which it is currently failing. Once the
-    /// callback no longer fails in any group, only its last error is kept.
+    /// The errors of each callback, one for each group in which the callback is currently failing.
+    /// Once the callback no longer fails in any group, only its last error is kept.
     errors: BTreeMap<&'static str, Vec<CallbackError>>,
 }
 
@@ -259,7 +259,8 @@ impl CallTable {
         }
     }
 
-    /// Marks errors as resolved if their callback is no longer needed.
+    /// Resolves the errors that match `is_obsolete`. An error is obsolete if the driver no longer
+    /// needs to call its callback.
     pub(super) fn resolve_errors(&mut self, is_obsolete: impl Fn(&CallbackError) -> bool) {
         self.errors.values_mut().for_each(|errors| resolve(errors, &is_obsolete));
     }

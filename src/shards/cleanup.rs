@@ -1,4 +1,5 @@
-//! [`ShardCleanup`]: the target's side of shard migrations, and the deletion of leftover shards.
+//! [`ShardCleanup`]: prepares a group's primary to receive migrating shards, and deletes leftover
+//! shard data.
 //!
 //! An *import* is a migration into this group. Its data arrives in *batches*. Aborted imports and
 //! deposed primaries leave behind *leftovers*: data of shards that the group does not own. The
@@ -43,8 +44,8 @@ pub(super) struct ShardCleanup {
     drop_pacer: CallPacer<()>,
     /// The ranges of the last deletion. Cleared when that deletion succeeds.
     dropping: Vec<ShardRange>,
-    /// Paces the calls that wait for the writes in flight to finish (*grace periods*). Each call
-    /// holds the IDs of the imports that become ready when the call succeeds.
+    /// Paces the calls that wait for the writes in flight to finish (*grace periods*). With each
+    /// call, the pacer stores the IDs of the imports that become ready when the call succeeds.
     grace_pacer: CallPacer<Vec<u64>>,
     fence_pacer: CallPacer<()>,
 }
@@ -128,8 +129,8 @@ impl ShardCleanup {
         if self.leftovers.is_empty() {
             return;
         }
-        // A migration out of this group deletes its own shards, after the replicas have seen the
-        // cutover (the transfer of ownership).
+        // Skip the shards that are migrating out of this group. Their migration deletes them
+        // itself, after the replicas have seen the cutover (the transfer of ownership).
         let exports = table.migrations.values().filter(|row| row.group() == group.number);
         let candidates = subtract(&self.leftovers, exports.flat_map(|row| row.ranges()));
         self.dropping = droppable(table, group.number, &candidates);

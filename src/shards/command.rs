@@ -12,7 +12,7 @@ use crate::ledger::routes::{
 /// ID of a command that expects a result.
 pub type CallId = u64;
 
-/// Describes to the host a copy of shards from one group to another.
+/// Tells the host which shards to copy from one group to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardCopy {
     /// Migration ID. Later migrations have higher IDs.
@@ -78,8 +78,8 @@ pub struct Upstream {
     /// The primary's address.
     pub address: String,
     /// Identifies this replica's process. In `sync` mode, the replica sends this ID to the primary,
-    /// which passes the ID to `confirmed`. The node name is not sufficient, because a cloned server
-    /// has the same name.
+    /// whose host passes the ID to `confirmed` when it records the replica's confirmations. The
+    /// node name is not sufficient, because a cloned server has the same name.
     pub replica_id: u64,
 }
 
@@ -153,8 +153,8 @@ impl HostCall {
         }
     }
 
-    /// Returns whether the call counts as failed at its deadline. For the other calls, the driver
-    /// has no alternative to waiting, so it still accepts a late result.
+    /// Returns whether the call counts as failed at its deadline. If any other call misses its
+    /// deadline, the driver can only keep waiting, so it accepts the late result.
     pub(super) fn fails_at_deadline(&self) -> bool {
         matches!(
             self,
@@ -274,6 +274,7 @@ pub enum CallResult {
     Submitted(RouteOutcome),
     /// Result of [`DriverCommand::ReadProgress`].
     Progress(ProgressPage),
-    /// The command failed. For a host call, `Status::Again` means that it is not complete yet.
+    /// The command failed. For a host call, `Status::Again` means that the host has not finished
+    /// yet.
     Failed(Error),
 }

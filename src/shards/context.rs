@@ -40,9 +40,10 @@ pub(super) struct ImportBatch {
 /// The deadlines of a node's graceful shutdown.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CloseDeadlines {
-    /// Until this time, primaries try to switch over.
+    /// Until this time, the node tries to hand its primary roles to other replicas.
     pub(super) switchover_us: u64,
-    /// Until this time, the remaining primaries wait for their writes in flight.
+    /// Until this time, the node waits for the writes in flight in the groups that it could not
+    /// hand over.
     pub(super) drain_us: u64,
 }
 
@@ -55,7 +56,7 @@ pub(super) struct PollContext<'a> {
     pub(super) table: &'a RouteTable,
     /// The holders of the groups' locks, by group name.
     pub(super) holders: &'a BTreeMap<String, GroupPrimary>,
-    /// The holders that have been promoted.
+    /// The lock holders that have been promoted to primary, by group name.
     pub(super) primaries: &'a BTreeMap<String, GroupPrimary>,
     /// The positions that each group's replicas have reported, as last read from the ledger, with
     /// the table revision of that read.

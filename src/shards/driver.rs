@@ -1,8 +1,9 @@
 //! [`ShardDriver`]: a node's copy of the routing table, and the state machines that act on it.
 //!
-//! The driver does no I/O: it returns commands for the node to execute, and receives their results.
-//! A node has one `ReplicaMachine` per replica, and one `MigrationMachine` per shard migration for
-//! which the node is the source group's primary.
+//! The driver runs the node's replica groups and shard migrations. It does no I/O: it returns
+//! commands for the node to execute, and receives their results. A node has one `ReplicaMachine`
+//! per replica, and one `MigrationMachine` per shard migration for which the node is the source
+//! group's primary.
 //!
 //! A *report* sends a replica's log position to the ledger. A group's *progress* is the set of
 //! positions that its replicas have reported.
@@ -45,13 +46,13 @@ pub struct ShardDriver {
     clock: Option<(u64, u64)>,
     /// The holders of the groups' locks, by group name.
     holders: BTreeMap<String, GroupPrimary>,
-    /// The holders that have been promoted.
+    /// The lock holders that have been promoted to primary, by group name.
     primaries: BTreeMap<String, GroupPrimary>,
     registration: NodeRegistration,
     groups: BTreeMap<String, ReplicaMachine>,
     migrations: BTreeMap<u64, MigrationMachine>,
     calls: CallTable,
-    /// Limits the node to one batch of position reports in flight. The call holds those reports,
+    /// Limits the node to one batch of position reports in flight. The pacer stores those reports,
     /// each with its group name.
     report_pacer: CallPacer<Vec<(String, SentReport)>>,
     /// The last group in the previous batch of reports. The next batch starts after this group.
@@ -71,8 +72,8 @@ pub struct ShardDriver {
 }
 
 impl ShardOptions {
-    /// Returns what a node with these options declares when it registers. `only_group` is empty for
-    /// a host that stores shards.
+    /// Returns what a node with these options declares when it registers. `only_group` names the
+    /// only group that the node may join. It is empty for a host that stores shards.
     pub fn node_spec(&self, only_group: &str, process: ProcessIdentity) -> NodeSpec {
         NodeSpec {
             address: self.address.clone(),
@@ -99,13 +100,14 @@ impl ShardDriver {
         self.registration.session = session;
     }
 
-    /// Sets whether the node is draining, in which case it transfers its primary roles.
+    /// Sets whether the node is draining. A draining node hands its primary roles to other
+    /// replicas.
     pub fn set_draining(&mut self, is_draining: bool) {
         self.registration.spec.is_draining = is_draining;
     }
 
-    /// Declares that the process with this ID has exited, so that the current process can replace
-    /// the old registration without waiting for the old session to expire.
+    /// Declares that this node's earlier process with the ID `process` has exited. The current
+    /// process can then replace the old registration without waiting for the old session to expire.
     pub fn set_exited(&mut self, process: u64) {
         self.registration.exited = process;
     }
@@ -122,7 +124,7 @@ impl ShardDriver {
 
     /// Starts a graceful close that should be complete by `now_us + timeout_us`. The node transfers
     /// its primary roles and then unregisters. If a role cannot be transferred, the node makes sure
-    /// that no replica is elected without its last writes (see the `switchover` module).
+    /// that no replica is elected without this node's last writes (see the `switchover` module).
     pub fn close(&mut self, now_us: u64, timeout_us: u64) {
         let at = |quarters: u64| now_us.saturating_add(timeout_us / 4 * quarters);
         let limit_us = 1_000 * self.options.switchover_timeout_ms;
@@ -254,11 +256,11 @@ impl ShardDriver {
         };
         let row = match table.migrations.get(&id) {
             Some(row) if row.is_abortable() && !row.ranges().is_empty() => row,
-            Some(_) => return error(Status::Fenced, "it has already cut over"),
+            Some(_) => return error(Status::Fenced, "the migration has already cut over"),
             None if table.last_migration_id() >= id => {
-                return error(Status::Fenced, "it has finished");
+                return error(Status::Fenced, "the migration has finished");
             }
-            None => return error(Status::Again, "this node has not seen it yet"),
+            None => return error(Status::Again, "this node has not seen the migration yet"),
         };
         let source = self.holders.get(table.group_name(row.group()));
         let latest = self.source_epochs.entry(id).or_default();
@@ -280,7 +282,7 @@ impl ShardDriver {
                 if name == group && overlap(ranges, row.ranges()))
         };
         if self.calls.running().any(is_dropping) && !mutant!("import-during-drop") {
-            return error(Status::Again, "old data of its shards is being deleted");
+            return error(Status::Again, "old data of the migrating shards is being deleted");
         }
         if self.imports.values().any(|batch| conflicts(&batch.group, &batch.ranges)) {
             return error(Status::Again, "another batch is being written");
@@ -455,7 +457,7 @@ impl ShardDriver {
             }
         }
         // Poll again at once to discard a finished state machine. Other work, such as unregistering
-        // the node, may be waiting for its removal.
+        // the node, may be waiting until that state machine is gone.
         if self.groups.values().any(|m| m.is_done) || self.migrations.values().any(|m| m.is_done())
         {
             context.wake_at(now_us);

@@ -151,8 +151,8 @@ fn explain_election(table: &RouteTable, group: &GroupRow, progress: &GroupProgre
     let positions = group.replicas.iter().map(describe).collect::<Vec<_>>().join(", ");
     let remedy = match blocker {
         _ if matches!(group.basis, ElectionBasis::AcceptedLoss(_)) => {
-            ", for which a loss has been accepted; it is elected unless the replicas that have the \
-             data return first"
+            "; a data loss has been accepted, so the chosen replica will be elected unless the \
+             replicas that have the data return first"
         }
         ElectionBlocker::MissingReports(_) | ElectionBlocker::BehindFloor(_) => {
             "; restore a replica that has the data, or accept the loss"

@@ -88,12 +88,13 @@ pub(super) struct ReplicaMachine {
     pacer: CallPacer<ReplicaCall>,
     election_pacer: CallPacer<()>,
     host: HostRole,
-    /// Earliest time of the next `follow` call. Positions are still read until then.
+    /// Earliest time of the next `follow` call. This backoff does not delay `position` calls.
     next_follow_us: u64,
     lease: LeaseRole,
-    /// The reason to step down, once there is one.
+    /// Why this node must step down; `None` if nothing has failed.
     failure: Option<String>,
-    /// Since when the `position` callback has been failing.
+    /// Time since which the `position` callback has been failing; 0 after a timeout, so that the
+    /// failure counts as long-lasting at once.
     failing_since_us: Option<u64>,
     /// Time of the first `position` call since the last successful one.
     reading_since_us: Option<u64>,
@@ -344,8 +345,8 @@ impl ReplicaMachine {
         }
     }
 
-    /// Steps down if the host is behind the position at which it was elected, or cannot return its
-    /// position.
+    /// Steps down if the host's log is behind the position with which this replica won the
+    /// election, or if the `position` callback fails.
     fn check_winner(&mut self, epoch: Token, elect: &PrimaryElect) {
         match self.sampler.position() {
             Some(position) if position < elect.position && !mutant!("winner-not-verified") => {
@@ -406,7 +407,8 @@ impl ReplicaMachine {
         }
     }
 
-    /// Opens an election if the group's lease appears to be free. The ledger verifies that it is.
+    /// Opens an election if the group's lease appears to be free. The ledger verifies that the
+    /// lease is free.
     fn open_election(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
         if context.holders.contains_key(&self.name) || self.lease_epoch().is_some() {
             return;
@@ -523,8 +525,8 @@ impl ReplicaMachine {
     }
 
     /// Detaches the host. Called when this process is not registered, or when its replica has been
-    /// removed (`is_removed`). For a removed replica, also deletes the data if the ledger requires
-    /// it.
+    /// removed (`is_removed`). For a removed replica, also deletes the data if the routing table
+    /// lists that data for deletion.
     fn retire(&mut self, is_removed: bool, context: &mut PollContext<'_>) {
         self.set_campaign(false, context);
         if context.closing.is_some() || !context.can_call(&self.pacer) {

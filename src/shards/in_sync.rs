@@ -11,8 +11,8 @@
 //! - In `sync` mode, writes start waiting for a learner before its admission is proposed. The
 //!   primary then reads its own position, the *required position*, which covers all earlier writes.
 //!   It proposes the admission only after the learner has reached that position.
-//! - The required position is in the current epoch, so a replica that has never connected cannot
-//!   reach it.
+//! - The required position is in the current epoch, so a replica that has never connected to this
+//!   primary cannot reach it.
 //! - The required position is read after the replica last became unproven, so it covers everything
 //!   that the replica may have lost. The replica's own process must report to the ledger that it
 //!   has reached that position.
@@ -35,7 +35,8 @@ use crate::ledger::routes::{
 /// Backoff after an admission has timed out because the replica did not catch up.
 const ADMISSION_RETRY_US: u64 = 1_000_000;
 
-/// An admission in progress. In `sync` mode, writes already wait for the replica.
+/// An admission in progress. In `sync` mode, writes wait for the replica from the start of its
+/// admission.
 #[derive(Debug)]
 struct ReplicaAdmission {
     replica: GroupReplica,
@@ -61,7 +62,8 @@ pub(super) struct InSyncSet {
     /// For the membership change in progress: the previous replicas, and the primary's position
     /// when it saw the change.
     membership_change: Option<(Vec<String>, PositionMark)>,
-    /// ID of the migration whose learner has no session, and the time at which this was first seen.
+    /// ID of the replica migration whose new replica has no session, and the time at which the
+    /// primary first noticed the missing session.
     learner_down: Option<(u64, u64)>,
 }
 
@@ -114,7 +116,8 @@ impl InSyncSet {
         (group.in_sync() >= group.min_in_sync as usize).then(|| sessions.collect())
     }
 
-    /// Returns whether any [`PositionMark`] still needs a sample of the primary's position.
+    /// Returns whether an admission or a membership change is waiting for a sample of the primary's
+    /// position.
     pub(super) fn needs_sample(&self) -> bool {
         let admissions = self.admissions.values().map(|admission| &admission.required);
         let change = self.membership_change.iter().map(|(_, mark)| mark);

@@ -107,12 +107,12 @@ impl LoadReport {
     /// Encodes the report for the metadata of a lock.
     ///
     /// # Errors
-    /// [`Status::Internal`] if it cannot be encoded.
+    /// [`Status::Internal`] if the report is too large or cannot be encoded.
     pub fn encode(&self) -> Result<Vec<u8>> {
         let bytes = codec::encode(EnvelopeKind::Meta, self)?;
         if bytes.len() > MAX_REPORT_BYTES {
             let message = format!(
-                "a load report of {} bytes exceeds the limit of {MAX_REPORT_BYTES}",
+                "cannot encode a load report: {} bytes exceeds the {MAX_REPORT_BYTES}-byte limit",
                 bytes.len()
             );
             return Err(Error::new(Status::Internal, message));
@@ -234,8 +234,8 @@ impl ShardLoads {
             }
         }
         primary_shards.values_mut().for_each(|ranges| ranges.sort_unstable());
-        // Each sample is [bytes, requests, CPU]. A node's CPU is attributed to shards by request
-        // rate.
+        // Each sample is [bytes, requests, CPU]. A node's CPU usage is divided among its shards in
+        // proportion to their request rates.
         let mut samples: Vec<Option<[f32; 3]>> = vec![None; table.settings.shards as usize];
         for (node, ranges) in &primary_shards {
             let Some(report) = reports.get(*node) else { continue };

@@ -9,7 +9,8 @@
 //! # Algorithm
 //!
 //! The current step is stored in the ledger, so a new source primary resumes the migration.
-//! 1. Copy. The host copies the data and then streams new writes, while the source keeps serving.
+//! 1. Copy. The host copies the existing data and then streams new writes, while the source keeps
+//!    serving.
 //! 2. Fence. The *lag* is the age of the oldest write that the target lacks. Once the lag is small
 //!    enough, the primary records a *write fence* in the ledger, which pauses writes to the shards.
 //!    The host defers new writes to those shards and retries them later. The primary waits for the
@@ -30,8 +31,8 @@
 //!   delayed cutover cannot apply after writes have resumed.
 //! - A cutover carries the epochs of both primaries. The ledger rejects the cutover if either epoch
 //!   has changed.
-//! - A new source primary sees the fence before it opens its gate. It lifts the fence instead of
-//!   completing its predecessor's attempt.
+//! - A new source primary sees the fence before it opens its gate. The new primary lifts the fence
+//!   instead of completing its predecessor's attempt.
 //! - The target rejects copied data from a deposed source primary (`ShardDriver::begin_import`).
 //! - A write to all shards of a group, such as `FLUSHALL`, is rejected until the cutover. Both
 //!   primaries wait for a grace period before the copy, so no such write is in flight either.
@@ -77,8 +78,8 @@ const ATTEMPTS_PER_DOUBLING: u32 = 3;
 pub(super) enum MigrationCall {
     /// The grace period before the copy starts.
     InitialGrace,
-    /// Reads the source's position, against which the next `copy_poll` result is compared to
-    /// measure the lag.
+    /// Reads the source's position. Comparing the next `copy_poll` result with that position gives
+    /// the lag.
     Sample,
     Begin,
     Poll,
@@ -160,7 +161,8 @@ impl CopyTracker {
         let since_us = self.history.caught_up_at(reached).or(self.history.behind_since(reached));
         self.lag_us = reached.and(since_us).map(|since_us| now_us.saturating_sub(since_us));
         self.has_advanced |= progress.copied > self.progress.copied;
-        // Until the target has reached a sample, the lag is only a lower bound.
+        // Until the target has reached one of the sampled source offsets, the lag is only a lower
+        // bound.
         let is_measured = self.history.caught_up_at(reached).is_some();
         if let Some(lag_us) = self.lag_us.filter(|lag_us| is_measured && *lag_us < self.min_lag.0) {
             (self.min_lag, self.has_advanced) = ((lag_us, now_us), true);
@@ -206,7 +208,7 @@ pub(super) struct MigrationMachine {
     resume_reported: bool,
     /// True once an inconsistency in the migration's row has been logged.
     fault_logged: bool,
-    /// Ledger time at which the migration was last queued behind other migrations.
+    /// Latest ledger time at which the migration was still waiting for earlier migrations.
     queued_ms: u64,
     /// True once the writes that were in flight when the migration appeared have finished.
     is_grace_over: bool,
@@ -408,8 +410,8 @@ impl MigrationMachine {
         if let Some(fault) = table.inconsistency(row)
             && !mutant!("invalid-migration-driven")
         {
-            // Leave the migration untouched. `may_start` ignores it, so it blocks no other
-            // migration.
+            // Leave the migration untouched. `may_start` ignores an inconsistent migration, so
+            // later migrations are not blocked.
             self.pacer.retry_us = context.now_us + PROGRESS_INTERVAL_US;
             if !std::mem::replace(&mut self.fault_logged, true) {
                 tracing::error!(fault, "cannot continue a migration");
@@ -429,7 +431,7 @@ impl MigrationMachine {
         }
     }
 
-    /// Ends the host's copy. Returns false if there is none.
+    /// Calls the host's `copy_end` callback. Returns false if no copy is in progress.
     fn end_copy(&mut self, context: &mut PollContext<'_>) -> bool {
         let Some(tracker) = &self.copy else { return false };
         let table = context.table;
@@ -463,8 +465,8 @@ impl MigrationMachine {
 
     /// Returns whether this migration may start copying. The `copies` option limits the concurrent
     /// copies out of the source group, and also those into the target group. Every earlier
-    /// migration that has not cut over counts towards these limits, except one that is inconsistent
-    /// or whose source has no primary.
+    /// migration that has not cut over counts towards these limits. A migration does not count if
+    /// its row is inconsistent or its source has no primary.
     fn may_start(&self, to: u32, context: &PollContext<'_>) -> bool {
         let table = context.table;
         let earlier = table.migrations.range(..self.id).map(|(_, row)| row);
@@ -610,7 +612,7 @@ impl MigrationMachine {
             let call = HostCall::Position { group: tracker.copy.from.clone() };
             return context.call_host(&mut self.pacer, MigrationCall::Sample, call);
         }
-        // A copy that is far behind needs no precise measurement.
+        // Poll less often while the copy is far behind, because the lag need not be precise then.
         let is_close = tracker.lag_us.is_none_or(|lag_us| lag_us <= 1_000 * options.max_pause_ms());
         let is_fast = is_streaming && is_close;
         self.next_poll_us = now_us + if is_fast { LAG_POLL_INTERVAL_US } else { POLL_INTERVAL_US };

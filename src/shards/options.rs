@@ -40,15 +40,15 @@ pub struct ShardOptions {
     /// A migration is aborted after its target has been unreachable for this long, in ms.
     pub unreachable_ms: u64,
     /// The *lag limit*: how far a replica may lag before it is removed from the in-sync set, in ms.
-    /// 0 selects 1 s for `sync` groups, in which a lagging replica can block writes for this long,
-    /// and 5 s for `async` groups.
+    /// 0 selects 1 s for `sync` groups and 5 s for `async` groups. In a `sync` group, a lagging
+    /// replica can block writes for up to the lag limit.
     pub lag_ms: u64,
     /// Deadline of a host callback, including the retries after it returns `Again` (not ready yet),
     /// in ms.
     pub callback_timeout_ms: u64,
     /// A switchover is cancelled if the successor has not caught up within this time, in ms.
     pub switchover_timeout_ms: u64,
-    /// A node's replicas are replaced after it has had no session for this long, in ms.
+    /// A node's replicas are replaced after the node has had no session for this long, in ms.
     pub replace_after_ms: u64,
     /// Weights of the metrics that make up a shard's load.
     pub balance_weights: LoadWeights,
@@ -61,8 +61,8 @@ pub struct ShardOptions {
     pub balance_stop: f64,
     /// Maximum number of concurrent migrations from a node, and to a node.
     pub balance_max_migrations: u32,
-    /// How long the rebalancer leaves a shard, replica or primary role in place after it has moved,
-    /// in multiples of `balance_ms`.
+    /// How long the rebalancer leaves a shard, replica or primary role in place after a move, in
+    /// multiples of `balance_ms`.
     pub balance_cooldown: u32,
     /// CPU utilization, from 0 to 1, above which a node receives no more load.
     pub balance_cpu: f32,
@@ -109,8 +109,8 @@ impl ShardOptions {
     }
 
     /// Returns the *reporting interval*, at which a replica reads and reports its position: 250 ms
-    /// by default. In `async` mode, positions reach the primary through the ledger. This detour can
-    /// increase the lag that the primary measures by as much as three intervals.
+    /// by default. In `async` mode, positions reach the primary through the ledger. The primary may
+    /// therefore overestimate a replica's lag by up to three intervals.
     pub(super) fn report_interval_us(&self, mode: ReplicationMode) -> u64 {
         let reports_per_lag = if mode == ReplicationMode::Sync { 4 } else { 20 };
         (self.lag_us(mode) / reports_per_lag).max(1_000)

@@ -22,7 +22,8 @@ pub(super) struct PrimaryMachine {
     in_sync: InSyncSet,
     pub(super) switchover: SwitchoverMachine,
     pub(super) cleanup: ShardCleanup,
-    /// The primary's latest log position, until `step` passes it to `in_sync` and `switchover`.
+    /// The primary's latest log position, which is kept here until `step` passes it to `in_sync`
+    /// and `switchover`.
     pub(super) sample: Option<PositionSample>,
 }
 
@@ -48,7 +49,7 @@ impl PrimaryMachine {
         }
     }
 
-    /// Returns whether a decision is waiting for the primary's position.
+    /// Returns whether `in_sync` or `switchover` needs a new reading of the primary's log position.
     pub(super) fn needs_sample(&mut self) -> bool {
         self.in_sync.needs_sample() || self.switchover.needs_sample()
     }

@@ -7,7 +7,7 @@
 //!
 //! Clocks of different machines are never compared. Staleness is not inferred from the age of the
 //! last write. A replica of an idle group therefore counts as current although its last write is
-//! old. A lagging replica of a busy group does not, although it has just applied a write.
+//! old. A lagging replica of a busy group counts as stale, although it has just applied a write.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -16,8 +16,8 @@ use crate::base::{Error, Result};
 use crate::ledger::routes::LogPosition;
 
 /// Number of responses retained per group. A replica that always lags slightly is always behind the
-/// position in the latest response. It can still serve a read if it has applied the position in an
-/// older response, and that response is recent enough.
+/// position in the latest response. Such a replica can still serve a read if it has applied the
+/// position in an older response that is recent enough.
 const MAX_RESPONSES: usize = 8;
 /// Maximum staleness bound, in seconds.
 const MAX_STALENESS_S: f64 = 86_400.0;

@@ -18,7 +18,7 @@ const REJECTED_RETRY_US: u64 = 10_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct NodeRegistration {
-    /// What the node declares, apart from `has_data` and `errors`.
+    /// The properties with which the node registers. `step` fills in `has_data` and `errors`.
     pub(super) spec: NodeSpec,
     /// The node's session; 0 while none is open.
     pub(super) session: SessionId,
@@ -32,8 +32,8 @@ pub(super) struct NodeRegistration {
     has_data: Option<bool>,
     /// True if the node belonged to a group at the last call of `step`.
     was_member: bool,
-    /// What the outcome of a registration depends on: the revision of the node's row, `exited` and
-    /// `session`.
+    /// The inputs that determine whether the ledger accepts a registration: the revision of the
+    /// node's row, `exited` and `session`.
     circumstances: (u64, u64, SessionId),
     probe_pacer: CallPacer<()>,
     /// Allows one `Join` or `Leave` operation in flight at a time. The `bool` is true for `Leave`.
@@ -74,7 +74,7 @@ impl NodeRegistration {
     }
 
     /// Registers the node or updates its row. If the node is closing and `is_idle` is true,
-    /// unregisters it instead.
+    /// unregisters the node instead.
     pub(super) fn step(&mut self, is_idle: bool, context: &mut PollContext<'_>) {
         let (table, is_closing) = (context.table, context.closing.is_some());
         if is_closing && context.session.0 == 0 {

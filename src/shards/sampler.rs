@@ -19,8 +19,8 @@ pub(super) const URGENT_INTERVAL_US: u64 = 1_000;
 const IMPORT_INTERVAL_US: u64 = 10_000;
 /// Maximum interval between reads while a replica of the group is catching up.
 const CATCH_UP_INTERVAL_US: u64 = 250_000;
-/// Interval between reads just after the group has changed. It doubles after each read, up to the
-/// reporting interval.
+/// Interval between reads just after the group has changed. The interval doubles after each read,
+/// up to the regular reporting interval (`ShardOptions::report_interval_us`).
 const FIRST_INTERVAL_US: u64 = 4_000;
 
 /// One result of the `position` callback.
@@ -33,7 +33,8 @@ pub(super) struct PositionSample {
     pub(super) issued_us: u64,
 }
 
-/// The primary's first position sampled after an event. It covers every write before that event.
+/// The first position that the primary reads after an event, such as a drain. That position covers
+/// every write before the event.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PositionMark {
     /// ID of the last call before the event.
@@ -129,9 +130,9 @@ impl PositionSampler {
         has_regressed
     }
 
-    /// Returns the report to send, or `None` if the ledger is up to date. An idle group therefore
-    /// sends no reports. `can_vote` is true if the host is detached and this replica is not
-    /// abstaining from elections.
+    /// Returns the report to send, or `None` if the ledger is up to date. The replicas of an idle
+    /// group therefore send no reports. `can_vote` is true if the host is detached and this replica
+    /// is not abstaining from elections.
     pub(super) fn next_report(
         &mut self,
         group: &GroupRow,

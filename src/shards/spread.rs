@@ -1,7 +1,7 @@
 //! [`LoadSpreader`]: plans the commands that balance load across nodes.
 //!
 //! A *group* is a set of replicas that store the same shards. A *bin* is a node or a group whose
-//! load is compared with that of the others.
+//! load is compared with the load of the other nodes or groups.
 //!
 //! Load is balanced at three levels, cheapest first, each with the algorithm in [`super::bins`]:
 //! 1. Primary roles among the replicas of a group.
@@ -40,9 +40,10 @@ pub(super) struct LoadSpreader {
     replica_cooldowns: BTreeMap<u32, u64>,
     /// Cooldown expiry for switchovers, by group ID, in ms.
     switchover_cooldowns: BTreeMap<u32, u64>,
-    /// Hysteresis state of each level: primary roles, shards, replicas.
+    /// Whether balancing is in progress at each level: primary roles, shards, replicas. An active
+    /// level continues until the imbalance falls to the lower threshold, `balance_stop`.
     is_active: [bool; 3],
-    /// Table revision in the previous round.
+    /// Routing table revision in the previous planning round.
     rev: u64,
 }
 
@@ -432,9 +433,9 @@ fn plan_migration(plan: &mut BalancePlan, shards: &[u32], to: &GroupRow) {
     }
 }
 
-/// Chooses shards to migrate from the sorted list `movable`: the largest shard with a load of at
-/// most `max_load`, then more shards while the total stays within both `surplus` and `max_load`.
-/// The result forms at most `max_ranges` ranges.
+/// Chooses shards to migrate from the sorted list `movable`. First takes the shard with the highest
+/// load that does not exceed `max_load`. Then adds more shards while the total stays within both
+/// `surplus` and `max_load`. The result forms at most `max_ranges` ranges.
 fn choose_shards(
     loads: &ShardLoads,
     movable: &[u32],

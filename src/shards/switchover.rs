@@ -8,8 +8,9 @@
 //! # Algorithm
 //!
 //! The group's row names the *successor*, the replica that is to become primary. An operator or the
-//! rebalancer chooses the successor. The primary also chooses a successor when its node is being
-//! evacuated, is draining or is closing, or when its replica is being removed.
+//! rebalancer chooses the successor. The primary chooses a successor itself when its node is being
+//! evacuated, is draining or is closing. It also chooses a successor when its own replica is being
+//! removed from the group.
 //! 1. Wait until the successor has reached the primary's current position. Writes continue, so a
 //!    stuck successor causes no pause.
 //! 2. Drain the gate (stop admitting writes and wait for those in flight), and then read the final
@@ -20,8 +21,8 @@
 //! On a timeout, the primary cancels the switchover, reopens its gate and keeps the lease. A
 //! primary that is closing cannot keep the lease. Instead, it raises the group's *floor* (the
 //! lowest position at which a replica can be elected) to its final position, so that no replica is
-//! elected without its last writes. In `sync` mode, the primary leaves the floor unchanged if
-//! another replica is in sync, because that replica has every acknowledged write.
+//! elected without this primary's last writes. In `sync` mode, the primary leaves the floor
+//! unchanged if another replica is in sync, because that replica has every acknowledged write.
 //!
 //! # Why it is safe
 //! - The final position is read after the drain, so it covers every acknowledged write.
@@ -60,7 +61,7 @@ pub(super) enum SwitchoverCall {
 struct SwitchoverAttempt {
     successor: String,
     started_us: u64,
-    /// The primary's position at the start.
+    /// The primary's position at the start of the switchover.
     initial: PositionMark,
 }
 
@@ -117,7 +118,7 @@ impl SwitchoverMachine {
         self.attempt.iter_mut().map(|attempt| &mut attempt.initial).chain(last)
     }
 
-    /// Returns whether any [`PositionMark`] still needs a sample of the primary's position.
+    /// Returns whether the primary still has to read its initial or final position.
     pub(super) fn needs_sample(&mut self) -> bool {
         self.marks().any(|mark| mark.position.is_none())
     }
@@ -169,8 +170,8 @@ impl SwitchoverMachine {
         }
     }
 
-    /// Returns the best successor if this node should give up the primary role; `None` if it should
-    /// not, or if no replica qualifies.
+    /// Returns the best successor if this node should give up the primary role; `None` if this node
+    /// should stay primary or no replica qualifies.
     fn choose_successor(&self, group: &GroupRow, context: &mut PollContext<'_>) -> Option<String> {
         let table = context.table;
         let change = table.replica_migration(group.number).map(|row| (&row.kind, row.step));
@@ -261,7 +262,7 @@ impl SwitchoverMachine {
         }
     }
 
-    /// Drains the gate. Once that is complete, returns the start of the write pause and the
+    /// Drains the gate. Once the drain is complete, returns the start of the write pause and the
     /// `PositionMark` that will hold the primary's final position.
     fn drain(
         &mut self,

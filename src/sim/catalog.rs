@@ -45,7 +45,7 @@ const INCARNATION: u128 = 7;
 
 type Action = Box<dyn FnOnce(&mut CatalogSim)>;
 
-/// Identifies a process by host index and start count.
+/// Identifies a process by its host's index and the number of times that the host has started.
 type HostPid = (usize, u32);
 
 /// A catalog host.
@@ -63,7 +63,8 @@ struct CatalogMachine {
     partitioned_until_us: u64,
 }
 
-/// A host's progress report: its applied schema version, and the older versions still in use.
+/// A host's progress report: its applied schema version, and the older family versions that its
+/// transactions still use.
 type ProgressReport = (u64, Vec<FamilyVersion>);
 
 #[derive(Default)]
@@ -263,7 +264,7 @@ impl CatalogSim {
                 assert!(
                     used.version + 1 >= latest
                         || !self.considers_session_valid(host_index, *session),
-                    "K4: host {host_index} uses {used:?}, and the latest version is {latest}"
+                    "K4: host {host_index} uses {used:?}, which is too far behind version {latest}"
                 );
             }
         }
@@ -366,7 +367,7 @@ impl CatalogSim {
                 let version = previous.get(object.id).map_or(0, |previous| previous.version);
                 let is_monotonic =
                     object.version == version + u64::from(object.changed == record.version);
-                assert!(is_monotonic, "K3: {object:?} after version {version}");
+                assert!(is_monotonic, "K3: {object:?} must not follow version {version}");
             }
             for changed in &record.families {
                 self.families.insert(changed.family, changed.version);
@@ -380,7 +381,7 @@ impl CatalogSim {
             else {
                 panic!("the query returned no object page")
             };
-            assert_eq!(page.objects, objects(&table), "K1, K2: at version {}", page.version);
+            assert_eq!(page.objects, objects(&table), "K1, K2: wrong at version {}", page.version);
         }
         self.check_versions();
     }
@@ -398,7 +399,7 @@ impl CatalogSim {
                 .is_some_and(|process| self.considers_session_valid(host_index, process.session));
             assert!(
                 host.is_upgraded || !is_active,
-                "K6: host {host_index} does not support indexes"
+                "K6: an index was created, but host {host_index} does not support indexes"
             );
         }
     }
@@ -449,9 +450,10 @@ impl CatalogSim {
         for step in [create, alter] {
             let commits = self.counts["commit"];
             self.commit(vec![step], 0);
-            // Add slack for the ledger's periodic expiry check and for other hosts' long leases.
+            // Add slack for the ledger's periodic expiry check and for long transactions on other
+            // hosts.
             self.run_for(SESSION_TTL_US + 3_500_000);
-            assert!(self.counts["commit"] > commits, "K7: a dead host delays a change");
+            assert!(self.counts["commit"] > commits, "K7: a dead host delays a change too long");
         }
         let pending_hosts = CatalogQuery::PendingHosts { version: 0, family: 0 };
         let pending_hosts = CatalogSim::query(&self.ledger, pending_hosts);

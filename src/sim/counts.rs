@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 /// A kind of injected fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// A process is killed. Its writes survive, even if unsynced.
+    /// A process is killed. Its disk writes survive, even if unsynced.
     Kill,
     /// A machine loses power, sometimes in the middle of a write. Unsynced writes are lost in
     /// part or entirely.
@@ -102,7 +102,7 @@ struct CounterValues {
     min_margin_us: Option<u64>,
 }
 
-/// Counters of a run. Clones share the same counters.
+/// Counters of a simulation run. Clones share the same counters.
 #[derive(Clone, Debug, Default)]
 pub struct Counts(Arc<Mutex<CounterValues>>);
 

@@ -23,14 +23,15 @@ const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Polling interval for process and membership state.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Time allowed for the other members to learn of a new process, if they can reach it.
+/// Time allowed for the other members to learn of a new process, if that process is reachable.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for an administrative command, after which the operator retries.
 const COMMAND_TIMEOUT: Duration = Duration::from_millis(400);
 /// Time allowed for a member replacement to finish after the faults stop.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Phase of replacing a member with one that has an empty disk.
+/// Phase of a member replacement, in which a member is removed and its machine rejoins with an
+/// empty disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Replacement {
     /// The operator is retrying the removal command until it is acknowledged.
@@ -51,7 +52,8 @@ pub struct FaultInjector {
     pub net: Net,
     pub rng: SeededRng,
     names: Vec<String>,
-    /// A machine booted from a cloned disk. The cluster has rejected it, and it must stay inactive.
+    /// A machine booted from a cloned disk. The cluster has rejected this clone, which must stay
+    /// inactive.
     cloned_host: Option<Host>,
     /// The machine whose member is being replaced.
     replacement: Option<(usize, Replacement)>,
@@ -68,7 +70,7 @@ impl FaultInjector {
         self.rng.below(self.hosts.len() as u64) as usize
     }
 
-    /// Starts a process and its workload on a machine that has none.
+    /// Starts a process and its workload on a machine that is not running a process.
     pub async fn boot(&mut self, i: usize) {
         let (world, host) = (self.world.clone(), &mut self.hosts[i]);
         world.trace.record(format_args!("boot {}", host.name));
@@ -142,7 +144,7 @@ impl FaultInjector {
         was_running
     }
 
-    /// Kills the process on a machine, if there is one. Its writes survive.
+    /// Kills the process on a machine, if there is one. The process's disk writes survive.
     pub fn kill_process(&mut self, i: usize) {
         if self.kill(i) {
             self.hosts[i].disk = self.hosts[i].disk.kill_process();
@@ -178,7 +180,8 @@ impl FaultInjector {
     }
 
     /// Sets all wall clocks to the latest time that any machine has seen, plus up to 40 ms.
-    /// Otherwise no schedule tick would be due until the clocks reached that time again.
+    /// A clock that had jumped ahead may already have started future ticks. Without this step, no
+    /// new tick would be due until the clocks had caught up.
     fn synchronize_wall_clocks(&mut self) {
         let latest_ms = {
             let mut checker = self.world.schedule_checker.lock().unwrap();
@@ -227,7 +230,8 @@ impl FaultInjector {
     }
 
     /// Injects one random fault, or heals the current ones. Some faults must run for a while before
-    /// the next fault is injected. Returns the time spent on that, which is usually zero.
+    /// the next fault is injected. Returns the time spent waiting for such a fault, which is
+    /// usually zero.
     pub async fn inject_random_fault(&mut self) -> Duration {
         let (i, counts, bounded_drift) =
             (self.random_host(), self.world.counts.clone(), self.world.bounded_drift);
@@ -421,9 +425,9 @@ impl FaultInjector {
         }
     }
 
-    /// Delays the responses to a member's renewals by a large part of the TTL, then blocks them for
-    /// longer than the TTL. A holder that measured its lease from the response, and not from the
-    /// request, would keep using an expired lease (failure scenario F03 in
+    /// Delays the responses to a member's renewals by a large part of the TTL, then blocks the
+    /// responses for longer than the TTL. A holder that measured its lease from the response, and
+    /// not from the request, would keep using an expired lease (failure scenario F03 in
     /// docs/internals/evidence.md).
     async fn delay_then_block_responses(&mut self, i: usize, other: usize) -> Duration {
         let start = Instant::now();
@@ -486,9 +490,9 @@ impl FaultInjector {
         }));
     }
 
-    /// Boots a second machine from a clone of machine `i`'s disk, taken while `i` is down. The
-    /// clone starts only after all other members know `i`'s new process, because until then they
-    /// cannot tell that the clone is stale.
+    /// Boots a second machine from a clone of machine `i`'s disk, taken while `i` is down. Machine
+    /// `i` then restarts. The clone starts only after all other members know `i`'s new process,
+    /// because until then they cannot tell that the clone is stale.
     async fn boot_clone(&mut self, i: usize) {
         let busy = self.cloned_host.is_some() || self.replacement.is_some();
         if busy || self.hosts[i].corruption_error.is_some() || !self.kill(i) {

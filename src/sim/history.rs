@@ -146,8 +146,8 @@ pub fn group_by_key(lines: &[HistoryRecord]) -> Result<BTreeMap<String, Vec<Call
 /// Checks every key for linearizability, and returns the number of operations checked.
 ///
 /// # Errors
-/// A line is invalid, a key's history is not linearizable, or the search for a key exceeded
-/// `budget`.
+/// A line is invalid, a key's history is not linearizable, or the check of one key needed more than
+/// `budget` search steps.
 pub fn check_all(lines: &[HistoryRecord], budget: u64) -> Result<usize, String> {
     let mut count = 0;
     for (key, calls) in group_by_key(lines)? {

@@ -119,8 +119,8 @@ impl NodeProcess {
     }
 }
 
-/// Timeouts of a machine's processes. Most runs shorten them to fit many expiries into a few
-/// seconds.
+/// Timeouts of a machine's processes. Most simulation runs use short timeouts, so that many leases
+/// expire within a few seconds.
 pub struct Timeouts {
     pub request: Duration,
     pub session_ttl: Duration,
@@ -198,7 +198,8 @@ impl Host {
     }
 
     /// Starts a real node on the simulated disk, clocks and network. On the machine's first disk,
-    /// the node bootstraps the cluster with the other initial members. On later disks, it joins.
+    /// the node bootstraps the cluster with the other initial members. On a replacement disk, the
+    /// node joins the existing cluster.
     pub async fn boot(
         &mut self,
         initial_members: &[String],
@@ -272,7 +273,7 @@ impl Host {
             loop {
                 stepped.record_iteration();
                 let next = stepped.node.step().min(MAX_STEP_INTERVAL);
-                // Fails once the node has stopped.
+                // Ignore the error that `dispatch` returns once the node has stopped.
                 let _ = stepped.node.dispatch(usize::MAX);
                 let next = stepped.orchestrator.step().min(next);
                 sleep(next.max(Duration::from_micros(100))).await;
@@ -284,8 +285,8 @@ impl Host {
 
     /// Passes the disk contents of a stopped machine to the Raft checker.
     pub fn check_disk(&self, world: &World) {
-        // Opening a disk writes to it, so read a copy. A separate RNG leaves the run's random
-        // sequence unchanged.
+        // Opening the log and the state store writes to the disk, so open a copy of the disk. A
+        // separate RNG leaves the run's random sequence unchanged.
         let (copy, rng) = (self.disk.copy(), Box::new(SeededRng::new(1)));
         let contents = Wal::open(Arc::new(copy.clone()), self.disk_id, SEGMENT_SIZE, rng).and_then(
             |(log, recovery)| {
@@ -335,8 +336,9 @@ async fn open(
     let (stop_error, address) = (deferred_sink.stop_error.clone(), options.address.clone());
     let host_clock = clock.clone();
     let clock: Arc<dyn crate::base::Clock> = Arc::new(clock);
-    // Only a single-member cluster needs the clock mark file. In a larger cluster, writes to that
-    // file would consume the injected disk faults that are meant for the log.
+    // Only a single-member cluster needs the clock mark file, which stores clock readings across
+    // restarts. In a larger cluster, writes to that file would consume the injected disk faults
+    // that are meant for the log.
     let marks = if is_single_member { ClockMarkFile::open(&disk) } else { None };
     let engine = RaftEngine::open_simulated(
         options,

@@ -91,7 +91,7 @@ impl InvariantChecker {
         }
         assert!(
             epoch >= self.last_write.0,
-            "I-01: {writer} wrote under epoch {epoch} after {:?}",
+            "I-01: {writer} wrote under epoch {epoch} after a write with a higher epoch: {:?}",
             self.last_write
         );
         self.last_write = (epoch, writer.to_owned());
@@ -118,7 +118,7 @@ impl InvariantChecker {
                 (ledger.clock_ms(), ledger.applied().index, ledger.counts().last_token);
             assert!(
                 clock_ms >= last_seen.clock_ms && index >= last_seen.index,
-                "I-12: the ledger of {} regressed",
+                "I-12: the ledger clock or applied index of {} went backwards",
                 process.name
             );
             assert!(
@@ -141,7 +141,11 @@ impl InvariantChecker {
             for name in CONTENDED_KEYS {
                 let Some(lock) = ledger.lock(&key(name)) else { continue };
                 let exclusive = lock.holders.iter().any(|h| h.mode == LockMode::Exclusive);
-                assert!(!exclusive || lock.holders.len() == 1, "I-07: {}: {lock:?}", process.name);
+                assert!(
+                    !exclusive || lock.holders.len() == 1,
+                    "I-07: an exclusive lock has several holders on {}: {lock:?}",
+                    process.name
+                );
                 let semaphore_units = |h: &crate::ledger::HolderView| {
                     if let LockMode::Semaphore { units, limit } = h.mode {
                         Some((units, limit))
@@ -155,7 +159,7 @@ impl InvariantChecker {
                     lock.holders.iter().filter_map(semaphore_units).map(|(_, limit)| limit).min();
                 assert!(
                     limit.is_none_or(|limit| units_held <= limit),
-                    "I-07: {}: {lock:?}",
+                    "I-07: a semaphore exceeds its limit on {}: {lock:?}",
                     process.name
                 );
             }

@@ -262,8 +262,8 @@ impl Search {
             Mode::Exclusive => self.expire(lock, deadline, |_| true),
             Mode::Shared => self.expire(lock, deadline, |h| h.mode != Mode::Shared),
             Mode::Semaphore { .. } => {
-                // Remove the largest holder first. This leaves as many holders as possible to
-                // explain later rejections.
+                // Remove the holder with the most units first. This leaves as many holders as
+                // possible to explain later rejections.
                 while !lock.admits(mode) {
                     let can_expire = |h: &&ModelHolder| {
                         self.expire(&mut lock.clone(), deadline, |other| other.token == h.token)
@@ -283,7 +283,7 @@ impl Search {
         }
     }
 
-    /// Applies a step to the model. Returns `None` if it cannot take effect by `deadline`.
+    /// Applies a step to the model. Returns `None` if the step cannot take effect by `deadline`.
     fn apply(&self, lock: &Lock, index: usize, deadline: u64) -> Option<Lock> {
         let mut next = lock.clone();
         let call = self.steps[index];
@@ -330,8 +330,8 @@ impl Search {
         possible.then_some(next)
     }
 
-    /// Chooses the next step. Returns its index, the resulting state, and whether it is the only
-    /// choice that needs exploring.
+    /// Chooses the next step. Returns its index, the resulting state, and whether that step is the
+    /// only choice that needs exploring.
     ///
     /// Prefers a step that leaves the state unchanged. Taking such a step immediately rules out no
     /// valid order, so the search need not try alternatives. If there is no such step, returns the
@@ -403,7 +403,7 @@ impl Search {
                 }
                 continue;
             }
-            // Dead end. Remember the deepest one for the error report, then backtrack.
+            // Dead end. Remember the deepest dead end for the error report, then backtrack.
             if linearized >= self.deepest.0 {
                 self.deepest =
                     (linearized, candidates.iter().map(|index| self.steps[*index]).collect());

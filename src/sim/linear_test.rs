@@ -180,7 +180,8 @@ fn exhausted_budget_is_undecided() {
     assert_linearizable(&calls);
 }
 
-/// Histories generated from a valid order must be accepted, and rejected once a release is removed.
+/// The checker must accept a history that was generated from a valid order. It must reject that
+/// history once a release is removed.
 #[test]
 fn generated_histories_pass_until_a_release_is_removed() {
     let mut state = 7u64;
@@ -222,7 +223,7 @@ fn generated_histories_pass_until_a_release_is_removed() {
             rejected += u32::from(matches!(check(&calls, 1_000_000), Verdict::NotLinearizable(_)));
         }
     }
-    assert!(rejected > 150, "{rejected} invalid histories were rejected");
+    assert!(rejected > 150, "only {rejected} invalid histories were rejected");
 }
 
 /// Brute-force reference checker: tries every order and every possible expiry time, without

@@ -39,7 +39,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Runs a scenario against a new cluster whose sessions and leases have this TTL.
+    /// Runs a scenario against a new cluster whose sessions and leases have the TTL `ttl`.
     fn run(seed: u64, ttl: Duration, scenario: impl AsyncFnOnce(&mut Cluster) + Send + 'static) {
         seeding::run_on_seeded_thread(seed, move || {
             let mut runtime = tokio::runtime::Builder::new_current_thread();
@@ -188,8 +188,8 @@ fn round_trips_of_400_ms_cause_no_election() {
             let [one, other] = [1, 2].map(|step| (leader + step) % MEMBERS);
             cluster.set_round_trip(leader, one, Duration::from_millis(400));
             cluster.set_round_trip(leader, other, Duration::from_millis(400));
-            // With seed 1, the link between the followers stays fast, so they could quickly elect a
-            // new leader.
+            // With seed 1, the link between the followers stays fast, so the followers could
+            // quickly elect a new leader.
             if seed == 0 {
                 cluster.set_round_trip(one, other, Duration::from_millis(400));
             }

@@ -74,10 +74,10 @@ use crate::ledger::schedules::OrchQuery;
 
 /// Earliest wall-clock start time of a run, in Unix milliseconds. Runs start up to two weeks later.
 const EARLIEST_START_MS: i64 = 1_700_000_040_000;
-/// Duration of the fault injection phase. Some faults must run for a while before the next fault is
-/// injected, and the phase is extended by that time.
+/// Minimum duration of the fault injection phase. Some faults delay the injection of the next
+/// fault, and each such delay extends the phase.
 const FAULT_PHASE: Duration = Duration::from_secs(10);
-/// I-33: time allowed after healing until a session can be opened.
+/// I-33: maximum time from the healing of all faults until a session can be opened.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time allowed after healing for every lock to become free and the members' ledgers to converge.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(12);
@@ -106,8 +106,8 @@ async fn simulate(seed: u64, members: usize, bounded_drift: bool) -> RunResult {
     let mut rng = SeededRng::new(seed);
     let (counts, trace) = (Counts::default(), Trace::new());
     let net = Net::new(rng.next_u64(), counts.clone(), trace.clone());
-    // Start 5 to 25 s before a full minute. One schedule's time window closes at that minute, so it
-    // can close during the run.
+    // Start 5 to 25 s before a full minute. One schedule's time window closes at that minute, so
+    // the window can close during the simulation run.
     let started_ms =
         EARLIEST_START_MS + rng.below(20_000) as i64 * 60_000 + 35_000 + rng.below(20_000) as i64;
     let world = Arc::new(World::new(
@@ -230,7 +230,8 @@ async fn await_recovery(world: &Arc<World>, injector: &mut FaultInjector, healed
     }
 }
 
-/// G5: waits until every schedule tick on every live node has been started or recorded as skipped.
+/// G5: waits until every due tick has been started or recorded as skipped. A per-node schedule is
+/// checked for each live node.
 async fn await_ticks_evaluated(world: &Arc<World>, healed_at: Instant) {
     let query = OrchQuery::Schedules { after: String::new(), limit: 100 };
     loop {

@@ -33,14 +33,14 @@ pub struct LinkConfig {
     /// Minimum and maximum delay in microseconds.
     pub delay: (u64, u64),
     /// Minimum and maximum extra delay, in microseconds, for responses to the client requests that
-    /// a member forwards to the leader. It does not affect Raft elections.
+    /// a member forwards to the leader. This delay does not affect Raft elections.
     pub response_delay: (u64, u64),
     /// Messages dropped per thousand.
     pub loss_rate: u64,
     /// Messages duplicated per thousand.
     pub duplicate_rate: u64,
-    /// Messages per thousand that are delayed enough to be overtaken by messages on other
-    /// connections.
+    /// Messages reordered per thousand. Such a message is delayed, so that messages on other
+    /// connections overtake it.
     pub reorder_rate: u64,
 }
 
@@ -69,21 +69,21 @@ struct Endpoint {
 #[derive(Default)]
 struct DeliveryOrder {
     predecessor: Option<oneshot::Receiver<()>>,
-    /// Dropped when the receiver starts handling the message, or when the message is lost.
+    /// Dropped when the destination starts handling the message, or when the message is lost.
     started_sender: Option<oneshot::Sender<()>>,
 }
 
 /// Delivers the response to the caller.
 type ResponseSender = mpsc::UnboundedSender<Result<Bytes>>;
 
-/// An ordered connection. Losing a message breaks it, and all later messages are also lost until
-/// the endpoints detect the failure and reconnect.
+/// An ordered connection. Losing a message breaks the connection. All later messages are then also
+/// lost, until the endpoints detect the failure and reconnect.
 #[derive(Default)]
 struct Connection {
     /// Arrival time of the last message. Later messages cannot arrive earlier.
     last_arrival: Option<Instant>,
-    /// Closed when the receiver starts handling the last message. The next message waits for the
-    /// channel to close, which preserves order even between messages with the same arrival time.
+    /// A channel that closes when the destination starts handling the last message. The next
+    /// message waits for that, so even messages with the same arrival time stay in order.
     started_receiver: Option<oneshot::Receiver<()>>,
     is_broken: bool,
     generation: u64,
@@ -239,8 +239,9 @@ impl Net {
         }));
     }
 
-    /// Returns the arrival time, connection generation and ordering of each copy of a request. The
-    /// result is empty if the request is lost.
+    /// Schedules a request. Returns no item if the request is lost, two if it is duplicated, and
+    /// otherwise one. Each item holds the arrival time, the number of times that the connection has
+    /// reconnected, and the delivery order.
     fn schedule_arrivals(
         &self,
         from: &str,

@@ -89,7 +89,7 @@ struct Member {
     storage: StorageState,
     /// Raft ID, or 0 before the first start.
     raft_id: u64,
-    /// The last vote known to be durable. This vote and the indexes `purged` and `snapshot` never
+    /// The last vote known to be durable. The fields `vote`, `purged` and `snapshot` must never
     /// decrease.
     vote: ObservedVote,
     purged: u64,
@@ -144,7 +144,8 @@ struct LastProcessState {
     next_to_apply: Option<u64>,
     /// The process's commits have been checked up to this index.
     committed: u64,
-    /// The process's leader ID, and the index up to which leader completeness has been checked.
+    /// The leader ID under which the process last led, and the index up to which leader
+    /// completeness has been checked for that ID.
     completeness_checked: (LeaderId, u64),
 }
 
@@ -159,7 +160,7 @@ pub struct RaftChecker {
     /// The voters of each membership entry, keyed by the entry's index and leader.
     memberships: BTreeMap<(u64, LeaderId), Voters>,
     /// A leader may commit an entry with a new voter set before the membership entry for that set
-    /// reaches any disk. For each such leader, this holds the committed index and the voter set.
+    /// reaches any disk. This map holds the committed index and the voter set of each such leader.
     proposed: BTreeMap<LeaderId, (u64, Voters)>,
     leaders: BTreeMap<LeaderId, String>,
     last_seen: BTreeMap<String, LastProcessState>,
@@ -366,7 +367,7 @@ impl RaftChecker {
     }
 
     /// Returns the voters at the time of a leader's election. They come from the last membership
-    /// entry in the leader's log that an earlier leader proposed.
+    /// entry in the leader's log, ignoring the entries that this leader proposed itself.
     fn electorate(&self, leader: LeaderId, log: &Log) -> Option<&Voters> {
         let purged = |index: &u64| {
             self.committed.get(index).map(|(at, _)| *at).filter(|at| at.index < log.first_index())
@@ -394,7 +395,7 @@ impl RaftChecker {
             .collect();
         assert!(
             self.is_on_quorum(at) || self.is_on_proposed_quorum(at),
-            "I-15: {process} committed {at:?}, but only {persisted_on:?} persisted it"
+            "I-15: {process} committed {at:?}, but only {persisted_on:?} persisted it, not a quorum"
         );
         for name in persisted_on {
             if let Some(member) =
@@ -495,8 +496,8 @@ impl RaftChecker {
         self.last_seen.insert(process.to_owned(), last_seen);
     }
 
-    /// Checks that a process's term, vote and indexes are monotonic, that its indexes are ordered
-    /// correctly, and that its vote is durable.
+    /// Checks that a process's term, vote and indexes never decrease, and that its vote is durable.
+    /// Also checks that `purged <= snapshot <= applied <= committed <= end`.
     fn check_monotonicity(
         &mut self,
         process: &str,
@@ -513,7 +514,8 @@ impl RaftChecker {
         ];
         assert!(
             indexes.is_sorted(),
-            "I-15: purged, snapshot, applied, committed, end of {process} are {indexes:?}"
+            "I-15: purged, snapshot, applied, committed, end of {process} are {indexes:?}, \
+             which is not in ascending order"
         );
         let before = [
             previous.term,
@@ -609,7 +611,7 @@ impl RaftChecker {
             let electorate = self.electorate(leader, log);
             assert!(
                 electorate.is_some_and(|all| self.has_quorum(all, |m| m.has_voted(vote))),
-                "I-15: {process} is leader {leader:?} with votes from only {voters:?}"
+                "I-15: {process} is leader {leader:?} with votes from only {voters:?}, not a quorum"
             );
             self.counts.record("leader checked");
         }

@@ -1,5 +1,5 @@
 //! I-15: tests of the Raft checker. Each safety property is violated in a synthetic log, and the
-//! checker must report it. Similar but valid histories must pass.
+//! checker must report the violation. Similar but valid histories must pass.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -16,7 +16,8 @@ struct FakeLog {
     synced: Mutex<Option<u64>>,
 }
 
-/// Builds an entry. The entry at index 0 makes `a`, `b` and `c` the voters.
+/// Builds an entry whose leader has the Raft ID (numeric member ID) `term % 3`. The entry at index
+/// 0 makes `a`, `b` and `c` the voters.
 fn entry(term: u64, index: u64, digest: u32) -> ObservedEntry {
     let at = ObservedPosition { term, leader: term % 3, index };
     ObservedEntry { at, digest, voters: (index == 0).then(|| vec![BTreeSet::from([0, 1, 2])]) }
@@ -68,8 +69,8 @@ impl InspectedLog for FakeLog {
     }
 }
 
-/// Members `a`, `b` and `c`, each with ten entries, of which six are committed. `b` (Raft ID 1) is
-/// the leader of term 1.
+/// A cluster with the members `a`, `b` and `c`. Each log has ten entries, of which six are
+/// committed. `b` (Raft ID 1) is the leader of term 1.
 struct RaftFixture {
     raft: RaftChecker,
     logs: [Arc<FakeLog>; 3],
@@ -205,7 +206,8 @@ fn detects_leader_missing_committed_entry() {
     let mut fixture = RaftFixture::new();
     fixture.elect_next_leader();
     fixture.logs[2].truncate(5);
-    // Make the checker forget that `c` had entry 5. Otherwise it would report a lost entry first.
+    // Make the checker forget that `c` had entry 5. Otherwise the check for lost entries would fail
+    // before the check under test.
     for member in fixture.raft.members.values_mut() {
         member.committed_end = 0;
     }

@@ -2,7 +2,7 @@
 //! restarts in the meantime.
 //!
 //! The module models a supervised service in a crash loop. The service tries to acquire a lock at
-//! startup. It is restarted repeatedly while a dead instance's lease on that lock is still valid.
+//! startup, and is restarted repeatedly while a dead instance's lease on that lock is still valid.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,11 +79,11 @@ async fn run_crash_loop(world: &Arc<World>, injector: &mut FaultInjector, rng: &
             let overdue = requested_at.duration_since(last_granted_at).saturating_sub(TTL);
             assert!(
                 granted || overdue <= MAX_EXPIRY_DELAY + ROUNDING_PER_RESTART * restarts,
-                "I-38: {SERVICE_KEY} is held {overdue:?} past expiry ({restarts} restarts)"
+                "I-38: {SERVICE_KEY} is still held {overdue:?} past expiry ({restarts} restarts)"
             );
             assert!(
                 !granted || last_requested_at.elapsed() >= TTL,
-                "I-12: {SERVICE_KEY} was free only {:?} after its last acquire request",
+                "I-12: {SERVICE_KEY} expired early, {:?} after the previous acquire request",
                 last_requested_at.elapsed()
             );
         }

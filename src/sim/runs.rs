@@ -44,8 +44,8 @@ pub fn seeds(default_seeds: Range<u64>) -> Range<u64> {
     }
 }
 
-/// Runs a *sweep*: one simulation per seed, each with a check of its coverage. Some seeds run
-/// twice, to check determinism.
+/// Runs a *sweep*: one simulation per seed. Each simulation must reach the minimum counts above.
+/// Some seeds run twice, to check determinism.
 fn sweep(
     default_seeds: Range<u64>,
     members: usize,
@@ -77,7 +77,8 @@ fn sweep(
         );
         // The checker sees each entry twice per member: in the log, and when the entry is applied.
         // Every sighting after the first is a comparison, which gives `2 * members - 1` per entry.
-        // A member that is lost to corruption removes two of them, but no commits.
+        // A member that is lost to corruption removes two comparisons per entry. The number of
+        // commits stays the same, so only the minimums for comparisons are reduced.
         let was_corrupted = result.counts.fault_count(Fault::StateCorruption)
             + result.counts.fault_count(Fault::LogCorruption)
             > 0;
@@ -93,7 +94,7 @@ fn sweep(
                     minimum
                 },
             );
-            assert!(count >= minimum, "I-35: {counter}: only {count}");
+            assert!(count >= minimum, "I-35: counter `{counter}` is too low: {count}");
         }
         if seed % 8 == 0 || (seeds_overridden && runs == 1) {
             let replay = run(seed, members, bounded_drift);
@@ -108,8 +109,8 @@ fn sweep(
         virtual_time.as_secs_f64() / 3_600.0
     );
     if runs > 1 {
-        // A large sweep must cover every kind of fault, except those that need unbounded clock
-        // error.
+        // A sweep of 100 or more seeds must inject every kind of fault. Clock freezes are required
+        // only if clock drift is unbounded.
         let required_faults = if runs < 100 {
             required_faults.to_vec()
         } else {

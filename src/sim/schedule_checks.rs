@@ -18,8 +18,8 @@ use crate::ledger::schedules::{
 };
 use crate::node::orchestrator::TaskContext;
 
-/// A run that is claimed during a schedule's time window must reach the ledger within this time
-/// after the window closes.
+/// Maximum delay from the close of a schedule's time window until the ledger starts a run. A claim
+/// that a worker sent while the window was open can reach the ledger after the window has closed.
 const MAX_START_DELAY_MS: i64 = 6_000;
 /// Maximum delay, in the absence of faults, until a tick is started or recorded as skipped.
 const MAX_EVALUATION_DELAY_MS: i64 = 2_500;
@@ -41,7 +41,7 @@ pub struct ScheduleChecker {
     triggered: BTreeMap<String, u64>,
     /// Tries that have started, as (run, attempt, try).
     started: BTreeSet<(u64, u32, u32)>,
-    /// Tokens by run and attempt.
+    /// Fencing tokens by run and attempt.
     tokens: BTreeMap<u64, BTreeMap<u32, u64>>,
     /// For each run, the highest token that the simulated resource has seen. The resource rejects
     /// writes with lower tokens.
@@ -94,7 +94,7 @@ impl ScheduleChecker {
         let token_changed = tokens.insert(attempt, token).is_some_and(|known| known != token);
         assert!(
             !token_changed && tokens.values().is_sorted_by(|a, b| a < b),
-            "G2: run {run} has inconsistent tokens {tokens:?}"
+            "G2: run {run} must have one token per attempt, in increasing order: {tokens:?}"
         );
         if context.try_number() == 1 {
             world.counts.record("run started");
@@ -128,7 +128,7 @@ impl ScheduleChecker {
         let claim_is_valid = context.check().is_ok();
         assert!(
             !world.bounded_drift || !claim_is_valid,
-            "G4: {} considers token {token} of run {run} valid after a write with {max_token}",
+            "G4: {} considers token {token} of run {run} valid, but token {max_token} has written",
             process.name
         );
     }
@@ -227,8 +227,9 @@ impl ScheduleChecker {
         self.checked_version = state.version();
     }
 
-    /// G5: returns whether every tick due by `wall_ms`, on every live node, has been started or
-    /// recorded as skipped.
+    /// G5: returns whether every overdue tick has been started or recorded as skipped. A tick is
+    /// overdue if it was due more than one interval plus `MAX_EVALUATION_DELAY_MS` before
+    /// `wall_ms`. A per-node schedule is checked for each live node.
     pub fn all_ticks_evaluated(world: &World, state: &OrchestratorState, wall_ms: i64) -> bool {
         let names: Vec<_> =
             world.processes().iter().map(|process| process.host().to_owned()).collect();
@@ -245,8 +246,8 @@ impl ScheduleChecker {
         })
     }
 
-    /// I-27, G5: final check that each tick up to the watermark is covered by exactly one record. A
-    /// record represents either a run or a range of skipped ticks.
+    /// I-27, G5: checks, at the end of the simulation, that exactly one record covers each tick up
+    /// to the watermark. A record represents a run, a buffered tick or a range of skipped ticks.
     pub fn check_tick_coverage(&self, world: &World, state: &OrchestratorState) {
         for entry in schedules(world.started_ms)
             .iter()
@@ -276,8 +277,8 @@ impl ScheduleChecker {
     }
 }
 
-/// Returns a target's records in time order, each as its last tick and the number of ticks that it
-/// covers.
+/// Returns a target's records in time order. Each record is a pair: the time of its last tick, and
+/// the number of ticks that it covers.
 fn tick_records(entry: &ScheduleEntry, state: &OrchestratorState, target: &str) -> Vec<(i64, u64)> {
     let mut tick_records: Vec<(i64, u64)> =
         entry.history.iter().filter(|l| l.target == target).map(|l| (l.tick_ms, l.count)).collect();
@@ -314,8 +315,8 @@ fn check_target_coverage(
             let ticks = tick.div_euclid(every_ms) - previous.div_euclid(every_ms);
             assert_eq!(
                 ticks, *count as i64,
-                "G5: {id}/{target}: record {tick} after {previous} covers {count} ticks: \
-                 {tick_records:?}"
+                "G5: {id}/{target}: the record at {tick} covers {count} ticks, but must cover all \
+                 ticks after {previous}: {tick_records:?}"
             );
         }
         previous = Some(*tick);
@@ -328,7 +329,8 @@ fn check_target_coverage(
     );
 }
 
-/// I-27: checks that no run has a tick after the window closed, or started long after it closed.
+/// I-27: checks that each run's tick precedes the close of the time window. Also checks that no run
+/// started more than `MAX_START_DELAY_MS` after the close.
 fn check_window(world: &World, entry: &ScheduleEntry, state: &OrchestratorState) {
     let active = entry
         .active

@@ -10,7 +10,7 @@
 //!
 //! In these modules, to *fence* a shard is to pause writes to it before a cutover. The *source* and
 //! the *target* are the groups that a migration moves shards from and to. A *crash point* is a
-//! process kill during one step of a migration.
+//! process kill during one step of a migration. A *row* is a record in the routing table.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -76,7 +76,7 @@ fn three_groups(seed: u64, options: ShardOptions, mode: ReplicationMode) -> Clus
     c
 }
 
-/// Creates two groups on disjoint machines, with infrequent replication lag checks.
+/// Creates two groups on disjoint machines, with a lag limit of 20 s.
 fn two_groups(options: ShardOptions) -> Cluster {
     let mut c = Cluster::new(1, 3, ShardOptions { lag_ms: 20_000, ..options });
     c.create_group(1, &[1, 2], (0, 3), Sync);
@@ -110,8 +110,8 @@ fn aborted(reason: AbortReason) -> MigrationOutcome {
 /// Creates three groups of random sizes and modes on five machines. A sixth machine has data that
 /// belongs to no group.
 fn random_groups(seed: u64) -> Cluster {
-    // Odd seeds use a lag limit of 1.5 s, which more faults exceed than the `async` default of 5 s.
-    // 0 selects the default.
+    // Even seeds pass 0, which selects the default lag limit (5 s in `async` mode). Odd seeds use
+    // 1.5 s, so that faults push the replicas of `async` groups over the limit more often.
     let lag_ms = if seed.is_multiple_of(2) { 0 } else { 1_500 };
     let mut c = Cluster::new(seed, 6, ShardOptions { lag_ms, ..short_timeouts() });
     c.load_data(5, OWN_DATA, 1);
@@ -150,7 +150,7 @@ fn simulate(seed: u64) -> (CrashPoints, (u64, u64, u64)) {
         c.table.history.len(),
         c.crashes
     );
-    assert!(c.checks.ack_count > 20, "I-35: only {} writes", c.checks.ack_count);
+    assert!(c.checks.ack_count > 20, "I-35: only {} acknowledged writes", c.checks.ack_count);
     for event in &c.checks.events {
         let kind = match event {
             HistoryKind::Failover { max_loss_ms: None } => "unbounded failover",
@@ -183,7 +183,7 @@ fn migrations_complete_or_roll_back_at_every_crash_point() {
     if run_count >= 24 {
         let missing: Vec<_> =
             STEPS.iter().chain(&PROMOTIONS).filter(|step| !totals.contains_key(*step)).collect();
-        assert!(missing.is_empty(), "I-35: not covered: {missing:?}");
+        assert!(missing.is_empty(), "I-35: no seed covered these cases: {missing:?}");
         assert!(
             run_count < 1_000 || points >= MIN_CRASH_POINTS,
             "I-35: only {points} crash points"
@@ -236,8 +236,8 @@ fn cutover_and_unfence_are_mutually_exclusive() {
         c.start_writers(10_000);
         let id = c.execute(migrate("g2", 0, 0)).unwrap();
         c.run_until("the fence", 5_000_000, |c| step_of(c, id) == Some(MigrationStep::Fence));
-        // Submit an `Unfence` after a varying delay, so that it races with the primary's proposal
-        // of the cutover.
+        // An `Unfence` abandons the cutover attempt and resumes writes. Submit one after a varying
+        // delay, so that it races with the primary's proposal of the cutover.
         c.run_for(seed * 2_000);
         let (primary, key) = (c.primary_of("g1").unwrap(), group_lock_key("g1").unwrap());
         let session = c.machines[primary].process.as_ref().unwrap().session;
@@ -330,7 +330,7 @@ fn lost_cutover_response_creates_no_second_owner() {
 fn abort_leaves_no_learner_and_no_data() {
     let mut c = three_groups(1, ShardOptions::default(), Sync);
     c.start_writers(10_000);
-    // The learner lags too much to be admitted.
+    // The learner, n5, lags too much to be admitted to the in-sync set.
     (c.host_params.copy_us, c.machines[4].replication_lag_us) = (3_000_000, 700_000);
     let (group, node, replaces) = ("g1".into(), "n5".into(), "n2".into());
     let shard_migration = c.execute(migrate("g2", 0, 1)).unwrap();
@@ -395,8 +395,8 @@ fn hot_shard_aborts_with_pause_exceeded() {
     c.run_until("migrations finished", 60_000_000, |c| c.table.migrations.is_empty());
     let finished = finished_migration(&c, id);
     assert_eq!((finished.end, finished.row.attempt), (aborted(AbortReason::PauseExceeded), 12));
-    // Case 3: writes outpace the copy. The source first waits until the lag has not improved for 3
-    // s. It then pauses writes only if the longest allowed pause could cover the lag.
+    // Case 3: writes outpace the copy. The source first waits until the lag has not improved for
+    // 3 s. It then pauses writes only if the target could catch up in the longest allowed pause.
     for (copy_lag_us, attempts, wait_us) in [(1_000_000, 1, 3_000_000), (5_000_000, 0, 50_000_000)]
     {
         let mut c = two_groups(ShardOptions { abort_after_ms: 50_000, ..ShardOptions::default() });
@@ -454,7 +454,8 @@ fn last_replica_becomes_primary_once_another_catches_up() {
 
 #[test]
 fn no_write_is_acknowledged_below_min_in_sync() {
-    // Unreachable replicas cannot all be removed from the in-sync set.
+    // Both followers become unreachable. `min_in_sync` keeps one of them in the in-sync set, so
+    // writes wait for that follower.
     let mut c = three_groups(1, ShardOptions::default(), Sync);
     c.start_writers(5_000);
     c.run_for(1_000_000);
@@ -529,7 +530,7 @@ fn invalid_row_blocks_only_its_own_migration() {
     let invalid = c.execute(migrate("g2", 0, 0)).unwrap();
     let valid = c.execute(migrate("g2", 1, 1)).unwrap();
     c.run_for(20_000);
-    // Corrupt the primary's copy of the row with a shard that belongs to another group.
+    // Corrupt the primary's copy of the migration's row: add a shard that another group owns.
     let primary = c.primary_of("g1").unwrap();
     let pid = c.machines[primary].process.as_ref().unwrap().pid;
     let mut row = c.table.migrations[&invalid].clone();

@@ -25,7 +25,8 @@ const TASK_KIND: &str = "work";
 pub const MANUAL: &str = "manual";
 /// ID of the schedule with a time window.
 pub const WINDOWED: &str = "windowed";
-/// Triggers within the same interval of this length share an idempotency key, and thus a run.
+/// Interval at which the idempotency key of manual triggers changes. Triggers with the same key
+/// must share one run.
 const TRIGGER_KEY_INTERVAL_NS: u64 = 2_000_000_000;
 /// The error that causes a task to be retried under the same claim.
 const RETRYABLE_ERROR: &str = "retry";
@@ -114,7 +115,7 @@ pub fn register(world: &Arc<World>, process: &Arc<NodeProcess>, rng: SeededRng) 
 
 /// Executes one try of a task: writes to a resource that checks fencing tokens, until the task
 /// finishes or is cancelled. Some tries ignore cancellation and write without checking their claim.
-/// Some never report a result.
+/// Some tries never report a result.
 async fn run_task(
     world: Arc<World>,
     process: Arc<NodeProcess>,

@@ -22,10 +22,10 @@ pub const CONTENDED_KEYS: [&str; 5] = ["a", "b", "shared", "semaphore", "reentra
 /// Locks that are held for the whole run, to check durability.
 pub const DURABLE_KEYS: [&str; 3] = ["kept-0", "kept-1", "kept-2"];
 const TTL: Duration = Duration::from_millis(2_000);
-/// The TTL that a third of the acquisitions use instead of `TTL`. This TTL is shorter than the
-/// renewal interval of a session without locks. Such a grant therefore survives only if the session
-/// starts to renew more often. The TTL is also shorter than most wait timeouts, so a request can
-/// wait for longer than its TTL.
+/// The TTL that a third of the acquisitions use instead of `TTL`. `SHORT_TTL` is shorter than the
+/// renewal interval of a session without locks, so a grant with this TTL survives only if its
+/// session starts to renew more often. `SHORT_TTL` is also shorter than most wait timeouts, so a
+/// request can wait for longer than its TTL.
 const SHORT_TTL: Duration = Duration::from_millis(600);
 
 fn ms(count: u64) -> Duration {
@@ -99,7 +99,8 @@ pub async fn run_lock_holder(
                 if caller.is_alive() && caller.is_running_steadily() {
                     assert!(
                         2 * remaining >= ttl,
-                        "I-37: {} received {name} ({token}) with only {remaining:?} of {ttl:?}",
+                        "I-37: {} received lock {name} (token {token}) with less than half of its \
+                         TTL left: {remaining:?} of {ttl:?}",
                         caller.name
                     );
                     counts.record("grant TTL checked");
@@ -193,8 +194,8 @@ async fn hold(
         }
         match response.await {
             // Leave the outcome in the history as unknown, even though the release succeeded. The
-            // node may acknowledge a release before it is durable, and resends it if it is lost.
-            // The release may therefore take effect after its response.
+            // node may acknowledge a release before the release is durable. If the release is then
+            // lost, the node resends it, so it may take effect after its response.
             Ok(Ok(())) => return world.counts.record("released"),
             Ok(Err(error)) if error.status() == Status::NotHolder => {
                 return world
@@ -280,8 +281,8 @@ impl Client {
         timeout(REQUEST_TIMEOUT + ms(500), receiver).await.ok()?.ok()
     }
 
-    /// Sends a request with a fixed sequence number until it gets a response, up to `max_attempts`
-    /// times.
+    /// Sends a request until a member responds, at most `max_attempts` times. Every attempt uses
+    /// the sequence number `seq`.
     async fn send_with_retries(&mut self, max_attempts: u32, seq: u64, op: Op) -> Option<Outcome> {
         for _ in 0..max_attempts {
             if let Some(Ok(outcome)) = self.send_once(seq, &op).await {
@@ -316,7 +317,7 @@ impl Client {
         self.execute(Op::from(op)).await
     }
 
-    /// Retries an operation until it gets a response. Panics after 1,000 attempts.
+    /// Retries an operation until a member responds. Panics after 1,000 attempts.
     pub async fn execute(&mut self, op: Op) -> Outcome {
         let seq = self.next_seq();
         match self.send_with_retries(1_000, seq, op).await {
@@ -344,8 +345,8 @@ impl Client {
         }
     }
 
-    /// Tries to acquire a lock for up to `wait`, and then releases it. Returns whether the lock was
-    /// acquired. Used after the workload has stopped.
+    /// Waits up to `wait` to acquire a lock, and releases the lock at once. Returns whether the
+    /// lock was acquired. Used after the workload has stopped.
     pub async fn await_free(&mut self, name: &str, wait: Duration) -> bool {
         let deadline = self.world.trace.now() + wait.as_nanos() as u64;
         let key = Key::new(name.as_bytes()).unwrap();
@@ -454,7 +455,7 @@ impl Client {
             let same = matches!(retried, Outcome::Granted { token: t, .. } if t == token);
             assert!(
                 same,
-                "I-10: request {seq} of {} returned {token}, but its retry returned {retried:?}",
+                "I-10: request {seq} of {} got token {token}, but its retry got {retried:?}",
                 self.name()
             );
             world.counts.record("request retried");

@@ -42,12 +42,12 @@ pub struct World {
     /// Wall-clock start time of the run, in Unix milliseconds.
     pub started_ms: i64,
     /// Whether clock error stays within the library's assumed bound. If so, leases alone guarantee
-    /// mutual exclusion, and the lease invariants are checked too.
+    /// mutual exclusion, and the checkers also verify the invariants that depend on lease timing.
     pub bounded_drift: bool,
     /// Whether to snapshot often and retain little of the log, so that lagging members must install
     /// a snapshot. Each log entry then also processes at most one expiry, so that expiries can be
-    /// pending when a snapshot is taken. If the snapshot omits that state, the members' ledgers
-    /// diverge visibly.
+    /// pending when a snapshot is taken. If the snapshot omitted the pending expiries, the members'
+    /// ledgers would diverge, and the checker would report it.
     pub short_logs: bool,
     /// Set to stop the workload.
     pub stopped: Mutex<bool>,
@@ -90,7 +90,8 @@ impl World {
         self.started_ms + (self.trace.now() / 1_000_000) as i64
     }
 
-    /// Returns when the windowed schedule's window closes, in Unix milliseconds.
+    /// Returns the time at which the time window of the `tasks::WINDOWED` schedule closes, in Unix
+    /// milliseconds.
     pub fn window_close_ms(&self) -> i64 {
         (self.started_ms.div_euclid(60_000) + 1) * 60_000
     }

@@ -6,8 +6,8 @@
 //! readings are valid only until the next reboot, and until then the page cache holds them.
 //!
 //! A mark is ignored if it is torn, older than the log's last timestamp, or from before a reboot.
-//! The downtime then counts as zero. That is safe, because it only delays lease expiry. A missing
-//! or unwritable file has the same effect, and so is not an error.
+//! The downtime then counts as zero. That is safe, because uncounted time only delays lease expiry.
+//! A missing or unwritable file has the same effect, and so is not an error.
 
 use std::sync::Arc;
 
@@ -31,7 +31,8 @@ pub struct ClockMark {
     /// Elapsed time counted since the process started, in nanoseconds. Its log timestamps carry the
     /// same total in milliseconds.
     pub sum_ns: u64,
-    /// Downtime before this process started that no log timestamp includes yet, in nanoseconds.
+    /// Downtime that preceded this process, in nanoseconds. Covers only the part that no log
+    /// timestamp includes yet.
     pub uncounted_ns: u64,
     /// `CLOCK_MONOTONIC`, in nanoseconds.
     pub monotonic_ns: u64,

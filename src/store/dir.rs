@@ -3,10 +3,12 @@
 //! The *identity file* holds the cluster name, the node ID, a random *disk ID* that identifies this
 //! directory, and the *open count*, which is the number of times the directory was opened. A new
 //! directory is created in three steps: write the identity file, create the other files, and set
-//! the identity's `complete` flag. An incomplete identity therefore means that creation was
-//! interrupted and can safely restart. Data files without an identity mean data loss. The log and
-//! the state store (the database for snapshots and metadata) also record the disk ID, so files from
-//! another directory are detected. An exclusive file lock on the directory prevents concurrent use.
+//! the identity's `complete` flag. If the flag is not set, creation was therefore interrupted and
+//! can safely restart. If data files exist but the identity file does not, data has been lost.
+//!
+//! The log and the state store (the database for snapshots and metadata) also record the disk ID,
+//! so files from another directory are detected. An exclusive file lock on the directory prevents
+//! concurrent use.
 //!
 //! A node that restarts with a wiped, rolled-back or replaced directory has lost state that it
 //! already acknowledged. Nothing inside the directory can reveal that loss. For a cluster member,
@@ -43,7 +45,7 @@ pub struct DirectoryIdentity {
     /// Random ID generated when the directory was created. Also stored in the log and the state
     /// store.
     pub disk_id: u128,
-    /// Always 0. Recoveries from quorum loss are counted in the ledger, not here.
+    /// Always 0. The number of recoveries from quorum loss is stored in the ledger instead.
     pub generation: u64,
     /// Number of times that the directory has been opened.
     pub open_count: u64,
@@ -267,8 +269,8 @@ impl DataDir {
         &self.disk
     }
 
-    /// Returns whether the parent directory holds a marker file. Without it, a standalone node
-    /// mistakes a wiped directory for a new one, unless `data_dir_create` is off.
+    /// Returns whether the parent directory holds a marker file. If there is no marker and
+    /// `data_dir_create` is on, a standalone node mistakes a wiped directory for a new one.
     pub fn is_marked(&self) -> bool {
         self.is_marked
     }
@@ -290,8 +292,8 @@ fn is_data_file(name: &str) -> bool {
 
 /// Checks that a directory without an identity file is empty.
 fn check_empty(path: &Path, names: &[String]) -> Result<()> {
-    // File systems create the first two in a new volume. The third is an initial identity file that
-    // was never renamed into place.
+    // File systems create `lost+found` and `.snapshot` in a new volume. `identity.new` is an
+    // initial identity file that was never renamed into place.
     const IGNORED: [&str; 3] = ["lost+found", ".snapshot", "identity.new"];
     let Some(existing) = names.iter().find(|name| !IGNORED.contains(&name.as_str())) else {
         return Ok(());

@@ -1,11 +1,12 @@
 //! Detects that a standalone node's data directory was wiped, replaced or rolled back.
 //!
-//! A node with such a directory would reissue fencing tokens that it has already issued. A cluster
-//! member needs no marker, because the other members record its progress and its *disk ID*, a
-//! random ID of its data directory. They reject a member whose directory does not match. A
-//! standalone node has no such witness, so it keeps a *marker*: a copy of its identity file (see
-//! `dir`), stored as `.NAME.tenure` in the parent directory. There the marker survives a wipe or
-//! restore of the data directory.
+//! A node with such a directory would reissue fencing tokens that it has already issued. To prevent
+//! that, the node keeps a *marker*: a copy of its identity file (see `dir`), stored as
+//! `.NAME.tenure` in the parent directory. There the marker survives a wipe or restore of the data
+//! directory.
+//!
+//! A cluster member needs no marker. The other members record its progress and its *disk ID*, a
+//! random ID of its data directory, and reject a member whose directory does not match.
 //!
 //! Both files hold an *open count*, the number of times the directory was opened. Each open
 //! increments the count, atomically replaces the identity file, and then replaces the marker. A
@@ -96,7 +97,8 @@ impl<'a> Marker<'a> {
     }
 
     /// Replaces the marker, and returns whether the directory now has a marker. Call this only
-    /// after `identity` is durable in the directory: a newer marker would look like a rollback.
+    /// after `identity` is durable in the directory. Otherwise a crash could leave the marker newer
+    /// than the identity file, which would look like a rollback.
     pub(super) fn write(&self, identity: &DirectoryIdentity) -> Result<bool> {
         match write_identity(self.parent_dir, &self.file_name, identity) {
             Ok(()) => Ok(true),

@@ -60,10 +60,10 @@ pub trait LogStore: Send {
     /// may not be present when the log is reopened.
     fn sync(&mut self) -> Result<()>;
 
-    /// Like [`LogStore::sync`], but does not write the *sync marker*. That marker tells recovery
-    /// that the preceding records were synced. The records are durable on return and may be
-    /// acknowledged. The caller should then call `sync`, which writes the marker. Until then,
-    /// recovery cannot distinguish corruption in these records from a torn write.
+    /// Makes all appended records durable, so that they may be acknowledged. Unlike
+    /// [`LogStore::sync`], does not write the *sync marker*, which tells recovery that the
+    /// preceding records were synced. The caller should call `sync` afterwards to write the marker.
+    /// Until then, recovery cannot distinguish corruption in these records from a torn write.
     ///
     /// # Errors
     /// Same as [`LogStore::sync`].
@@ -103,7 +103,7 @@ pub trait LogStore: Send {
 
     /// Returns a task that preallocates the next segment, or `None` if that segment is ready or
     /// already being created. The task may run on another thread while the log is in use. If an
-    /// append needs the segment first, the append creates it.
+    /// append needs the segment before the task has run, the append creates the segment itself.
     fn preallocation_task(&mut self) -> Option<wal::SegmentPreparation>;
 
     /// Closes the log and records a clean shutdown. Later appends fail.

@@ -14,8 +14,8 @@ use crate::base::{Error, Result, Status};
 pub(super) const BALLAST: &str = "ballast";
 /// Minimum interval between free space checks.
 const CHECK_INTERVAL_NS: u64 = 500_000_000;
-/// Space that the state store (the snapshot database) needs for a snapshot beyond the snapshot's
-/// own size, in bytes.
+/// Extra space, in bytes, that the state store (the snapshot database) needs to save a snapshot, in
+/// addition to the size of the snapshot itself.
 const STATE_STORE_OVERHEAD: u64 = 1 << 20;
 
 /// Returns whether `errno` indicates exhausted disk space, file descriptors or memory. The failed
@@ -75,7 +75,8 @@ impl SpaceReserve {
         self.last_check_ns = Some(now_ns);
         let Ok(free) = self.disk.free_bytes() else { return was_full };
         let needed = self.required_bytes();
-        // Hysteresis: leaving the full state requires 25% more free space, to prevent flapping.
+        // Hysteresis prevents flapping: once the disk counts as full, it stays full until the free
+        // space is 25% above `needed`.
         let full = if was_full && self.other_shortage.is_none() {
             free < needed + needed / 4
         } else {

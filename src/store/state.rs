@@ -24,8 +24,8 @@ const SNAPSHOT: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("snapshot
 /// Key of the snapshot manifest. It sorts after every chunk key.
 const MANIFEST_KEY: u64 = u64::MAX;
 const DISK_ID: &str = "disk_id";
-/// Key that stores the version and feature level of the release that last opened the file, such as
-/// `0.1.0 1`.
+/// Metadata key for the release that last opened the file. The value is the release's version
+/// followed by its feature level, such as `0.1.0 1`.
 const RELEASE: &str = "release";
 /// redb cache size, in bytes. redb's default is a gigabyte.
 const CACHE_BYTES: usize = 2 << 20;
@@ -108,7 +108,7 @@ impl RedbState {
     ///
     /// If `rewrite` is set, the whole file is rewritten first. This is necessary if an earlier sync
     /// may have failed, because after a failed sync the kernel marks the pages as clean although
-    /// they never reached the disk. Only writing them again makes the next sync persist them.
+    /// they never reached the disk. The next sync persists only pages that are written again.
     ///
     /// # Errors
     /// [`Status::DataLost`], [`Status::DataCorrupt`] or [`Status::DataForeign`], each naming the

@@ -38,7 +38,7 @@ impl SyncTimes {
         result
     }
 
-    /// Rotates the windows if the current minute has elapsed.
+    /// Starts a new one-minute window if the current window has elapsed.
     fn rotate(&self, now_ns: u64) {
         let mut recent = lock(&self.recent);
         let minutes = now_ns.saturating_sub(recent.window_start_ns) / MINUTE_NS;
@@ -87,7 +87,7 @@ mod tests {
         };
         assert_eq!(add(4, 400_000), None);
         assert_eq!(add(10, 400), Some(500));
-        assert_eq!(add(1, 400_000), Some(500_000), "a third of the syncs are not outliers");
+        assert_eq!(add(1, 400_000), Some(500_000), "5 of 15 syncs are too many to ignore");
         assert_eq!(add(485, 400), Some(500), "1% of 500 syncs are slow");
         assert_eq!(add(10, 400_000), Some(500_000));
     }

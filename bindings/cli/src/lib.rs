@@ -44,7 +44,8 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> u8 {
         Err(error)
     });
     logging::flush();
-    // An interrupted call into the library returns an ordinary error, which is not worth printing.
+    // After a signal, the error in `result` is only a consequence of the interruption, so terminate
+    // without printing it.
     if let Some(signal) = signals::received() {
         os::die_by(signal);
     }

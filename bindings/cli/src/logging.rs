@@ -29,8 +29,8 @@ const QUEUE_MAX: usize = 4096;
 /// How long an exiting process waits for the remaining records to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The queue and its writer thread are created for the first record, so that a command can fork
-/// before any thread exists.
+/// The queue and its writer thread are created only when the first record is logged, so that a
+/// command can fork before any thread exists.
 static QUEUE: OnceLock<SyncSender<Entry>> = OnceLock::new();
 static DROPPED: AtomicU64 = AtomicU64::new(0);
 
@@ -119,9 +119,9 @@ fn flag_or_variable<T: ValueEnum>(flag: Option<T>, name: &str) -> Result<Option<
 }
 
 fn is_enabled(record: &Metadata<'_>, threshold: LevelFilter) -> bool {
-    // The library lowers the level of some records, such as openraft's errors about ordinary
-    // elections. A log line still shows the original level, which would be alarming, so these
-    // records appear only in a debug log.
+    // The library demotes some harmless records, such as openraft's errors about ordinary
+    // elections. The formatter would still print their original level, which would alarm the
+    // operator. Demoted records are therefore logged only at the debug and trace levels.
     let level = record_level(record);
     let is_demoted = level != *record.level();
     record.is_event() && level <= threshold && (!is_demoted || threshold >= LevelFilter::DEBUG)

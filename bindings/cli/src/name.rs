@@ -26,8 +26,8 @@ const FREE_FORM_FIELDS: &[&str] = &["attributes", "labels", "requires"];
 
 /// The name of a lock, job, schedule or other object.
 ///
-/// It is escaped when printed, also in JSON, and unescaped when parsed as an argument. Any printed
-/// name can therefore be pasted into a command line.
+/// A name is escaped in both text and JSON output, and unescaped when it is parsed as an argument.
+/// Any printed name can therefore be pasted into a command line.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(Vec<u8>);
 
@@ -53,7 +53,7 @@ impl Name {
 
     /// Returns the name as one word of a suggested shell command.
     pub fn shell_word(&self) -> String {
-        // The escaped text contains no single quote.
+        // The escaped text contains no single quote, so it is safe to enclose in single quotes.
         let text = self.to_string();
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/:@,+=".contains(c);
         if !text.is_empty() && text.chars().all(is_plain) { text } else { format!("'{text}'") }
@@ -88,8 +88,8 @@ impl ValueParserFactory for Name {
 
 /// The name of a node or a replica group, as an argument. It is escaped like a [`Name`].
 ///
-/// It is never empty. In a shard command, an empty name would mean "no node", and so turn the
-/// replacement of a replica into its removal.
+/// An `Id` is never empty, because an empty name means "no node" in a shard command. A request to
+/// replace a replica with "no node" would remove that replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Id(NodeId);
 

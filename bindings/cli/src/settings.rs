@@ -2,8 +2,8 @@
 //! order of precedence.
 //!
 //! Only variables that are named after a setting are read. Other `TENURE_*` variables are ignored,
-//! because they are common: `tenure lock` sets some, and Kubernetes sets several for a service
-//! named `tenure`.
+//! because they occur in normal use: `tenure lock` sets some, and Kubernetes sets several for a
+//! service named `tenure`.
 
 use std::collections::BTreeMap;
 use std::env::{self, VarError};
@@ -17,7 +17,7 @@ use tenure::base::suggestions::did_you_mean;
 use crate::context::read_text;
 use crate::error::{Error, Result};
 
-/// Settings that only a member has.
+/// Settings that only a member has. If any of them is set, the configuration describes a member.
 const MEMBER_ROLE: [&str; 4] = ["data_dir", "listen", "peers", "seeds"];
 
 /// Further settings that belong to one member. A client that applied them would claim that
@@ -59,8 +59,8 @@ impl Sources {
         self.apply_flags(settings)
     }
 
-    /// Returns the settings for a client. If the file and the environment describe a member, those
-    /// that belong to that member are omitted.
+    /// Returns the settings for a client. If the file and the environment describe a member, the
+    /// member's own settings are omitted.
     pub fn for_client(&self) -> Result<Settings> {
         let mut settings = self.ambient()?;
         if MEMBER_ROLE.iter().any(|name| settings.get(name).is_some()) {
@@ -210,7 +210,7 @@ mod tests {
         let mut names: BTreeSet<_> = others.split(' ').map(variable_name).collect();
         for name in SETTINGS.iter().map(|setting| variable_name(setting.name)) {
             // Kubernetes derives variables with these suffixes from the name of every service in
-            // the namespace.
+            // the namespace. A service named `tenure` must not change a setting by accident.
             assert!(!name.ends_with("_PORT") && !name.ends_with("_SERVICE_HOST"), "{name}");
             assert!(names.insert(name.clone()), "{name}");
         }

@@ -21,13 +21,13 @@ const UNWIND_TIMEOUT: Duration = Duration::from_secs(2);
 
 static RECEIVED: OnceLock<i32> = OnceLock::new();
 
-/// Returns the termination signals that this process does not ignore. nohup(1), and `&` in a shell
-/// script, start a process with some of them ignored.
+/// Returns the termination signals that this process does not ignore. A process ignores some of
+/// them if it was started by nohup(1), or with `&` in a shell script.
 pub fn termination_signals() -> impl Iterator<Item = i32> {
     [SIGINT, SIGTERM, SIGHUP].into_iter().filter(|&signal| !os::is_ignored(signal))
 }
 
-/// Calls `handler` on a new thread for each termination signal.
+/// Starts one thread that calls `handler` for each termination signal.
 fn handle(handler: impl FnMut(i32) + Send + 'static) -> Result<()> {
     Signals::new(termination_signals())
         .and_then(|mut signals| {

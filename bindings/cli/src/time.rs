@@ -35,7 +35,8 @@ pub fn local_time(unix_ms: impl TryInto<i64>) -> String {
     local.strftime("%Y-%m-%dT%H:%M:%S%:z").to_string()
 }
 
-/// Formats Unix time in milliseconds as RFC 3339 time in UTC, with a fraction unless it is zero.
+/// Formats Unix time in milliseconds as RFC 3339 time in UTC, with milliseconds only if they are
+/// nonzero.
 pub fn utc_time(unix_ms: i64) -> String {
     let time = Timestamp::from_millisecond(unix_ms).unwrap_or(Timestamp::MAX);
     let digits = if unix_ms % 1000 == 0 { 0 } else { 3 };

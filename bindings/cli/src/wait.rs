@@ -50,8 +50,9 @@ pub fn with_progress(
     }
 }
 
-/// Polls `blockers`, which returns the reasons to keep waiting, until its result has been empty for
-/// the duration `settle`. Fails if `blockers` returns a reason after the deadline.
+/// Polls `blockers`, which returns the reasons to keep waiting. Succeeds once `blockers` has
+/// returned no reason for the whole duration `settle`. Fails if `blockers` returns a reason after
+/// the deadline.
 pub fn until_clear(
     out: &Output,
     subject: impl Display,

@@ -179,8 +179,9 @@ pub fn multi_lock_options(
     if options.owner != 0 && keys.len() > 1 { Err(not_reentrant(ttl.py())) } else { Ok(options) }
 }
 
-/// The `tenure` crate rejects the same requests, but its error names the Rust option `owner`
-/// instead of the Python argument `reentrant`.
+/// Builds the error for a request that cannot be re-entrant. The `tenure` crate would also reject
+/// the request, but its error names the Rust option `owner` instead of the Python argument
+/// `reentrant`.
 fn not_reentrant(py: Python<'_>) -> PyErr {
     invalid(py, "reentrant", "only a single exclusive lock can be reentrant")
 }

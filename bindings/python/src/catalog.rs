@@ -5,7 +5,8 @@
 //! changes in *batches*, and its *position* records how far it has applied them. A *catalog lease*
 //! records the object versions that one transaction reads.
 //!
-//! The *core* is the Rust crate `tenure`. `host_calls` describes how its calls reach Python.
+//! The *core* is the Rust crate `tenure`. `host_calls` describes how the core's calls reach Python.
+//! In the methods that complete a call, `number` is the call ID that `take` returned.
 
 use std::sync::{Arc, Mutex};
 
@@ -68,7 +69,8 @@ impl SchemaHost for PythonSchemaHost {
 type EffectFields<'py> =
     (&'static str, u64, String, String, Option<String>, u64, u64, Option<Bound<'py, PyBytes>>);
 
-/// The call ID, the fields of `CatalogBatch`, and whether another worker thread is needed.
+/// The result of `take`: the call ID, the fields of `CatalogBatch`, and a flag that tells Python to
+/// start another worker thread.
 type BatchFields<'py> = (u64, Bound<'py, PyBytes>, bool, Vec<EffectFields<'py>>, bool);
 
 fn effect_fields(py: Python<'_>, effect: CatalogEffect) -> EffectFields<'_> {
@@ -227,7 +229,7 @@ impl Catalog {
 
 #[pymethods]
 impl Catalog {
-    /// The host's catalog position, or `None` until it has applied a batch.
+    /// The host's catalog position, or `None` until the host has applied a batch.
     #[getter]
     fn position<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyBytes>>> {
         let position = self.0.get(py)?.position();
@@ -444,7 +446,8 @@ impl CatalogLease {
 #[pyclass(frozen, module = "tenure._core")]
 pub struct CatalogObject {
     object: Arc<catalog::CatalogObject>,
-    /// Provides the children. `None` if this object was itself obtained as a child.
+    /// The lease's entry for the object, from which the children are read. `None` if this object
+    /// was itself obtained as a child.
     leased: Option<LeasedObject>,
 }
 

@@ -15,7 +15,7 @@ use tenure::node::Session;
 
 use crate::fork_safe::ForkSafe;
 
-/// Granted locks that no caller has received yet. They are released when this is dropped.
+/// Granted locks that no caller has received yet. Dropping this value releases them.
 pub struct UnclaimedGrants {
     pub session: Session,
     pub keys: Vec<Key>,
@@ -46,7 +46,8 @@ pub fn assign_tokens(grants: &Bound<'_, PyAny>, first: u64) -> PyResult<()> {
     Ok(())
 }
 
-/// The locks granted to an asynchronous request. They are released unless assigned to grants.
+/// The locks granted to an asynchronous request. Dropping this object releases the locks, unless
+/// they have been assigned to `Grant` objects.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct Claim(ForkSafe<Mutex<Option<UnclaimedGrants>>>);
 
@@ -62,7 +63,7 @@ impl Claim {
 
 #[pymethods]
 impl Claim {
-    /// Assigns the locks to `grants`. Does nothing if they were already assigned or released.
+    /// Assigns the locks to `grants`. Does nothing if the locks were already assigned or released.
     fn assign(&self, grants: &Bound<'_, PyAny>) -> PyResult<()> {
         self.0.get(grants.py())?;
         let Some(unclaimed) = self.take() else { return Ok(()) };
@@ -131,14 +132,16 @@ impl ReleasingMethod {
             // An error without a traceback means that the method never started because its
             // arguments were invalid. The locks are then kept.
             if error.traceback(py).is_some() && !is_tenure_error(py, error) {
-                // Only the method's own error can be raised, so an error from `release` is ignored.
+                // The caller must see the method's own error, so an error from `release` is
+                // ignored.
                 drop(release(&holder));
             }
         })
     }
 }
 
-/// Number of times that an interrupted `pop` is retried. More signals may interrupt the retries.
+/// Number of times that an interrupted `pop` is retried. One retry is not enough, because another
+/// signal may interrupt it.
 const POP_RETRIES: usize = 8;
 
 fn pop_and_exit<'py>(

@@ -38,8 +38,10 @@ pub struct EpochFence {
 }
 
 impl EpochFence {
-    /// Returns a Rust error, because creating an exception runs Python code, which may release the
-    /// GIL. Doing that under the mutex could deadlock with another thread that uses the fence.
+    /// Returns a handle to the open fence. The error is a Rust error rather than a Python
+    /// exception, because creating an exception runs Python code, which may release the GIL.
+    /// Releasing the GIL while the mutex is held could deadlock with another thread that uses the
+    /// fence.
     fn handle(&self) -> Result<fence::EpochFence> {
         let inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         let closed = || Error::new(Status::Closed, "the epoch fence is closed");
@@ -95,7 +97,7 @@ impl EpochFence {
     }
 }
 
-/// A write in progress at a fenced resource. As a context manager, it releases itself on exit.
+/// A write in progress at a fenced resource. Leaving a `with` block calls `leave()`.
 #[pyclass(frozen, module = "tenure.fence")]
 pub struct EpochPass {
     epoch: u64,

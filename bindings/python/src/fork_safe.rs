@@ -9,8 +9,9 @@ use tenure::node::Node;
 
 use crate::errors::{guard, raise};
 
-/// A core object that fails on use in a forked child, and is leaked there instead of dropped. The
-/// object's threads do not exist in the child, and its mutexes may be permanently locked.
+/// Wraps a core object. In a forked child, using the object fails, and dropping the wrapper leaks
+/// the object. This is necessary because the object's threads do not exist in the child, and its
+/// mutexes may be permanently locked.
 pub struct ForkSafe<T> {
     inner: Option<T>,
     generation: u64,

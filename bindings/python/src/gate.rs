@@ -67,7 +67,7 @@ impl Gate {
         Ok(self.0.object.get(py)?.name().to_owned())
     }
 
-    /// The gate's mode, which determines how writes are treated while it is closed.
+    /// The gate's mode, which determines how writes are treated while the gate is closed.
     #[getter]
     fn mode(&self, py: Python<'_>) -> PyResult<&'static str> {
         Ok(self.0.object.get(py)?.mode().name())
@@ -347,13 +347,13 @@ impl From<gate::Verdict> for Verdict {
 /// Permission for one write. The write is in flight until `finish()` or `leave()` is called or the
 /// permit is garbage-collected. Any thread may finish the permit.
 ///
-/// As a context manager, it finishes on exit and raises `UncertainError` if the write must not be
-/// acknowledged.
+/// Leaving a `with` block normally finishes the permit, and raises `UncertainError` if the write
+/// must not be acknowledged. If the block raises, the permit is released without a verdict.
 #[pyclass(frozen, module = "tenure")]
 pub struct Permit {
     epoch: u64,
-    /// The fork generation of the process that took the permit. A forked child has a different
-    /// generation.
+    /// The fork generation of the process that took the permit. The fork generation is a counter
+    /// that changes in a forked child.
     generation: u64,
     inner: Mutex<Option<gate::Permit>>,
 }

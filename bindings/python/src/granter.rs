@@ -30,7 +30,7 @@ pub fn issued_lease_fields(lease: node::IssuedLease) -> IssuedLeaseFields {
 
 #[pymethods]
 impl Granter {
-    /// The granter's term: the fencing token of its lock.
+    /// The granter's term: the fencing token of the lock that makes this granter the leader.
     #[getter]
     fn term(&self) -> u64 {
         self.0.object.term().0

@@ -2,7 +2,7 @@
 //!
 //! A *host* is the application's object that stores and replicates data. A *group* is a primary and
 //! its replicas. `host_calls` describes how calls from the *core* (the Rust crate `tenure`) reach
-//! Python.
+//! Python. In the methods that complete a call, `number` is the call ID that `take` returned.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ fn unexpected_response() -> Error {
     Error::new(Status::ServiceFailed, "the host returned the wrong type of response")
 }
 
-/// Forwards the core's host callbacks to Python. Dropping it stops the worker threads.
+/// Forwards the core's host callbacks to Python. Dropping this object stops the worker threads.
 pub struct PythonHost(Arc<ShardHostCalls>);
 
 impl Drop for PythonHost {
@@ -190,7 +190,8 @@ impl ShardPlug {
         self.0.respond(number, HostReply::Progress(progress));
     }
 
-    /// Completes a `load` call. Each shard is given as its number, bytes and requests per second.
+    /// Completes a `load` call. Each element of `shards` is a shard number, the size of that shard
+    /// in bytes, and its requests per second.
     fn load(
         &self,
         number: u64,

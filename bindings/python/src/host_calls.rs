@@ -61,8 +61,8 @@ impl<C: Send, A: Send> HostCalls<C, A> {
     }
 
     /// Waits for the next call. Returns its ID, the call, and whether another worker thread is
-    /// needed for later calls. Returns `None` when this thread should exit: the queue is closed, or
-    /// no call arrived for `idle` seconds and another worker is also idle.
+    /// needed for later calls. Returns `None` when this thread should exit. That happens if the
+    /// queue is closed, or if no call arrived for `idle` seconds and another worker is also idle.
     pub fn take(&self, py: Python<'_>, idle: f64) -> PyResult<Option<(u64, C, bool)>> {
         let idle = Duration::try_from_secs_f64(idle)
             .map_err(|_| invalid(py, "idle", "invalid duration"))?;

@@ -1,6 +1,6 @@
 //! Requests from the orchestrator to a precondition or topology callback implemented in Python. A
 //! *precondition* decides whether a scheduled run may start on this node. A *topology* callback
-//! lists the *targets* of a schedule, such as shard groups, each of which gets its own run.
+//! lists the *targets* of a schedule, such as replica groups. Each target gets its own run.
 
 use std::sync::mpsc;
 
@@ -41,7 +41,7 @@ impl HostRequest {
         let _ = self.sender.try_send(HostResponse::Precondition(reason.map(|reason| reason.0)));
     }
 
-    /// Completes a topology request with each target and its nodes.
+    /// Completes a topology request with a list of the targets and the nodes of each target.
     fn targets(&self, targets: TargetList) {
         let _ = self.sender.try_send(HostResponse::Targets(Ok(targets)));
     }

@@ -104,8 +104,8 @@ impl<T> Mailbox<T> {
         true
     }
 
-    /// Waits for items and removes all of them. Returns an empty queue on a timeout, and `None`
-    /// once closed and empty.
+    /// Waits for items and removes all of them. The result is empty after a timeout. It is `None`
+    /// once the queue is closed and no item is left.
     fn take(&self, timeout: Duration) -> Option<VecDeque<T>> {
         let empty = |q: &mut MailboxQueue<T>| q.items.is_empty() && !q.closed;
         let (mut queue, _) = self
@@ -158,8 +158,8 @@ pub fn claim(py: Python<'_>) -> PyResult<()> {
     Ok(())
 }
 
-/// Installs an empty inbox. Called at import, and in a forked child, where the inherited inbox may
-/// be permanently locked.
+/// Installs an empty inbox. This function is called at import. It is called again in a forked
+/// child, because the inherited inbox may be permanently locked.
 pub fn reset() {
     CURRENT.store(Box::into_raw(Box::default()), SeqCst);
 }
@@ -187,8 +187,8 @@ pub fn log(record: LogRecord) {
 }
 
 impl Inbox {
-    /// Waits for items and removes all of them. Returns an empty queue on a timeout, and `None`
-    /// once closed and empty.
+    /// Waits for items and removes all of them. The result is empty after a timeout. It is `None`
+    /// once the queue is closed and no item is left.
     pub fn take(&self, timeout: Duration) -> Option<VecDeque<InboxItem>> {
         self.items.take(timeout)
     }

@@ -122,8 +122,10 @@ fn set_log_level(level: u32) {
 /// Removes all items from the inbox, waiting up to `timeout` seconds if it is empty. Returns `None`
 /// once the inbox is closed and empty.
 ///
-/// Items are `("done", tag, claim, exception)`, `("event", node, fields)`, `("ready", tag)`,
-/// `("task", orchestrator, task)` and `("request", tag, request)`.
+/// Each item is a tuple. A `tag` identifies the operation, watch or callback that the item belongs
+/// to. A `claim` holds the granted locks, if any. The tuples are `("done", tag, claim, exception)`,
+/// `("event", node, fields)`, `("ready", tag)`, `("task", orchestrator, task)` and `("request",
+/// tag, request)`.
 #[pyfunction]
 fn inbox_take(py: Python<'_>, timeout: f64) -> PyResult<Option<Vec<Bound<'_, PyTuple>>>> {
     let timeout = Duration::try_from_secs_f64(timeout).unwrap_or(Duration::from_secs(3600));
@@ -164,7 +166,7 @@ fn log_take(py: Python<'_>, timeout: f64) -> Option<Vec<(u32, String, String)>> 
     Some(records.into_iter().map(|r| (r.level, r.target, r.text)).collect())
 }
 
-/// Enqueues a record from Python in the core's log queue.
+/// Adds a log record from Python code to the queue that carries the core's log records.
 #[pyfunction]
 fn log_push(level: u32, target: String, text: HostText) {
     inbox::log(inbox::LogRecord { level, target, text: text.0 });

@@ -34,7 +34,8 @@ const DROP_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Status, headers and body of an HTTP response.
 type ResponseFields = (u16, Vec<(&'static str, String)>, String);
 
-/// Job, tick in UTC ms, token, node and age in ms.
+/// The last claimed tick of a job: job name, tick in Unix milliseconds, fencing token, claiming
+/// node, and age of the claim in milliseconds.
 type JobTickFields = (Vec<u8>, i64, u64, String, u64);
 
 /// A node. `number` identifies its items in the inbox.
@@ -104,8 +105,8 @@ impl Node {
         matches!(self.engine, "durable" | "raft")
     }
 
-    /// Whether calls may block and must therefore release the GIL. Only an in-memory node never
-    /// blocks.
+    /// Whether calls may block and must therefore release the GIL. This is true for every node
+    /// except an in-memory node.
     #[getter]
     fn may_block(&self) -> bool {
         self.engine != "memory"
@@ -229,8 +230,8 @@ impl Node {
         Shards::open(py, self.inner.get(py)?, plug, options)
     }
 
-    /// Opens the catalog for a host that supports the given object kinds. `position` is the host's
-    /// stored position, or empty.
+    /// Opens the catalog for a host that supports the given object kinds. `position` is the catalog
+    /// position that the host has stored, or empty if the host has none.
     fn catalog(
         &self,
         py: Python<'_>,

@@ -109,7 +109,8 @@ impl Orchestrator {
         self.call(py, |o| o.patch_themis(schedule, patch))
     }
 
-    /// Sets the lock provider that guards each run: a lock service, a session, or none.
+    /// Sets where the lock for each run is acquired: in the lock service `plug`, or through
+    /// `session`. If both are `None`, no such lock is acquired.
     fn set_lock(
         &self,
         py: Python<'_>,
@@ -361,7 +362,8 @@ impl Task {
 fn call_host(tag: u64, schedule: &str, target: &str) -> Option<HostResponse> {
     let (request, receiver) = HostRequest::new(schedule, target);
     inbox::push(InboxItem::Request { tag, request });
-    // This wait needs no timeout: the orchestrator continues without the response after 5 s.
+    // This wait needs no timeout, because the orchestrator applies its own: after 5 s it continues
+    // without this callback's result.
     receiver.recv().ok()
 }
 

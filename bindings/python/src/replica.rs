@@ -11,8 +11,8 @@ use crate::host::ShardPlug;
 use crate::json::to_json;
 use crate::shards::{LocationFields, Shards, location_fields};
 
-/// A node's replica of one group. The operations that it shares with the shard service are methods
-/// of [`Shards`].
+/// A node's replica of one group. Operations that also apply to sharded hosts, such as `finish_at`,
+/// are methods of the [`Shards`] object in the field `shards`.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct Replica {
     inner: NodeBound<Core>,

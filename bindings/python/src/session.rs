@@ -47,7 +47,8 @@ impl Session {
     }
 
     /// Runs a call into the core, and releases the GIL if the call may block. Calls on an in-memory
-    /// node keep the GIL, because they are too short for other threads to benefit from its release.
+    /// node keep the GIL, because they are too short for other threads to gain from releasing the
+    /// GIL.
     fn call<T: Send>(
         &self,
         py: Python<'_>,
@@ -139,10 +140,10 @@ impl Session {
                 let result = result.map(|granted| granted.take().0);
                 return result.map_err(|e| self.not_acquired(py, &keys, e));
             }
-            // The ledger also enforces the timeout, by its own clock. This local check covers an
-            // unreachable ledger. The check skips a zero timeout. Such a request never waits in the
-            // lock's queue, but it needs time to commit, and the node's request timeout limits that
-            // time.
+            // The ledger also enforces the timeout, by its own clock. This local check is needed
+            // when the ledger is unreachable. The check skips a zero timeout. Such a request never
+            // waits in the lock's queue, but it needs time to commit, and the node's request
+            // timeout limits that time.
             if timeout.is_some_and(|t| !t.is_zero() && started.elapsed() >= t) && session.cancel(op)
             {
                 slot.abandon();
@@ -337,8 +338,8 @@ impl Session {
         self.call(py, |s| Ok(s.cancel(node::AcquireId(op))))
     }
 
-    /// Releases a grant and marks it as released. Returns false, without any effect, if it was
-    /// already marked. After [`Status::Unavailable`] the release is retried in the background.
+    /// Releases a grant and marks it as released. If the grant is already marked, does nothing and
+    /// returns false. After [`Status::Unavailable`] the release is retried in the background.
     fn release(
         &self,
         py: Python<'_>,
@@ -498,7 +499,7 @@ impl Session {
         Ok(PyBytes::new(py, &secret.to_le_bytes()))
     }
 
-    /// Returns the keys and tokens of the locks inherited from the session that this one replaced.
+    /// Returns the keys and tokens of the locks that this session inherited in a takeover.
     fn inherited<'py>(&self, py: Python<'py>) -> PyResult<Vec<(Bound<'py, PyBytes>, u64)>> {
         let grants = self.call(py, node::Session::inherited)?;
         Ok(grants

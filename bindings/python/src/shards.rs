@@ -30,7 +30,8 @@ pub type LocationFields = (String, String, String, u64);
 /// The fields of `RouteGroup`, with the primary as an index into the replicas.
 type GroupFields = (String, u64, Option<usize>, Vec<(String, String, bool, bool)>);
 
-/// The version, each range as its first shard, last shard and group index, and the groups.
+/// The routing table's version, shard ranges and groups. A range consists of its first shard, its
+/// last shard, and the index of its group.
 type RoutingFields = (u64, Vec<(u32, u32, usize)>, Vec<GroupFields>);
 
 /// Epoch and offset.
@@ -44,7 +45,7 @@ fn log_position((epoch, offset): PositionFields) -> LogPosition {
     LogPosition { epoch, offset }
 }
 
-/// Permission to write a batch of copied data.
+/// Permission to write one batch of the data that a migration copies to this group.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct CopyPermit {
     #[pyo3(get)]
@@ -111,7 +112,8 @@ pub struct Shards {
     routes: Option<RouteRef>,
 }
 
-/// Builds the exception for a rejected access to a shard or a group.
+/// Builds the exception for a read or write that this node rejects. `subject` names the shard or
+/// the group.
 #[cold]
 fn route_denied(py: Python<'_>, subject: &str, why: RouteDenial) -> PyErr {
     let text = match why {
@@ -287,8 +289,9 @@ impl Shards {
         })
     }
 
-    /// Like `finish_at`, but returns false instead of waiting. The result then arrives in the inbox
-    /// under `tag`.
+    /// Like `finish_at`, but never waits. Returns true if the write may be acknowledged at once.
+    /// Returns false if the verdict is still pending; the result then arrives in the inbox under
+    /// `tag`.
     fn submit_finish_at(
         &self,
         permit: &Bound<'_, PyAny>,
@@ -314,7 +317,8 @@ impl Shards {
         })
     }
 
-    /// Admits a write to shards of one group and returns the gate's permit.
+    /// Admits a write to `shard` and `others`, which must all belong to one group, and returns the
+    /// gate's permit.
     fn enter(&self, py: Python<'_>, shard: u32, others: Vec<u32>) -> PyResult<Permit> {
         let permit =
             self.routes(py)?.enter(shard).map_err(|reason| shard_denied(py, shard, reason))?;
@@ -371,7 +375,8 @@ impl Shards {
         gate.enter_class(class).map(Permit::new).map_err(|reason| denied(py, reason))
     }
 
-    /// Checks that this node may serve reads of a shard now, and returns its routing table entry.
+    /// Checks that this node may serve reads of a shard now, and returns the shard's routing table
+    /// entry.
     fn check(&self, py: Python<'_>, shard: u32) -> PyResult<u64> {
         self.routes(py)?.check(shard).map_err(|reason| shard_denied(py, shard, reason))
     }

@@ -8,7 +8,7 @@ use crate::errors::guard;
 use crate::fork_safe::ForkSafe;
 use crate::json::to_json;
 
-/// The statement context of one client.
+/// Executes the statements of one client, and keeps its open transaction between statements.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct Statements(ForkSafe<admin::Statements>);
 

@@ -15,8 +15,8 @@ use tenure::node::Node;
 use crate::engine::{CancelToken, Context, Interrupt, syntax, types};
 use crate::wire::statement::Statement;
 
-/// The fuzz target uses this only to parse Tenure's own statements and never executes them, so the
-/// node need not stay open.
+/// Parses Tenure's own statements, such as `SHOW LOCKS`. The fuzz target never executes them, so
+/// the node need not stay open.
 static STATEMENTS: LazyLock<Statements> =
     LazyLock::new(|| Statements::new(&Node::open(&Config::new()).unwrap()));
 

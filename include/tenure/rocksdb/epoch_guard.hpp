@@ -47,9 +47,11 @@ class EpochGuard {
 
   /// Writes the batch unless a higher epoch has written to the database. In that case it returns
   /// Aborted with the higher epoch in the message: nothing was written, and retrying cannot
-  /// succeed. Other errors come from DB::Write. Appends the stamp to `batch`, and also the epoch
-  /// record if the epoch is new. Epoch 0 means a write without a lease (gate.mode log-only or
-  /// disabled) and is never rejected.
+  /// succeed. Other errors come from DB::Write.
+  ///
+  /// The function appends the stamp to `batch`. If the epoch is new, it also appends the epoch
+  /// record. Epoch 0 means a write without a lease (gate.mode log-only or disabled) and is never
+  /// rejected.
   ///
   /// A new primary should write immediately, even if only an empty batch. Until then, its database
   /// still reports the previous epoch.
@@ -68,9 +70,9 @@ class EpochGuard {
     return write_as(options, batch, epoch, info.touched);
   }
 
-  /// Applies a batch from the primary on a replica, under the epoch in its stamp. Appends nothing,
-  /// so that sequence numbers match the primary's. Returns Aborted if the epoch is stale, which
-  /// means that the sender is no longer the primary.
+  /// On a replica, applies a batch that the primary has sent. The batch's stamp gives the epoch.
+  /// Appends nothing, so that sequence numbers match the primary's. Returns Aborted if the epoch is
+  /// stale, which means that the sender is no longer the primary.
   rocksdb::Status replicate(const rocksdb::WriteOptions& options, rocksdb::WriteBatch* batch) {
     BatchInfo info(family_->GetID());
     if (rocksdb::Status read = batch->Iterate(&info); !read.ok()) return read;
@@ -98,9 +100,9 @@ class EpochGuard {
     return write_exclusive(options, batch, epoch, *admission);
   }
 
-  /// Checks whether a full sync may replace this replica's database with one at `epoch`, which the
-  /// sender obtains from highest(). Returns Aborted if that epoch is stale. Call this function both
-  /// before and after the transfer.
+  /// Checks whether a full sync may replace this replica's database with the sender's database.
+  /// `epoch` is the result of highest() on the sender. Returns Aborted if that epoch is stale. Call
+  /// this function both before and after the transfer.
   rocksdb::Status admits(uint64_t epoch) const {
     uint64_t local = 0;
     if (rocksdb::Status known = highest(db_, family_, &local); !known.ok()) return known;
@@ -121,8 +123,8 @@ class EpochGuard {
     return rocksdb::Status::OK();
   }
 
-  /// Returns the epoch in a batch's stamp, for readers of the log: 0 for a write without a lease,
-  /// nothing when there is no stamp.
+  /// Returns the epoch in a batch's stamp, for code that reads the write-ahead log. Returns 0 for a
+  /// write without a lease, and std::nullopt if the batch has no stamp.
   static std::optional<uint64_t> epoch_of(const rocksdb::WriteBatch& batch) {
     BatchInfo info(UINT32_MAX);
     return batch.Iterate(&info).ok() ? info.epoch : std::nullopt;
@@ -174,8 +176,8 @@ class EpochGuard {
       return within ? touch(family, EpochGuard::key(), 0) : rocksdb::Status::OK();
     }
     // A TransactionDB starts each committed batch with a no-op marker, on which Iterate() fails by
-    // default. The markers of two-phase commit still fail, because a prepared batch must not be
-    // applied as if it had committed.
+    // default. Iterate() still fails on the markers of two-phase commit. That is intended: a
+    // prepared batch must not be applied as if it had committed.
     rocksdb::Status MarkNoop(bool) override { return rocksdb::Status::OK(); }
 
    private:

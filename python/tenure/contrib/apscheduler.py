@@ -34,12 +34,13 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
         super().__init__()
         self._inner = inner
         self._node = node
-        # Intercept here, so that a run is claimed only after the `max_instances` check has passed.
+        # APScheduler calls `_do_submit_job` after its `max_instances` check. Replace that method,
+        # so that a run is claimed only after the check has passed.
         self._submit = inner._do_submit_job
         inner._do_submit_job = self._do_submit_job
 
     def start(self, scheduler: Any, alias: str) -> None:
-        """Starts both executors."""
+        """Starts this executor and the inner executor."""
         super().start(scheduler, alias)
         self._inner.start(scheduler, alias)
 
@@ -94,7 +95,7 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
 
 
 def _is_missed(job: Job, run_time: datetime) -> bool:
-    """Returns whether the run is later than the job's ``misfire_grace_time`` allows."""
+    """Returns whether the run is overdue by more than the job's ``misfire_grace_time``."""
     grace = job.misfire_grace_time
     return grace is not None and datetime.now(timezone.utc) - run_time > timedelta(seconds=grace)
 

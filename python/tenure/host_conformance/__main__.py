@@ -47,7 +47,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.error(f"cannot load the adapter: {file} must set `{name}` to an Adapter instance")
     selected = [check for check in checks(adapter) if options.only in str(check)]
     if not selected:
-        parser.error(f"--only matches none of {', '.join(map(str, checks(adapter)))}")
+        parser.error(f"--only matches none of these checks: {', '.join(map(str, checks(adapter)))}")
     failed = 0
     for check in selected:
         # The directory is kept after a failure, because it contains the logs and data.

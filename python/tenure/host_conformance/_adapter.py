@@ -29,7 +29,7 @@ class Server:
     port: int
     """Port to listen on."""
     advertised: str
-    """``HOST:PORT`` to register as the option ``address``.
+    """``HOST:PORT`` that the server must pass to Tenure as the option ``address``.
 
     A proxy at this address forwards to the server's port. The kit uses the proxy to delay
     replication and shard copies.

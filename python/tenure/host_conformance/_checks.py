@@ -156,7 +156,7 @@ def failover(bed: Testbed, history: History) -> None:
 
 @_scenario(g1="abc")
 def lagging_switchover(bed: Testbed, history: History) -> None:
-    """The primary role moves three times, under load and to a replica that lags."""
+    """The group switches over three times under load, each time to a replica that lags."""
     for _ in bed.servers:
         successor = bed.other_than(bed.wait_healthy("g1")["primary"])
         with history.load():
@@ -177,7 +177,7 @@ def lagging_switchover(bed: Testbed, history: History) -> None:
 
 
 def _rejoin(bed: Testbed, history: History, name: str, blame: Mistake) -> None:
-    """Checks the group's data, and then that a restarted server has recovered all of it."""
+    """Verifies the writes, then promotes the restarted server ``name`` and verifies them again."""
     bed.wait_healthy("g1")
     history.verify(blame)
     history.write(3)
@@ -217,7 +217,7 @@ def old_disk(bed: Testbed, history: History) -> None:
 
 @_scenario(g1="abc")
 def empty_disk(bed: Testbed, history: History) -> None:
-    """Like ``old_disk``, with an empty disk."""
+    """Like ``old_disk``, but the primary restarts with an empty disk."""
     _lose_disk(bed, history, bed.wait_primary("g1"), None)
 
 
@@ -248,7 +248,8 @@ def detached_start(bed: Testbed, history: History) -> None:
         if furthest < held and all(r["data"] in ("known", "empty") for r in replicas):
             evidence = f"the replicas of {name} discarded their data to match its old disk"
             raise bed.failure(Mistake.NOT_DETACHED, evidence)
-        # Only an election makes the replicas report what they hold now.
+        # Only an election makes the replicas report their current positions. Wait for a position
+        # in a higher epoch, which shows that an election has taken place.
         return furthest[0] > held[0]
 
     bed.wait(has_intact_replica, "a new primary")
@@ -262,7 +263,8 @@ def _prepare_migration(bed: Testbed, history: History) -> tuple[range, Blame]:
     """
     total = bed.adapter.shards
     moved = range(total // 8, 3 * total // 8)
-    # An off-by-one error in a range affects only the shards at its bounds. Write to each.
+    # An off-by-one error in a range affects only the shards at its bounds. Write to the shards on
+    # both sides of each bound.
     for bound in (0, moved.start, moved.stop, total // 2):
         history.write(1, [bound])
         history.write(1, [(bound - 1) % total])
@@ -283,7 +285,10 @@ def _prepare_migration(bed: Testbed, history: History) -> tuple[range, Blame]:
 
 @_scenario(g1="a", g2="b")
 def migration_cleanup(bed: Testbed, history: History) -> None:
-    """Idle shards migrate to another group and back. Their neighbors must survive each cleanup."""
+    """Idle shards migrate to another group and back.
+
+    After each migration, the source deletes the moved shards. It must keep the adjacent shards.
+    """
     moved, blame = _prepare_migration(bed, history)
     for group in ("g2", "g1"):
         bed.migrate(moved, group)

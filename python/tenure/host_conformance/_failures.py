@@ -23,7 +23,7 @@ class Mistake(enum.Enum):
     DIVERGED_LOG = (
         "follow() keeps records that the new primary does not have",
         "compare the epoch as well as the offset when a replica connects, and truncate its log or "
-        "resynchronize it if they differ",
+        "resynchronize it if its log has diverged from the primary's",
     )
     NOT_DETACHED = (
         "a restarted server resumes its old role instead of starting detached",
@@ -37,13 +37,13 @@ class Mistake(enum.Enum):
     )
     INCOMPLETE_COPY = (
         "the copy omits existing data",
-        "send all data of every shard after each copy_begin(), including a repeated one, and write "
-        "it through the target group's log",
+        "send all data of every shard after each copy_begin() call, even a repeated call, and "
+        "write the data through the target group's log",
     )
     EXCESSIVE_DROP = (
         "drop_shards() deletes shards that the group still owns",
         "delete only the given ranges, and check their bounds: in C and C++ a range includes its "
-        "last shard. The reset at the start of an incoming copy must also stay within its ranges",
+        "last shard. A target that clears old data before a copy must clear only the copied ranges",
     )
 
     def __init__(self, summary: str, remedy: str) -> None:

@@ -48,7 +48,7 @@ def value_of(key: str) -> str:
 
 
 class History:
-    """The acknowledged writes that have not been lost legitimately."""
+    """The acknowledged writes, except those that an ``async`` group has lost in a failover."""
 
     def __init__(self, bed: Testbed) -> None:
         self.writes: dict[str, Write] = {}
@@ -152,7 +152,10 @@ class History:
         return results
 
     def verify(self, blame: Blame) -> None:
-        """Raises ``HostFailure`` on a forbidden loss. Do not call it inside :meth:`load`."""
+        """Reads the writes back, and raises ``HostFailure`` if one that must exist is missing.
+
+        Do not call this method inside a :meth:`load` block.
+        """
         bed = self._bed
         earlier, self._failovers = self._failovers, bed.failovers()
         results = self.read(list(self.writes))
@@ -178,8 +181,8 @@ class History:
     def protect(self, group: str, blame: Blame) -> str:
         """Protects a group's writes with a switchover. Returns the new primary."""
         bed = self._bed
-        # Find the current primary, so that the switchover below causes a new promotion. That
-        # promotion covers all writes so far.
+        # With a stale routing table, the switchover below could name the current primary and do
+        # nothing. Only a new promotion protects all writes so far.
         bed.refresh()
         bed.switch_over(bed.other_than(bed.wait_healthy(group)["primary"]))
         self.verify(blame)

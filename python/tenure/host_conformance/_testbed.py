@@ -44,7 +44,7 @@ class ServerNetwork(Network):
         self._listeners = frozenset(self._sockets)
 
     def hold(self, after: int | None = None) -> None:
-        """Holds back all chunks after the first ``after``. By default, holds back new chunks."""
+        """Holds back every chunk whose number exceeds ``after``; by default, all future chunks."""
         with self._changed:
             self._limit = self.chunks if after is None else after
             self._changed.notify_all()
@@ -96,7 +96,10 @@ class Testbed:
         self._started = now()
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._revisions: dict[str, int] = {}
-        """For each killed server, the revision of the registration that it left behind."""
+        """For each killed server, the routing table revision of its last registration.
+
+        A registration with a higher revision comes from the restarted process.
+        """
         self._cluster = stack.enter_context(Cluster(directory / "tenure", 1))
         self._client = self._cluster.connect(request_timeout=timeout)
         self.shards = stack.enter_context(self._client.shards())
@@ -153,7 +156,7 @@ class Testbed:
         return Inconclusive(self._report(f"cannot complete the check: {reason}"))
 
     def wait(self, condition: Callable[[], T | None], what: str) -> T:
-        """Polls until ``condition`` returns a true value. Tenure's errors count as false."""
+        """Polls until ``condition`` returns a true value. Retries if it raises a Tenure error."""
         deadline = now() + self._timeout
         while True:
             try:
@@ -340,7 +343,7 @@ class Testbed:
         return next((row["step"] for row in rows if row["id"] == migration), None)
 
     def start_migration(self, shards: range, group: str) -> int:
-        """Starts a migration unless it is running. Returns its ID, or 0 if it has completed."""
+        """Starts a migration if needed. Returns its ID, or 0 if the shards have already moved."""
         text = f"{shards[0]}-{shards[-1]}"
         if migration := self.execute(migrate=text, to=group, pause=_PAUSE_BUDGET_S):
             self.note(f"migrating shards {text} to {group}")

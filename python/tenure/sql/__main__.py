@@ -128,7 +128,7 @@ def _exec_psql(settings: dict[str, str], queries: list[str]) -> NoReturn:
         raise OSError(f"cannot create the tables in PostgreSQL: {setup.stderr.strip()}")
     if queries:
         psql += [*stop_on_error, *(word for query in queries for word in ("-c", query))]
-    # Python ignores SIGPIPE, and psql would inherit that.
+    # Python ignores SIGPIPE. Restore the default action, so that psql does not ignore it too.
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     # Put the schema on the search path, so that names need no prefix and psql lists them.
     environment = {**os.environ, "PGOPTIONS": "-c search_path=public,tenure"}
@@ -136,7 +136,10 @@ def _exec_psql(settings: dict[str, str], queries: list[str]) -> NoReturn:
 
 
 def _copy(path: str, copy: Path) -> str:
-    """Creates a copy that only the server's system user can read. That user may not be ours."""
+    """Creates a copy that only the server's system user can read.
+
+    The server may run as another user than this process, and be unable to read the original.
+    """
     content = Path(path).read_bytes()
     with open(os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         os.fchown(file.fileno(), copy.parent.stat().st_uid, -1)

@@ -19,7 +19,8 @@ pub(crate) const RAW: libc::clockid_t = libc::CLOCK_MONOTONIC_RAW;
 /// Returns the function with which the gate's write path reads [`BOOTTIME`]: the vDSO's
 /// `clock_gettime`, or else libc's.
 ///
-/// The inline code in `include/tenure/permit.h` calls it with the Linux value of [`BOOTTIME`].
+/// The inline code in `include/tenure/permit.h` calls the returned function with the Linux value of
+/// [`BOOTTIME`].
 pub(crate) fn gate_clock() -> ClockFn {
     const NAME: &CStr = if cfg!(target_arch = "aarch64") {
         c"__kernel_clock_gettime"
@@ -45,8 +46,8 @@ pub(crate) fn gate_clock() -> ClockFn {
 pub(crate) fn clock_origin() -> Option<Vec<u8>> {
     let namespace = |which: &str| fs::read_link(format!("/proc/self/ns/{which}")).ok();
     if namespace("time") != namespace("time_for_children") {
-        // `timens_offsets` describes the time namespace of future children. That is not this
-        // process's namespace here, so our own offsets are unknown.
+        // `timens_offsets` describes the time namespace of future children. This process is in a
+        // different namespace, so its own offsets are unknown.
         return None;
     }
     let mut identity = fs::read("/proc/sys/kernel/random/boot_id").ok()?;
@@ -124,8 +125,8 @@ pub(crate) unsafe fn wipe_on_fork(start: *mut c_void, bytes: usize) -> bool {
     unsafe { libc::madvise(start, bytes, libc::MADV_WIPEONFORK) == 0 }
 }
 
-/// Returns freed memory to the OS after a large operation. Otherwise glibc keeps it in the arena of
-/// the thread that did the work.
+/// Returns freed memory to the OS after a large operation. Otherwise glibc keeps the memory in the
+/// arena of the thread that did the work.
 #[cfg(feature = "cluster")]
 pub(crate) fn release_memory() {
     #[cfg(target_env = "gnu")]

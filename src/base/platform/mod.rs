@@ -1,14 +1,16 @@
-//! The operating system interfaces that POSIX does not define. No other module may use them.
+//! The operating system interfaces that POSIX does not define. Other modules must not call these
+//! interfaces directly.
 //!
 //! `linux.rs` is the production implementation. `portable.rs` uses only POSIX, so that applications
-//! can be developed on macOS. Where POSIX has no equivalent, it reports the facility as
+//! can be developed on macOS. Where POSIX has no equivalent, `portable.rs` reports the facility as
 //! unavailable, and the caller behaves as on a Linux kernel that lacks the facility. The `portable`
 //! feature selects `portable.rs` on Linux, so that the tests can exercise it.
 //! `docs/reference/platforms.md` lists the differences that users can observe.
 
 #![allow(unsafe_code)]
 
-// A lease is safe only on a clock that advances during a suspend, and POSIX guarantees none.
+// A lease is safe only on a clock that advances during a suspend, and POSIX does not guarantee such
+// a clock.
 #[cfg(not(any(target_os = "linux", target_os = "macos")))]
 compile_error!("Tenure supports only Linux and macOS");
 

@@ -48,7 +48,8 @@ pub(crate) fn thread_id() -> u32 {
     ID.with(|id| *id)
 }
 
-/// POSIX cannot query a thread that may have exited, so its gate slot is never reused.
+/// Always returns false, because POSIX cannot query a thread that may have exited. The slot in
+/// which a gate counts that thread's permits is therefore never reused.
 pub(crate) fn has_thread_exited(_: u32) -> bool {
     false
 }

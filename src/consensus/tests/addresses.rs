@@ -35,8 +35,8 @@ async fn assert_adopted(rig: &ClusterRig) {
     }
 }
 
-/// Renews a session through a member that has just started. Asserts that this takes less than half
-/// the default lease TTL.
+/// Renews a session through a member that has just started. Asserts that the renewal takes less
+/// than half the default lease TTL.
 async fn renew_after_restart(rig: &ClusterRig, i: usize, session: SessionId) {
     let limit = Duration::from_millis(Spec::default().ttl_ms.into()) / 2;
     let renew = async {
@@ -140,7 +140,8 @@ async fn only_the_members_own_data_directory_moves_its_address() {
             let impostor = rig.add(&name);
             rig.machines[impostor].address = "elsewhere".into();
             if is_copy {
-                // The copy has the whole log, so it looks like a restart.
+                // The copy has the whole log, so the impostor looks like the original member after
+                // a restart.
                 let host = &rig.machines[original];
                 let copy = (host.disk_id, host.open_count, host.log.copy(), host.state.copy());
                 let host = &mut rig.machines[impostor];

@@ -178,7 +178,7 @@ async fn returning_member_follows_a_leader_added_in_its_absence() {
     .await;
 }
 
-/// Joins a new node through `seed`, and waits until it is a voter.
+/// Adds a new node to the cluster through the address `seed`, and waits until the node is a voter.
 async fn add_member(rig: &mut ClusterRig, name: &str, seed: &str) -> usize {
     let new = rig.add(name);
     rig.boot_with_seeds(new, vec![seed.into()]).await.unwrap();
@@ -203,8 +203,8 @@ async fn remove_member(rig: &mut ClusterRig, member: usize, by: usize, force: bo
 async fn new_node_joins_despite_removed_members_in_the_log() {
     let mut rig = ClusterRig::start(1, 26).await;
     let session = rig.open_session(0, 60_000).await;
-    // Put more than one message's worth of entries between the initial single-member configuration
-    // and the later ones.
+    // Append more entries than one message can carry. A new node then receives the initial
+    // single-member configuration and the later configurations in separate messages.
     for i in 0..400 {
         rig.acquire(0, session, &format!("k{i}")).await.unwrap();
     }

@@ -259,7 +259,7 @@ async fn blocked_snapshot_does_not_delay_heartbeats() {
     rig.boot(behind).await.unwrap();
     tokio::time::sleep(Duration::from_secs(10)).await;
     let applied = rig.core(behind).shared.live().state.applied.map_or(0, |last| last.index);
-    assert!(applied < 256, "applied {applied} without the snapshot");
+    assert!(applied < 256, "applied entry {applied} although the snapshot is blocked");
     assert_eq!(rig.core(leader).role(), role, "the lagging member still receives heartbeats");
     rig.net.heal();
     rig.converge().await;
@@ -364,8 +364,8 @@ async fn restored_cloned_or_wiped_disk_is_rejected() {
         let reason = rig.machines[victim].recorded.stop_reason.lock().unwrap().clone().unwrap();
         assert_eq!(reason.status(), expected, "{reason}");
     };
-    // Back up the running member's disk, and restore it after the member has acknowledged more
-    // entries.
+    // Back up the running member's disk, and restore the backup after the member has acknowledged
+    // more entries.
     let copy = rig.machines[victim].log.copy();
     let open_count = rig.machines[victim].open_count;
     for i in 0..20 {
@@ -395,7 +395,7 @@ async fn restored_cloned_or_wiped_disk_is_rejected() {
     assert_rejected(&rig, Status::DataLocked).await;
     rig.kill(victim).await;
     assert!(rig.machines[victim].open_count > open_count);
-    // A wiped disk: the old name with a new disk.
+    // A wiped disk: the node starts under its old name, but with a new disk ID.
     let name = rig.machines[victim].name.clone();
     let wiped = rig.add(&name);
     rig.machines.swap(victim, wiped);
@@ -481,8 +481,8 @@ async fn restarted_member_does_not_vote_twice_in_a_term() {
         request.leadership_transfer = true;
         rig.core(voter).raft().unwrap().vote(request).await.unwrap().vote_granted
     };
-    assert!(request_vote(&rig, 2_000).await, "its first vote in this term");
-    assert!(!request_vote(&rig, 1_999).await, "already voted in this term");
+    assert!(request_vote(&rig, 2_000).await, "the first vote in this term was rejected");
+    assert!(!request_vote(&rig, 1_999).await, "the member voted twice in one term");
     rig.kill(voter).await;
     rig.boot(voter).await.unwrap();
     assert!(!request_vote(&rig, 1_999).await, "the vote survives a restart");

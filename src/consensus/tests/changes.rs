@@ -14,7 +14,8 @@ use super::rig::{ClusterRig, acquire};
 use crate::base::Status;
 use crate::waiting::wait_until_virtual;
 
-/// Returns a member's view of the voter sets: two during joint consensus.
+/// Returns the voter sets that member `at` knows. There are two sets during joint consensus, and
+/// one set otherwise.
 fn voters(rig: &ClusterRig, at: usize) -> Vec<BTreeSet<String>> {
     let metrics = rig.core(at).raft().unwrap().server_metrics();
     let metrics = metrics.borrow_watched();
@@ -45,7 +46,7 @@ async fn duplicate_votes_from_one_voter_count_once() {
     rig.net.serve_at(&rig.machines[third].name, rig.server(other));
     let start = Instant::now();
     while start.elapsed() < Duration::from_secs(10) {
-        assert!(!rig.is_leader(one) && !rig.is_leader(other), "elected by two of five");
+        assert!(!rig.is_leader(one) && !rig.is_leader(other), "elected by only two of five voters");
         sleep(Duration::from_millis(5)).await;
     }
     rig.boot(third).await.unwrap();
@@ -58,7 +59,8 @@ async fn join_survives_a_leader_crash() {
     let mut rig = ClusterRig::start(3, 41).await;
     let leader = rig.leader().await;
     let (survivor, d) = ((leader + 1) % 3, rig.add("d"));
-    // Block replication to the new node, so that the leader stalls after adding it as a learner.
+    // Block replication to the new node, so that the leader stalls after adding the node as a
+    // learner.
     rig.net.block_lane("d", MessageLane::Bulk);
     rig.boot_with_seeds(d, initial_members()).await.unwrap();
     wait_until_virtual("the learner is added", || {
@@ -125,7 +127,7 @@ async fn next_leader_completes_a_joint_configuration() {
             .await;
         }
     }
-    assert!(interrupted > 0, "I-35: no leader was killed between the two steps");
+    assert!(interrupted > 0, "I-35: no leader was killed during joint consensus");
 }
 
 // I-10.
@@ -160,7 +162,7 @@ async fn overwritten_entry_fails_its_operations() {
         let error = response.await.unwrap().unwrap_err();
         assert_eq!(error.status(), Status::Unavailable, "{error}");
     }
-    assert!(start.elapsed() < rig.timeout, "failed by the conflicting entries, not by the timeout");
+    assert!(start.elapsed() < rig.timeout, "the operations did not fail before their timeout");
     rig.converge().await;
     for name in ["one", "two"] {
         assert_eq!(rig.holder(old, name).await.unwrap(), None, "{name}");

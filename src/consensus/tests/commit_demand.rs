@@ -1,5 +1,6 @@
-//! The leader delays sending a new commit index to an idle follower, and sends it immediately to
-//! all other followers. A follower is *idle* if no caller on it is waiting for a commit.
+//! The leader delays sending a new commit index to an idle follower, but sends the index
+//! immediately to all other followers. A follower is *idle* if none of its callers is waiting for a
+//! commit.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -41,7 +42,7 @@ async fn idle_follower_learns_of_commits_by_the_next_heartbeat() {
         assert!(start.elapsed() <= Duration::from_millis(90), "{:?}", start.elapsed());
         late += u32::from(start.elapsed() > IMMEDIATE);
     }
-    assert!(late >= 5, "{late} of 10 commit updates were deferred");
+    assert!(late >= 5, "only {late} of 10 commit updates were deferred");
     rig.converge().await;
 }
 
@@ -72,7 +73,7 @@ async fn first_watch_on_an_idle_follower_sees_changes_immediately() {
     let session = rig.open_session(leader, 60_000).await;
     for round in 0..10 {
         rig.machines[follower].recorded.is_idle.store(true, SeqCst);
-        // Long enough for the follower to count as idle again.
+        // Wait until the follower counts as idle again.
         tokio::time::sleep(Duration::from_millis(2_500)).await;
         rig.machines[follower].recorded.is_idle.store(false, SeqCst);
         expect_commits(rig.core(follower).clone()).await;
@@ -88,7 +89,7 @@ async fn read_on_an_idle_follower_is_not_delayed() {
     let (rig, leader, follower) = idle_followers(52).await;
     let session = rig.open_session(leader, 60_000).await;
     for round in 0..10 {
-        // Long enough for the follower to count as idle again.
+        // Wait until the follower counts as idle again.
         tokio::time::sleep(Duration::from_millis(2_500)).await;
         let name = format!("k{round}");
         let token = rig.acquire(leader, session, &name).await.unwrap();

@@ -1,4 +1,5 @@
-//! Bootstrap from one DNS name with `bootstrap_expect`.
+//! Bootstrap of a cluster whose nodes find each other through one DNS name. The setting
+//! `bootstrap_expect` is the number of initial members.
 //!
 //! A cluster *incarnation* is a random ID that distinguishes clusters with the same name.
 

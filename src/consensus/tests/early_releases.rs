@@ -1,4 +1,5 @@
-//! Releases that the leader acknowledges before they are applied.
+//! *Early releases*: lock releases that the leader acknowledges before they are committed. C30
+//! names a guarantee in `docs/internals/tested-properties.md`.
 
 use std::time::Duration;
 
@@ -46,7 +47,7 @@ async fn lost_early_release_leaves_the_lock_held() {
     rig.boot(old).await.unwrap();
     rig.net.heal();
     rig.converge().await;
-    assert_eq!(rig.holder(old, "k").await.unwrap(), Some(token), "C30: never granted twice");
+    assert_eq!(rig.holder(old, "k").await.unwrap(), Some(token), "C30: the lock changed hands");
     // The retried release commits. A release of a lock that is not held is not acknowledged early.
     assert_eq!(
         release_early(&rig, old, session, key("k"), token).await.unwrap(),
@@ -68,7 +69,7 @@ async fn early_release_is_immediate_and_visible_to_later_reads() {
         let start = Instant::now();
         let outcome = release_early(&rig, leader, session, key("k"), token).await.unwrap();
         assert_eq!(outcome, Outcome::Released);
-        assert_eq!(start.elapsed(), Duration::ZERO, "before any message was sent");
+        assert_eq!(start.elapsed(), Duration::ZERO, "the release waited for the network");
         let reader = (leader + round) % 3;
         assert_eq!(rig.holder(reader, "k").await.unwrap(), None, "read on {reader}");
     }

@@ -1,4 +1,4 @@
-//! Fast failover: a crashed leader is replaced immediately, and a live one is not deposed.
+//! Fast failover: a crashed leader is replaced immediately, and a live leader is not deposed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,8 +50,8 @@ async fn leader_that_crashes_with_a_follower_is_replaced_immediately() {
         let start = Instant::now();
         rig.kill(leader).await;
         rig.leader().await;
-        // Followers start their elections in turn, to avoid a split vote. Up to two voters may have
-        // their turn before the winner.
+        // Followers start their elections one after another, to avoid a split vote. Up to two
+        // voters may precede the winner in that order.
         assert!(start.elapsed() < Duration::from_millis(200), "{seed}: {:?}", start.elapsed());
     }
 }
@@ -92,8 +92,9 @@ async fn missed_elections_do_not_increase_the_backoff() {
     let name = |i: usize| rig.machines[i].name.as_str();
     rig.net.partition(&[name(behind)], &[name(leader), name(offline)]);
     rig.acquire(leader, session, "k").await.unwrap();
-    // Only the member that was offline has a log that can win. Simulate a power loss on the leader
-    // with a partition, because a power loss closes no connections.
+    // Of the two followers, only the member that was offline has the latest entry, so only that
+    // member can win an election. Simulate a power loss on the leader with a partition, because a
+    // power loss closes no connections.
     rig.net.heal();
     rig.net.partition(&[name(leader)], &[name(behind), name(offline)]);
     let start = Instant::now();

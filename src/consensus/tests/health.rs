@@ -23,7 +23,7 @@ enum Failure {
 const FAILURES: [Failure; 3] = [Failure::Killed, Failure::Partitioned, Failure::NoEntries];
 
 /// Starts a cluster, and injects `failure` into the member whose index follows the leader's.
-/// Returns the cluster and the leader's index immediately afterwards.
+/// Returns the cluster and the leader's index, without waiting for the failure to be detected.
 async fn with_failure(count: usize, failure: Failure) -> (ClusterRig, usize) {
     let mut rig = ClusterRig::start(count, 250).await;
     let leader = rig.leader().await;

@@ -24,7 +24,7 @@ use crate::waiting::VIRTUAL_LIMIT;
 
 /// Index of the *victim*, the member whose disk loses power.
 const VICTIM: usize = 1;
-/// Long enough for all writes under test to complete.
+/// Time to wait for all disk writes under test to complete.
 const WRITE_TIME: Duration = Duration::from_millis(700);
 
 /// What survives a power loss.
@@ -49,7 +49,7 @@ enum InstallStage {
     After,
 }
 
-/// Three stopped members, and the records of their complete log history.
+/// Three stopped members, and every log record that they have written, including purged records.
 struct StoppedCluster {
     rig: ClusterRig,
     records: Vec<Bytes>,
@@ -143,8 +143,8 @@ async fn cluster(behind: bool) -> StoppedCluster {
     StoppedCluster { rig: rig.stopped_copy(52), records }
 }
 
-/// Starts all members, injects a power loss at the victim's `n`-th disk operation, and checks its
-/// recovery. Returns false if the disk performed fewer operations.
+/// Starts all members, injects a power loss at the victim's `n`-th disk operation, and checks the
+/// victim's recovery. Returns false if the disk performed fewer operations.
 async fn inject_power_loss(
     cluster: &StoppedCluster,
     n: u64,
@@ -178,9 +178,9 @@ async fn inject_power_loss(
         PowerLossOutcome::Torn => disk.power_cycle(),
     };
     let (log, state) = stores(&survivor.copy(), rig.machines[VICTIM].disk_id)
-        .unwrap_or_else(|e| panic!("{what}: rejected: {e}"));
+        .unwrap_or_else(|e| panic!("{what}: cannot reopen the disk: {e}"));
     let (log, snapshot) = LogView::from_disk(Box::new(log), &state)
-        .unwrap_or_else(|e| panic!("{what}: rejected: {e}"));
+        .unwrap_or_else(|e| panic!("{what}: cannot reopen the disk: {e}"));
     let durable = log.durable_state();
     assert!(
         durable.purged <= snapshot,
@@ -222,7 +222,7 @@ async fn inject_power_loss(
         let same = history
             .get(at.index as usize)
             .map(|record| super::super::log::inspection::ObservedPosition::of(position(record)));
-        assert_eq!(same, Some(at), "{what}: an entry of its log");
+        assert_eq!(same, Some(at), "{what}: the victim's log differs from the leader's log");
     }
     // The victim must catch up and serve requests.
     rig.converge().await;
@@ -256,7 +256,7 @@ async fn inject_at_every_operation(cluster: &StoppedCluster) -> BTreeMap<Install
 async fn snapshot_install_survives_power_loss_at_every_step() {
     let cluster = cluster(true).await;
     let stages = inject_at_every_operation(&cluster).await;
-    assert!(stages.len() == 3, "a power loss hit every stage: {stages:?}");
+    assert!(stages.len() == 3, "the power losses hit only these stages: {stages:?}");
 }
 
 // F25, I-13, I-15.
@@ -265,5 +265,5 @@ async fn snapshot_build_survives_power_loss_at_every_step() {
     let mut cluster = cluster(false).await;
     cluster.rig.snapshot_threshold_bytes = 512;
     let stages = inject_at_every_operation(&cluster).await;
-    assert!(stages.len() == 3, "a power loss hit every stage: {stages:?}");
+    assert!(stages.len() == 3, "the power losses hit only these stages: {stages:?}");
 }

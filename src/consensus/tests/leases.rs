@@ -26,7 +26,7 @@ fn millis(duration: Duration) -> u32 {
     duration.as_millis().try_into().unwrap()
 }
 
-/// Starts three members on pausable machines with seeded election timeouts.
+/// Starts three members on machines that can be paused. `seed` determines the election timeouts.
 async fn start(seed: u64) -> (ClusterRig, Vec<SimulatedMachine>) {
     let mut rig = ClusterRig::new(3, seed);
     let machines: Vec<_> = (0..3).map(|i| SimulatedMachine::new(3 * seed + i)).collect();
@@ -141,7 +141,7 @@ async fn acknowledged_renewal_lasts_its_ttl_across_leader_changes() {
         let outcome = rig.execute(rig.leader().await, holder, renew).await;
         assert!(matches!(outcome, Ok(Outcome::Renewed { .. })), "{outcome:?}");
         acknowledged = Instant::now();
-        // The next leader must honour a renewal that only its predecessor has acknowledged.
+        // The next leader must honour a renewal that the previous leader acknowledged.
         delay = transfer_leadership(&rig).await;
     }
 
@@ -241,7 +241,8 @@ async fn lock_is_regranted_within_bound_after_holder_and_leader_crash() {
 #[tokio::test(start_paused = true)]
 async fn grant_waits_for_a_quorum_of_disks_but_not_for_a_slow_minority() {
     const SLOW_SYNC: Duration = Duration::from_millis(700);
-    /// A few round trips of the rig's network.
+    /// Time limit for a grant that waits for no slow disk: a few round trips of the simulated
+    /// network.
     const FAST_GRANT: Duration = Duration::from_millis(20);
     let (rig, _machines) = start(68).await;
     let leader = rig.leader().await;

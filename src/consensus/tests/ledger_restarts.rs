@@ -1,7 +1,8 @@
 //! Lease expiry while a sole voter, whose timestamps drive the ledger clock, restarts repeatedly.
 //!
-//! I-38: no session or grant outlives its TTL, counted from its last renewal, by more than the
-//! documented delay. I-12: no session or grant expires before its TTL has elapsed.
+//! The test checks two invariants of `docs/internals/testing.md`. I-38: no session or grant
+//! outlives its TTL, counted from its last renewal, by more than the documented delay. I-12: no
+//! session or grant expires before its TTL has elapsed.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::collections::BTreeMap;
@@ -21,8 +22,8 @@ use crate::store::disk::OsDisk;
 const RESOLUTION_MS: u64 = 2;
 const RESTART_ROUNDING_MS: u64 = 3;
 
-/// Send time and TTL of a lease's last renewal, in ms. The send time is by the machine's clock, not
-/// the ledger clock.
+/// Send time and TTL of a lease's last renewal, in ms. The send time is read from the machine's
+/// clock, not from the ledger clock.
 #[derive(Clone, Copy, Debug)]
 struct TestLease {
     sent_ms: u64,
@@ -115,7 +116,8 @@ impl RestartRun {
         outcomes.remove(0)
     }
 
-    /// Checks that no grant is held past its expiry bound (I-38) or has expired early (I-12).
+    /// Checks that no grant is held longer than its TTL plus the tolerated delay (I-38), and that
+    /// no grant has expired early (I-12).
     fn check(&self) {
         let now_ms = self.now_ms();
         let held: Vec<Token> = self
@@ -130,7 +132,7 @@ impl RestartRun {
                 let bound = lease.ttl_ms + RESOLUTION_MS + RESTART_ROUNDING_MS * lease.restarts;
                 assert!(
                     now_ms <= lease.sent_ms + bound,
-                    "I-38: {token} is held at {now_ms} ms: {lease:?}"
+                    "I-38: grant {token} is overdue but still held at {now_ms} ms: {lease:?}"
                 );
             }
         }
@@ -138,7 +140,7 @@ impl RestartRun {
             let is_live = |lease: &TestLease| now_ms < lease.sent_ms + lease.ttl_ms;
             assert!(
                 held.contains(token) || !is_live(own) || !is_live(&self.sessions[session]),
-                "I-12: {token} expired at {now_ms} ms: {own:?}"
+                "I-12: grant {token} expired early, at {now_ms} ms: {own:?}"
             );
         }
     }
@@ -185,7 +187,7 @@ impl RestartRun {
                         |lease: &TestLease| self.now_ms() >= lease.sent_ms + lease.ttl_ms;
                     assert!(
                         is_expired(lease) || is_expired(&self.sessions[owner]),
-                        "I-12: {token} expired at {} ms: {lease:?}",
+                        "I-12: grant {token} expired early, at {} ms: {lease:?}",
                         self.now_ms()
                     );
                     self.grants.remove(&token);

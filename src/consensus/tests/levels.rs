@@ -1,7 +1,7 @@
 //! Mixed-version clusters: an older member never receives an operation that it cannot decode.
 //!
 //! A *feature level* is a number that identifies the set of operations that a release can decode.
-//! The ledger's level is the highest level of any operation that it has applied.
+//! The ledger's level is the highest level of any operation that the ledger has applied.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ async fn new_operation_requires_all_members_to_be_upgraded() {
     for leader in [0, 1] {
         let command = AdminCommand::TransferLeader(Some(rig.machines[leader].name.clone()));
         while rig.leader().await != leader {
-            // Rejected until a quorum has confirmed the current leader.
+            // The command is rejected until a quorum has confirmed the current leader.
             let _ = members::admin(rig.core(leader).clone(), command.clone()).await;
             sleep(Duration::from_millis(20)).await;
         }

@@ -10,7 +10,8 @@ use crate::base::codec::{self, EnvelopeKind};
 use crate::ledger::Op;
 use crate::waiting::wait_until_virtual;
 
-/// Returns a join token command with an oversized node name, bypassing proposal validation.
+/// Returns a command that creates a join token for an oversized node name. The command is encoded
+/// by hand, because the normal encoder would reject the name.
 fn token_for_a_long_name() -> RaftCommand {
     let change =
         RosterChange::TokenCreated { hash: [1; 32], node: "n".repeat(70_000), ttl_ms: 1_000 };
@@ -61,7 +62,7 @@ async fn all_members_skip_an_undecodable_entry() {
     wait_until_virtual("a snapshot", || (0..3).all(|i| snapshot(i) > 0)).await;
 }
 
-// I-13: a member never skips an entry that others can apply.
+// I-13: a member never skips an entry that members of a newer release can apply.
 #[tokio::test(start_paused = true)]
 async fn entry_in_a_newer_format_stops_the_member() {
     let rig = ClusterRig::start(1, 62).await;

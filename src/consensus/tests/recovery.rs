@@ -14,8 +14,8 @@ use crate::ledger::{Op, Outcome};
 use crate::store::crash_disk::CrashDisk;
 use crate::waiting::wait_until_virtual;
 
-/// Returns the disk of member `a` of a three-member cluster. The member's state has a held lock.
-/// Its log ends with entries that the member does not know to be committed.
+/// Returns the disk of member `a` of a three-member cluster. One lock is held in the member's
+/// ledger. The member's log ends with entries that the member does not know to be committed.
 pub(crate) fn survivor_of_three(disk_id: u128) -> CrashDisk {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -78,7 +78,8 @@ async fn recovered_survivor_serves_alone_and_rejects_former_members() {
         let held = rig.execute(0, next, acquire("k", None, 1)).await.unwrap();
         assert!(matches!(held, Outcome::Held(_)), "the old lease may still be valid: {held:?}");
         let free = rig.acquire(0, next, "free").await.unwrap();
-        // Recovery skips far ahead, past any token that the lost members may have issued.
+        // Recovery advances the fencing token counter far past any token that the lost members may
+        // have issued.
         assert!(free.0 > token.0 + (1 << 32));
         sleep(Duration::from_secs(32)).await;
         assert!(matches!(

@@ -45,7 +45,7 @@ async fn dead_session_expires_despite_repeated_restarts() {
                     let held = requested_at.elapsed();
                     assert!(
                         held >= Duration::from_millis(TTL_MS.into()),
-                        "seed {seed}: I-12: free after {held:?}"
+                        "seed {seed}: I-12: the lock was freed early, after {held:?}"
                     );
                     break;
                 }
@@ -55,7 +55,7 @@ async fn dead_session_expires_despite_repeated_restarts() {
                 Duration::from_millis(u64::from(TTL_MS) + RESTART_ROUNDING_MS * u64::from(restart));
             assert!(
                 checked_at - granted <= bound,
-                "seed {seed}: still held at {:?}, and before at {:?}",
+                "seed {seed}: the lock is overdue but still held after {:?} (previous check: {:?})",
                 checked_at - granted,
                 before - granted
             );

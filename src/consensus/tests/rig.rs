@@ -163,8 +163,8 @@ impl TestNetwork {
         self.0.lock().unwrap().partitioned.insert((a.to_owned(), b.to_owned()));
     }
 
-    /// Simulates a firewall: closes the connections between two members, and refuses new ones from
-    /// `from`.
+    /// Simulates a firewall: closes the connections between two members, and refuses new
+    /// connections from `from`.
     pub fn refuse_connections(&self, from: &str, to: &str) {
         self.partition(&[from], &[to]);
         self.0.lock().unwrap().refused.insert((from.to_owned(), to.to_owned()));
@@ -177,7 +177,7 @@ impl TestNetwork {
         server.iter().for_each(PeerServer::connection_lost);
     }
 
-    /// Blocks one lane to `to`, as if an endless message were in transit.
+    /// Blocks one lane to the node at address `to`, as if an endless message were in transit.
     pub fn block_lane(&self, to: &str, lane: MessageLane) {
         self.0.lock().unwrap().blocked.insert((to.to_owned(), lane));
     }
@@ -187,12 +187,12 @@ impl TestNetwork {
         self.0.lock().unwrap().extra_latency = by;
     }
 
-    /// Makes a member also respond at another address.
+    /// Makes `server` respond at `address`, in addition to any address that it already has.
     pub fn serve_at(&self, address: &str, server: PeerServer) {
         self.0.lock().unwrap().servers.insert(address.to_owned(), server);
     }
 
-    /// Makes [`SERVICE`] resolve to `records` for the nodes at these addresses.
+    /// Makes [`SERVICE`] resolve to `records` for the nodes whose addresses are in `resolvers`.
     pub fn set_records(&self, resolvers: &[&str], records: &[&str]) {
         let records: Vec<String> = records.iter().map(|at| (*at).to_owned()).collect();
         let answers = resolvers.iter().map(|at| ((*at).to_owned(), records.clone()));
@@ -365,7 +365,8 @@ pub(crate) struct ClusterRig {
     pub retained_entries: u64,
     pub timeout: Duration,
     pub timing: ElectionTiming,
-    /// Applies only to the nodes that start with seeds.
+    /// Number of initial members that a bootstrap waits for. Only the nodes that start with seed
+    /// addresses use this setting.
     pub bootstrap_expect: usize,
     pub tokens_required: bool,
     initial_members: Vec<String>,
@@ -528,7 +529,8 @@ impl ClusterRig {
             .is_some_and(|r| matches!(r.core.role(), RaftRole::Leader { .. }))
     }
 
-    /// Waits for a leader, and returns the one with the highest term.
+    /// Waits for a leader, and returns its index. If several members claim to be the leader,
+    /// chooses the member with the highest term.
     pub async fn leader(&self) -> usize {
         let leading = || {
             let leaders = (0..self.machines.len()).filter_map(|i| {
@@ -613,7 +615,8 @@ impl ClusterRig {
         Ok(lock.and_then(|l| l.holders.first().map(|h| h.token)))
     }
 
-    /// Waits until all running members have applied the same index, and asserts equal state.
+    /// Waits until all running members have applied the same index, and asserts that their ledgers
+    /// are equal.
     pub async fn converge(&self) {
         let ends = || {
             self.machines
@@ -634,7 +637,7 @@ impl ClusterRig {
             .collect();
         assert!(
             hashes.windows(2).all(|w| w[0] == w[1]),
-            "I-13: equal state at equal index: {hashes:?}"
+            "I-13: the ledgers differ at the same log index: {hashes:?}"
         );
     }
 }

@@ -12,7 +12,7 @@ use crate::base::SessionId;
 use crate::ledger::{Event, Op, Outcome};
 
 /// Returns the numbers of sessions and of leader changes. The environment variable `TENURE_SCALE`
-/// overrides them, for example `10000x1000`.
+/// overrides both numbers: `10000x1000` means 10,000 sessions and 1,000 changes.
 fn scale() -> (usize, usize) {
     let chosen = std::env::var("TENURE_SCALE").ok();
     let numbers = chosen
@@ -81,7 +81,7 @@ async fn renewing_sessions_survive_repeated_leader_changes() {
         assert_eq!(
             host.recorded.events.lock().unwrap().iter().filter(lost).count(),
             0,
-            "C9: a leader change shortens no lease"
+            "C9: a lock was lost although its session was renewed"
         );
     }
     assert!(rig.core(0).shared.live().state.ledger.counts().locks as usize >= count);
@@ -91,7 +91,7 @@ async fn renewing_sessions_survive_repeated_leader_changes() {
 async fn operation_sent_to_a_partitioned_leader_is_resent_to_its_successor() {
     let mut rig = ClusterRig::new(3, 44);
     // The timeout is longer than any election. If the operation were not resent to the new leader,
-    // it would wait for the whole timeout.
+    // the operation would wait for the whole timeout.
     rig.timeout = Duration::from_secs(15);
     for i in 0..3 {
         rig.boot(i).await.unwrap();

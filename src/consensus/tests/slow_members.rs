@@ -23,7 +23,7 @@ async fn assert_stable_leader(rig: &ClusterRig, slow_down: impl FnOnce()) {
     let role = rig.core(leader).role();
     slow_down();
     for i in 0..10 {
-        // Long enough for the leader's last entries to be acknowledged.
+        // Give the followers time to acknowledge the leader's last entries.
         sleep(Duration::from_secs(1)).await;
         let start = Instant::now();
         let acquired = rig.acquire(leader, session, &format!("k{i}")).await;

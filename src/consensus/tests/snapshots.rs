@@ -56,8 +56,8 @@ async fn snapshot_does_not_replace_a_longer_log() {
     }
     let ballot = StoredVote::from(&raft.server_metrics().borrow_watched().vote);
     let route = (leader, behind);
-    // Send the lagging member all entries, but with the old commit index. Then send it a snapshot
-    // that covers only some of those entries.
+    // Send the lagging member all entries, but with the old commit index. Then send the member a
+    // snapshot that covers only some of those entries.
     let records = rig.core(leader).shared.log.read_blocking(known.index + 1, u64::MAX).unwrap();
     let (prev, commit) = (Some(known), Some(known));
     send(&rig, route, PeerRequest::Append { ballot, prev, commit }, &records).await;
@@ -79,7 +79,7 @@ async fn snapshot_does_not_replace_a_longer_log() {
     assert_eq!(
         *rig.machines[behind].recorded.snapshots_installed.lock().unwrap(),
         0,
-        "no event is missing"
+        "the member installed a snapshot that its log already covers"
     );
     rig.net.heal();
     rig.converge().await;
@@ -127,7 +127,7 @@ async fn older_local_snapshot_does_not_replace_an_installed_one() {
     assert_eq!(
         *rig.machines[behind].recorded.snapshots_installed.lock().unwrap(),
         1,
-        "one snapshot install"
+        "the member must install exactly one snapshot"
     );
     let stored = || stored_header(rig.machines[behind].state.as_ref()).unwrap().unwrap().last;
     let received = stored();
@@ -146,7 +146,8 @@ async fn gap_between_snapshot_and_log_is_rejected() {
     purge_more(&rig, behind, session).await;
     rig.kill(behind).await;
     let old = rig.machines[behind].state.copy();
-    // The others purge the entries that the member lacks, so it needs a snapshot.
+    // The other members purge the entries that the stopped member lacks, so that member will need a
+    // snapshot.
     purge_more(&rig, leader, session).await;
     purge_more(&rig, leader, session).await;
     rig.boot(behind).await.unwrap();

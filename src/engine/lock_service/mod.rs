@@ -3,13 +3,13 @@
 //!
 //! The service alone decides who holds a lock. Sessions, wait queues and deadlines are local to
 //! this process. Calls to the service may be slow, hang or panic, and a holder must still stop
-//! using a lock before the service expires it.
+//! using a lock before the service expires the lock.
 //!
 //! - Calls run on thread pools, so a hung call delays no deadline. A call that exceeds its timeout
 //!   is *abandoned*: its thread may stay blocked, but the engine stops waiting for it.
-//! - A grant's TTL is measured from the send time of the call that acquired or last renewed it,
-//!   minus a safety margin. The service starts its own timer later, on receipt, so the local
-//!   deadline passes first.
+//! - A grant's TTL is measured from the send time of the call that acquired or last renewed the
+//!   grant. A safety margin is subtracted from the TTL. The service starts its own timer later, on
+//!   receipt, so the local deadline passes first.
 //! - Automatic renewal starts after a third of the TTL. If no renewal succeeds before the local
 //!   deadline, the grant is reported as lost.
 //! - If a grant arrives with less than half of its TTL left and the service supports renewal, the
@@ -17,7 +17,7 @@
 //!   grant that has already expired.
 //! - A grant whose requester has cancelled or timed out is released. There is one exception. If the
 //!   service has no fencing tokens and this process has acquired the key again, the adapter skips
-//!   the release, which could free the newer grant.
+//!   the release, because the release could free the newer grant.
 
 mod service_locks;
 mod state_machine;
@@ -402,7 +402,7 @@ impl Drop for LockServiceEngine {
             self.core.pools.stop();
         } else {
             // This process is a forked child. The service and the threads belong to the parent, so
-            // leak them.
+            // leak them instead of stopping them.
             std::mem::forget(self.core.clone());
         }
     }

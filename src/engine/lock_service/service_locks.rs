@@ -1,9 +1,9 @@
 //! State of the locks that this process holds or has requested from the host's lock service. This
 //! module uses no I/O, threads or clocks.
 //!
-//! A *call* is a request to the lock service. A call is *abandoned* if it timed out or its request
-//! was withdrawn, and nothing waits for its response any longer. Apart from abandoned calls, each
-//! key has at most one mutating call in flight.
+//! A *call* is a request to the lock service. A call is *abandoned* if it has timed out, or if the
+//! acquisition for which it was sent has been withdrawn. Nothing waits for the response to an
+//! abandoned call. Apart from abandoned calls, each key has at most one mutating call in flight.
 //!
 //! Operations, responses and timers record their effects in a [`DeferredEffects`]. The parent
 //! module executes those effects after it releases the mutex that protects this state. A
@@ -25,7 +25,7 @@ use crate::ledger::{
 };
 use crate::plug::{AcquireOutcome, Capabilities, unsupported};
 
-/// Fixed for the lifetime of the engine.
+/// Settings of the lock service adapter. They do not change after startup.
 pub(super) struct ServiceSettings {
     pub(super) caps: Capabilities,
     pub(super) params: Params,
@@ -221,7 +221,8 @@ pub(super) struct ServiceLocks {
     pub(super) closed: bool,
 }
 
-/// Maximum number of keys whose highest token is kept, to check that the service's tokens increase.
+/// Maximum number of keys whose highest token is kept. The kept tokens are used to check that the
+/// service's tokens increase.
 pub(super) const TRACKED_KEYS_MAX: usize = 1 << 16;
 
 /// Calls one completion after several releases have finished.
@@ -233,8 +234,8 @@ struct CompletionGroup {
 }
 
 /// Returns `n` callbacks, one per release, and calls `done` when all of them have run. If any
-/// release failed, `done` receives the last error. Otherwise it receives [`Outcome::Closed`] if
-/// `closing` is set, or else the number of released locks.
+/// release failed, `done` receives the last error. If no release failed, `done` receives the number
+/// of released locks, or [`Outcome::Closed`] if `closing` is set.
 fn split_completion(n: usize, done: Completion, closing: bool) -> Vec<Completion> {
     let shared = Arc::new(Mutex::new(CompletionGroup {
         remaining: n,
@@ -289,7 +290,8 @@ impl ServiceLocks {
         }
     }
 
-    /// Starts an operation. Its result is added to `effects`, by this call or a later one.
+    /// Starts an operation. The result is added to `effects` at once or, if the operation must
+    /// wait, to the effects of a later state change.
     pub(super) fn submit(
         &mut self,
         request: &Request,

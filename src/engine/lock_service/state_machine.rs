@@ -128,8 +128,9 @@ impl ServiceLocks {
                 effects,
             ),
             Some(_) if now.boottime_ns < entry.next_attempt_ns => {}
-            // A blocking acquire also needs renewal support. The TTL is measured from the send
-            // time, so after a long wait the grant must be renewed before it is reported.
+            // Use a blocking acquire only if the service also supports renewal. The TTL is measured
+            // from the send time, so after a long wait the grant must be renewed before it is
+            // reported.
             Some(until) if caps.wait && caps.renew => {
                 let wait =
                     WAIT_MAX.min(Duration::from_nanos(until.saturating_sub(now.boottime_ns)));
@@ -325,7 +326,7 @@ impl ServiceLocks {
     }
 
     /// Handles a failed acquire attempt. A waiting request is retried if the error is transient.
-    /// Any other request fails with the error.
+    /// Otherwise the request fails with the error.
     fn on_attempt_error(
         &mut self,
         key: &Key,
@@ -377,7 +378,7 @@ impl ServiceLocks {
         }
     }
 
-    /// Returns whether a call that was waiting for a thread should still be sent. Abandoned
+    /// Returns whether a call should still be sent after it has waited for a pool thread. Abandoned
     /// releases are still sent, but other abandoned calls are not. A call that will not be sent is
     /// removed here, because no response will arrive to remove it.
     pub(super) fn confirm_send(&mut self, id: u64) -> bool {
@@ -572,7 +573,7 @@ impl ServiceLocks {
         if token == 0 || token > TOKEN_MAX {
             return Err(Error::new(
                 Status::ServiceFailed,
-                format!("token {token} from the lock service is outside the range 1..=2^63-1"),
+                format!("the lock service issued token {token}; the valid range is 1 to 2^63-1"),
             ));
         }
         let seen = self.highest_tokens.get(key).copied().unwrap_or(0);
@@ -583,8 +584,8 @@ impl ServiceLocks {
             );
             return Err(Error::new(Status::ServiceFailed, message).with_token(seen));
         }
-        // Clear the map to bound its memory. This only weakens the check that the service's tokens
-        // increase.
+        // Clear the map to bound its memory. The only cost is that the next token of each key
+        // cannot be compared with the previous token.
         if self.highest_tokens.len() >= TRACKED_KEYS_MAX {
             self.highest_tokens.clear();
         }

@@ -7,8 +7,8 @@ use super::base::{tenure_bytes, tenure_error};
 use super::guard::guard;
 use crate::base::Error;
 
-// A stub reads only `err`. Its other parameters just need the same ABI as those of the real
-// function, so that `err` arrives in the right register or stack position.
+// A stub uses only its `err` parameter. Its other parameters just need the same ABI as those of the
+// real function, so that `err` arrives in the right register or stack position.
 type Address = *const c_void;
 type Bytes = tenure_bytes;
 #[repr(C)]

@@ -69,7 +69,8 @@ fn lease_expires_on_the_faster_clock() {
     r.grant(1, 10_000).unwrap();
     r.clock.suspend(11_000 * MS);
     assert_ne!(r.denial_reason(), DenialReason::NeverGranted);
-    // BOOTTIME runs at 1/20 speed, so RAW expires the lease on the next tick.
+    // BOOTTIME runs at 1/20 speed, but the lease has expired on RAW. The next tick detects that
+    // expiry.
     let mut r = rig(&[]);
     r.grant(1, 10_000).unwrap();
     r.clock.slew(10_000 * MS, 500 * MS);
@@ -112,8 +113,8 @@ fn delayed_heartbeat_does_not_renew() {
     let mut r = rig(&[]);
     let nonce = r.nonce();
     assert!(r.heartbeat(1, 1_000, Some(nonce)).unwrap().grant.accepted);
-    // The process is paused and a successor is promoted. The process then resumes and reads a
-    // queued heartbeat.
+    // The process is paused and a new primary is promoted. The paused process then resumes and
+    // reads a queued heartbeat.
     r.clock.advance(10_000 * MS);
     let reply = r.heartbeat(1, 1_000, Some(nonce)).unwrap();
     assert_eq!(

@@ -77,7 +77,7 @@ fn drain_waits_for_permits_and_retires_the_epoch() {
     assert!(!r.publisher.cell().wait_idle(expired));
     let now = r.now();
     assert_eq!(r.publisher.end_drain(now, &mut r.events).unwrap_err().status(), Status::Timeout);
-    // Renewal continues during a drain, so in-flight writes can be acknowledged. One of them
+    // Renewal continues during a drain, so in-flight writes can be acknowledged. One of the writes
     // finishes on another thread.
     r.advance(100);
     assert!(r.grant(1, 2_000).unwrap().accepted);

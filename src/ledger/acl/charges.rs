@@ -37,11 +37,12 @@ use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Key, SessionId};
 
-/// A limit that all clients share, and of which each client may use its quota.
+/// A resource with one limit for all clients together. Each client's quota is a percentage of that
+/// limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum Resource {
-    /// The number of jobs for which a process has recently claimed a tick (a scheduled fire time)
-    /// in order to run it.
+    /// The number of jobs with a recent claim. A process *claims* a job's tick (a scheduled fire
+    /// time) to become the only process that runs that tick.
     Jobs,
     /// The number of granter-issued leases.
     IssuedLeases,
@@ -53,7 +54,8 @@ pub enum Resource {
     Schedules,
     /// The total size of schedules and their runs.
     ScheduleBytes,
-    /// The number of budgets: named limits on the units that concurrent runs may take.
+    /// The number of budgets. A *budget* is a named pool of units that limits concurrency: each
+    /// active run takes units from the pool.
     Budgets,
     /// The total size of the catalog's objects.
     CatalogBytes,
@@ -130,7 +132,8 @@ impl Item {
     }
 }
 
-/// For each item, how much of its resource the item uses after an operation; 0 for a removed item.
+/// Maps each item to the amount of its resource that the item uses after an operation. A removed
+/// item maps to 0.
 pub(in crate::ledger) type Amounts = BTreeMap<Item, u64>;
 
 /// The client that an item is charged to, and the amount.
@@ -165,7 +168,7 @@ impl Charges {
     }
 
     fn check(&self, client: &str, percent: u32, amounts: &Amounts) -> Result<(), Rejection> {
-        // For each resource, what the client is charged for these items before and after the
+        // For each resource, sum the client's charges for these items before and after the
         // operation.
         let mut changes: BTreeMap<Resource, (u64, u64)> = BTreeMap::new();
         for (item, amount) in amounts {
@@ -211,7 +214,7 @@ impl ComponentContext<'_> {
         }
     }
 
-    /// Charges one item to the caller, if its quota allows.
+    /// Charges one item to the caller, if the caller's quota allows the charge.
     ///
     /// # Errors
     /// [`Rejection::Quota`].

@@ -81,7 +81,7 @@ impl Fixture {
         id
     }
 
-    /// Returns the session and the operation that add item number `n`.
+    /// Returns an operation that adds item number `n`, and the session from which to send it.
     fn addition(&mut self, resource: Resource, n: u64) -> (SessionId, Op) {
         let op = match resource {
             Resource::Jobs => ClaimOp::Claim { job: key(n), tick_ms: 1, nonce: 1 }.into(),
@@ -126,8 +126,8 @@ impl Fixture {
     /// Adds item number `n` for a client with a quota of 1%. Returns whether the quota allowed it.
     fn add(&mut self, client: &str, resource: Resource, n: u64) -> bool {
         let (session, Op::Component(op)) = self.addition(resource, n) else { panic!() };
-        // Jobs need no session. Use none, because `remove_first` advances the clock to remove the
-        // job, which also expires all sessions.
+        // Jobs need no session. Do not use a session for them: `remove_first` removes a job by
+        // advancing the clock, and that also expires all sessions.
         let session = if resource == Resource::Jobs { SessionId(0) } else { session };
         let caller = Caller { name: Some(client.into()), quota_percent: 1, ddl_prefixes: vec![] };
         let op = Op::Client(Box::new(ClientOp { caller, op }));

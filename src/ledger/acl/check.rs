@@ -1,4 +1,6 @@
-//! Authorization: the permission that each operation and query requires.
+//! Authorization: the permission that each operation and query requires. A permission applies to
+//! *names*, such as lock keys and schedule IDs. Access to a feature such as the catalog or gossip
+//! is controlled through a reserved name, the feature's `*_WATCH_KEY`.
 
 use crate::base::escape::escape;
 use crate::base::mutant::mutant;
@@ -86,8 +88,8 @@ impl AclTable {
                     self.require(client, Permission::Lock, GROUP_LOCK_PREFIX)
                 }
                 RouteOp::Command { .. } => self.require(client, Permission::Admin, ALL),
-                // These need no permission. When the ledger applies them, it checks that the caller
-                // holds the replica group's lock or the rebalancer's lock.
+                // These operations need no permission. When the ledger applies them, it checks that
+                // the caller holds the replica group's lock or the rebalancer's lock.
                 RouteOp::Primary { .. } | RouteOp::Rebalance { .. } => Ok(()),
             },
             Op::Component(ComponentOp::Claims(ClaimOp::Claim { job, .. })) => {
@@ -219,7 +221,8 @@ impl AclTable {
     /// Same as [`AclTable::require`].
     pub(crate) fn check_watch(&self, client: Option<&str>, pattern: &KeyPattern) -> Result<()> {
         match pattern {
-            // These keys expose only a revision number, so any known client may watch them.
+            // These keys expose only a revision number, so any client that has some permission may
+            // watch them.
             KeyPattern::Key(key)
                 if [HISTORY_WATCH_KEY, GATES_WATCH_KEY, GOSSIP_WATCH_KEY, ROUTES_WATCH_KEY]
                     .contains(&key.as_bytes())
@@ -269,7 +272,7 @@ fn schedule_names(op: &OrchOp) -> Vec<&str> {
         OrchOp::Pause { schedule, .. }
         | OrchOp::Unpause { schedule }
         | OrchOp::Reset { schedule } => vec![schedule.as_deref().unwrap_or("")],
-        // These can affect any schedule, so they require the permission on all names.
+        // These operations can affect any schedule, so they require the permission on all names.
         OrchOp::Join { .. }
         | OrchOp::Leave
         | OrchOp::Claim(_)

@@ -128,7 +128,7 @@ fn remove_unreadable_objects(result: &mut CatalogQueryResult, can_read: &dyn Fn(
                 remove_unreadable_effects(Arc::make_mut(record), can_read);
             }
         }
-        // These describe the catalog and its hosts, and name no objects.
+        // These results describe the catalog and its hosts, and name no objects.
         CatalogQueryResult::Compacted
         | CatalogQueryResult::Names(_)
         | CatalogQueryResult::Hosts(_)

@@ -1,5 +1,6 @@
-//! Per-client quotas for sessions, locks and wait queues, which the receiving member enforces
-//! before it proposes a request. [`super::charges`] covers the ledger's other tables.
+//! Per-client quotas for sessions, locks and wait queues, enforced by the member that receives a
+//! request, before that member proposes the request. [`super::charges`] covers the ledger's other
+//! tables.
 
 use std::fmt::Display;
 use std::ops::{AddAssign, SubAssign};
@@ -25,7 +26,8 @@ pub(crate) fn quota_of(limit: u64, percent: u32) -> u64 {
     (limit.saturating_mul(percent.into()) / 100).max(1)
 }
 
-/// Checks that a client that is using `used` of `limit` may use `requested` more.
+/// Checks that `used + requested` fits within the client's quota, which is `percent` percent of
+/// `limit`.
 ///
 /// # Errors
 /// [`Status::Limit`], identifying the resource, the quota and the client.
@@ -50,7 +52,7 @@ fn quota_error(
     let quota = quota_of(limit, percent);
     let message = format!(
         "{resource}: client {client} is using {used} of its quota of {quota} ({percent}%); \
-         raise it with the ACL rule `{client} quota N%`"
+         raise the quota with the ACL rule `{client} quota N%`"
     );
     Error::new(Status::Limit, message)
 }
@@ -116,8 +118,8 @@ impl AclTable {
         })
     }
 
-    /// Checks that one more request of the client fits within its quota of the wait queue of `key`.
-    /// `pending` is the number of the client's requests in flight that may join that queue.
+    /// Checks that the client's quota allows one more waiter in the wait queue of `key`. `pending`
+    /// is the number of the client's requests in flight that may join that queue.
     ///
     /// # Errors
     /// [`Status::Limit`], identifying the lock, the quota and the client.
@@ -129,8 +131,8 @@ impl AclTable {
         pending: u64,
     ) -> Result<()> {
         let (limit, percent) = (u64::from(ledger.params().max_waiters_per_key), self.quota(client));
-        // If the whole queue is shorter than the quota, the client cannot exceed the quota. That is
-        // the usual case, and it avoids counting the client's own waiters.
+        // If the whole queue is shorter than the quota, the client cannot exceed the quota. In that
+        // usual case, there is no need to count the client's own waiters.
         if ledger.queue_length(key) + pending < quota_of(limit, percent) {
             return Ok(());
         }

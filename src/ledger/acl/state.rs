@@ -82,8 +82,8 @@ impl Component for Acl {
         }
     }
 
-    // A forced recovery may restore an outdated ACL. Only an operator can know that, so keep the
-    // ACL unchanged.
+    // A forced recovery from quorum loss may restore an outdated ACL. Only an operator can tell
+    // whether the ACL is outdated, so keep the ACL unchanged.
     fn recover(&mut self, _: Recovery, _: &mut ComponentContext<'_>) {}
 
     fn write_snapshot(&self, out: &mut dyn FnMut(AclImage) -> Result<()>) -> Result<()> {

@@ -47,7 +47,7 @@ pub(super) struct BatchEffects {
     families: BTreeMap<u64, u64>,
     /// Names freed by a drop or rename, each with the ID of the object's family.
     pub(super) former_names: Vec<(ObjectName, u64)>,
-    /// Kinds that had no object before a step created one.
+    /// Object kinds whose first object was created by this batch.
     new_kinds: Vec<Box<str>>,
     /// Indexes of the steps that change schedules. The undo log does not cover schedules, so these
     /// steps run only after all steps have been validated.
@@ -130,9 +130,9 @@ impl<'a> BatchExecutor<'a> {
             if self.table.kinds().all(|used| *used != **kind) {
                 amounts.insert(Item::CatalogKind(kind.clone()), 0);
             } else if self.hosts.is_empty() && self.effects.new_kinds.contains(kind) {
-                // A new kind counts against the quota only if no host is live. Otherwise, a batch
-                // can use only the kinds that the hosts support, and those kinds fit within
-                // `HOST_KINDS_MAX`.
+                // A new kind counts against the quota only if no host is live. While a host is
+                // live, a batch can use only the kinds that the hosts support. Those kinds fit
+                // within `HOST_KINDS_MAX`, so a client cannot exhaust that limit.
                 amounts.insert(Item::CatalogKind(kind.clone()), 1);
             }
         }
@@ -295,8 +295,9 @@ impl<'a> BatchExecutor<'a> {
     }
 
     /// Rejects a second definition (payload) of an object in this batch. Each definition is one
-    /// stage of an online schema change. No transaction would see the first definition, so
-    /// concurrent transactions could be two stages apart. A family that this batch has created is
+    /// stage of an online schema change. The batch is atomic, so hosts would skip the first
+    /// definition. Concurrent transactions could then be two stages apart, but a schema change is
+    /// safe only if they are at most one stage apart. A family that this batch has created is
     /// exempt, because no transaction uses it yet.
     fn check_first_definition(&self, object: &CatalogObject) -> StepResult {
         let (mut is_defined, mut is_new_family) = (false, false);

@@ -400,7 +400,7 @@ fn dead_host_delays_a_change_by_its_ttl() {
         CatalogOp::Open { seq: registration - 1, kinds, position: None, seed: 1, checks: false };
     let rejected = CatalogOutcome::Rejected { step: 0, reason: CatalogRejection::NotOpen };
     assert_eq!(c.catalog("a", stale), rejected);
-    // A `Close` may overtake its `Open`.
+    // A `Close` may reach the ledger before the `Open` of the same registration.
     let registration = c.last_seq + 1;
     assert_eq!(c.catalog("a", CatalogOp::Close { registration }), CatalogOutcome::Recorded);
     let kinds = vec!["collection".to_owned()];

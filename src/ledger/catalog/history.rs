@@ -47,8 +47,8 @@ impl CatalogHistory {
         }
     }
 
-    /// Appends a batch from a snapshot. Objects and payloads that are still current are shared with
-    /// `table` to save memory.
+    /// Appends a batch from a snapshot. To save memory, the batch shares its objects and payloads
+    /// with `table` if `table` still contains them.
     pub(super) fn load(&mut self, mut record: CatalogRecord, table: &CatalogTable) {
         for effect in &mut record.effects {
             match effect {

@@ -102,7 +102,8 @@ pub struct FamilyChange {
 pub(super) struct UnconvergedChanges {
     /// Latest change, by family ID.
     pub(super) families: BTreeMap<u64, FamilyChange>,
-    /// Freed names, each reserved until the change to the given family converges.
+    /// Names that a drop or rename has freed, as (name, family ID). Each name stays reserved until
+    /// the change to that family converges.
     pub(super) names: BTreeSet<(ObjectName, u64)>,
 }
 

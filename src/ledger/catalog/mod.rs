@@ -38,7 +38,8 @@
 //! - The previous two rules also apply within a batch. While any host is live, a batch cannot reuse
 //!   a name that it has freed, or set two payloads for one object of an existing family.
 //! - Every live host supports the kind of every object.
-//! - Versions only increase, even across a forced recovery.
+//! - Versions only increase, even across a forced recovery (a restart of the cluster from an
+//!   outdated state).
 
 mod batch;
 mod bounds;
@@ -70,7 +71,7 @@ pub const CATALOG_WATCH_KEY: &[u8] = b"tenure/catalog";
 
 /// The kind that identifies schedules in a batch. No catalog object has this kind.
 pub const SCHEDULE_KIND: &str = "schedule";
-/// Maximum length of a kind, in bytes.
+/// Maximum length of a kind (an object type, such as `collection`), in bytes.
 pub const KIND_MAX: usize = 32;
 /// Maximum number of kinds that a host supports.
 pub const HOST_KINDS_MAX: usize = 64;
@@ -82,7 +83,8 @@ pub const PAYLOAD_MAX: usize = 64 << 10;
 pub const STEPS_MAX: usize = 1_000;
 /// Maximum total size of the names and payloads in a batch, in bytes.
 pub const BATCH_MAX: usize = 512 << 10;
-/// Maximum number of effects of a batch. Each child dropped by a cascade counts as one.
+/// Maximum number of effects (changes to single objects) in a batch. Each child dropped by a
+/// cascade counts as one.
 pub const EFFECTS_MAX: usize = 2_000;
 /// Maximum number of registered hosts.
 pub const HOSTS_MAX: usize = 2_048;

@@ -3,7 +3,8 @@
 //! A *host* is a database process that has registered with the catalog and caches the schema. A
 //! *family* is a root object and its children, which are versioned and leased together. A change
 //! has *converged* once every live host has applied it and uses no older version. The catalog's
-//! *incarnation* is a random ID that changes after a forced recovery.
+//! *incarnation* is a random ID that changes after a forced recovery (a restart of the cluster from
+//! an outdated state).
 //!
 //! A *batch* is an atomic list of *steps*, such as create, alter or drop. An *effect* is the
 //! resulting change to one object. A host's *position* consists of the incarnation and the last
@@ -74,8 +75,8 @@ pub enum CatalogStep {
     Create {
         /// Name of the new object.
         name: ObjectName,
-        /// Parent, which must be a root object; `None` to create a root object. An empty kind
-        /// matches any kind.
+        /// Parent, which must be a root object; `None` to create a root object. If the parent's
+        /// kind is empty, the name matches an object of any kind.
         parent: Option<ObjectName>,
         /// The object's definition.
         payload: Arc<[u8]>,
@@ -295,7 +296,7 @@ pub enum CatalogOutcome {
 pub enum CatalogQuery {
     /// One page of the batches after this schema version, oldest first.
     Batches(u64),
-    /// One page of the objects with an ID above this one, in ID order.
+    /// One page of the objects whose ID is greater than the given ID, in ID order.
     Objects(u64),
     /// The kinds that have at least one object.
     Kinds,

@@ -34,8 +34,8 @@ use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Result, SessionId};
 
-/// Target size of a response page. A single item may exceed it, but still fits within a client's
-/// message size limit.
+/// Target size of a response page, in bytes. A single item may be larger, but still fits within a
+/// client's message size limit.
 const PAGE_BYTES: usize = 256 << 10;
 /// Maximum number of items in one snapshot part.
 const PART_ITEMS: usize = 4_096;
@@ -56,8 +56,8 @@ pub struct CatalogState {
     pub(super) hosts: BTreeMap<SessionId, CatalogHost>,
     unconverged: UnconvergedChanges,
     history: CatalogHistory,
-    /// Deduplication window: the IDs of recent batches, each with the schema version returned for
-    /// it.
+    /// Deduplication window: the ID of each recent batch, and the schema version that its commit
+    /// returned.
     committed: VecDeque<(u128, u64)>,
 }
 
@@ -80,7 +80,7 @@ pub struct CatalogHead {
 /// object's payload instead of keeping a copy.
 #[derive(Debug, Encode, Decode)]
 pub enum CatalogImage {
-    /// The head, and the schema version after which the history is complete.
+    /// The head and a schema version. The history contains every batch after that version.
     Head(CatalogHead, u64),
     /// Objects, in ID order.
     Objects(Vec<Arc<CatalogObject>>),
@@ -120,8 +120,8 @@ impl CatalogState {
         self.table.len()
     }
 
-    /// Assigns an incarnation if there is none: the first nonzero value from `seed` onwards that is
-    /// not a previous incarnation.
+    /// Assigns an incarnation if the catalog has none. Counts up from `seed`, skipping 0 and all
+    /// previous incarnations.
     fn ensure_incarnation(&mut self, seed: u128) {
         let head = &mut self.head;
         if head.incarnation == 0 {
@@ -507,7 +507,8 @@ impl Component for CatalogState {
             return self.commit((*id, steps), cx, &is_alive);
         }
         let requester = cx.requester.clone().ok_or(Rejection::NoSession)?;
-        // A `Close` can also add a row, which is a tombstone.
+        // Like an `Open`, a `Close` can add a row to `hosts` (a tombstone), so both count against
+        // the quota.
         let session = requester.0;
         let is_new = !matches!(op, CatalogOp::Report { .. }) && !self.hosts.contains_key(&session);
         if is_new {
@@ -560,8 +561,8 @@ impl Component for CatalogState {
         }
     }
 
-    // Retires the current incarnation, so that hosts reload the catalog: they may have applied
-    // batches that the recovery lost.
+    // Hosts may have applied batches that the recovery lost. Retire the current incarnation, so
+    // that the hosts reload the catalog.
     fn recover(&mut self, recovery: Recovery, _: &mut ComponentContext<'_>) {
         let head = &mut self.head;
         if *head == CatalogHead::default() {

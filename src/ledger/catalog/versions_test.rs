@@ -80,7 +80,7 @@ struct ModelState {
     catalog: Rc<CatalogState>,
     sessions: [Option<SessionId>; 2],
     hosts: [ModelHost; 2],
-    /// Number of the last operation.
+    /// Counter that supplies unique batch IDs, session IDs and sequence numbers.
     number: u64,
 }
 
@@ -133,8 +133,8 @@ impl ModelState {
         }
     }
 
-    /// Returns the fields that determine future behavior. The search visits only one of the states
-    /// that have the same key.
+    /// Returns the fields that determine future behavior. If several states have the same key, the
+    /// search visits only the first.
     fn key(&self) -> impl Eq + std::hash::Hash + use<> {
         let known = self.sessions.map(|session| {
             let host = self.catalog.hosts.get(&session?)?;
@@ -144,7 +144,8 @@ impl ModelState {
         (self.catalog.head.version, known, self.hosts.clone())
     }
 
-    /// Returns all successor states, and whether a change was blocked.
+    /// Returns all successor states, and whether the ledger rejected the next schema change. No
+    /// change is attempted once the schema version has reached `last`.
     fn successors(&self, last: u64) -> (Vec<ModelState>, bool) {
         let (version, mut next, mut waits) = (self.catalog.head.version, Vec::new(), false);
         if version < last {
@@ -209,8 +210,8 @@ impl ModelState {
     }
 }
 
-// Checks the two-version rule, which is K4 in `sim::catalog`. `scripts/mutants.py` lists mutants
-// (deliberate bugs) that break the rule. The search finds each of them within eight steps.
+// Checks the two-version rule, which is invariant K4 in `sim::catalog`. `scripts/mutants.py` lists
+// mutants (deliberate bugs) that break the rule. The search finds each mutant within eight events.
 #[test]
 fn at_most_two_consecutive_versions_are_in_use() {
     const STEPS: usize = 9;
@@ -236,7 +237,7 @@ fn at_most_two_consecutive_versions_are_in_use() {
                 let version = state.catalog.head.version;
                 for host in state.hosts.iter().filter(|host| host.is_valid) {
                     let oldest = host.leases.first().copied().unwrap_or(version);
-                    assert!(oldest + 1 >= version, "version {oldest} is in use at {version}");
+                    assert!(oldest + 1 >= version, "lease v{oldest} is too old for v{version}");
                 }
                 if seen.insert(state.key()) {
                     frontier.push(state);

@@ -13,8 +13,9 @@ use crate::base::{Error, Key, Result, Token};
 /// tick would then be rejected as too old.
 const TICK_AHEAD_MAX: Duration = Duration::from_secs(86_400);
 
-/// Checks a tick against [`TICK_AHEAD_MAX`]. The ledger cannot do so, because it has no wall clock.
-/// `now_ms` is the Unix time on the clock of `owner`.
+/// Checks a tick against [`TICK_AHEAD_MAX`]. The ledger cannot make this check, because it has no
+/// wall clock. `now_ms` is the current Unix time. `owner` names, for the error message, whose clock
+/// `now_ms` was read from.
 ///
 /// # Errors
 /// [`crate::base::Status::InvalidArgument`].

@@ -39,7 +39,8 @@ struct TickClaim {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct JobRecord {
     last: TickClaim,
-    /// Earlier claims, oldest first. Together with `last`, at most [`RETAINED_CLAIMS`].
+    /// Earlier claims, oldest first. A job retains at most [`RETAINED_CLAIMS`] claims, including
+    /// `last`.
     earlier: Vec<TickClaim>,
     /// The name of the session that made the last claim.
     node: String,
@@ -51,8 +52,8 @@ pub struct JobRecord {
 #[derive(Debug, Default)]
 pub struct Claims {
     jobs: BTreeMap<Key, JobRecord>,
-    /// The jobs that may count against a quota, by the time of their last claim. Derived from
-    /// `jobs`.
+    /// The jobs that may still count against a client's quota, as (time of the last claim, job
+    /// name). This index is derived from `jobs`.
     by_age: BTreeSet<(u64, Key)>,
 }
 

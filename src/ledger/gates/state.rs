@@ -59,7 +59,7 @@ impl StoredSwitchover {
 /// A stored handover record.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StoredRecord {
-    /// The token and sequence number of the update that stored the record.
+    /// The fencing token and the sequence number of the `SetRecord` that stored the record.
     version: (Token, u64),
     bytes: Vec<u8>,
 }
@@ -128,8 +128,8 @@ impl GateCampaigns {
             cx.release_charge(&Item::HandoverRecord(lease_key.clone()));
             return Ok(GateOutcome::Done);
         }
-        // Only a new record is charged, so that a successor can replace an existing record even if
-        // its quota is exhausted.
+        // Only a new record counts against the client's quota. A later lease holder can thus
+        // replace an existing record even if that holder's quota is exhausted.
         if !self.records.contains_key(lease_key) {
             if self.records.len() as u64 >= RECORDS_MAX {
                 return Err(Rejection::Limit { kind: LimitKind::Leases, max: RECORDS_MAX });
@@ -234,7 +234,8 @@ impl GateCampaigns {
         GateOutcome::Done
     }
 
-    /// Removes the campaigns of terminated sessions and fails their unfinished commands.
+    /// Removes the campaigns of terminated sessions and marks the unfinished commands of those
+    /// sessions as failed.
     fn remove_dead_sessions(
         &mut self,
         is_alive: &dyn Fn(SessionId) -> bool,

@@ -141,7 +141,7 @@ fn keys_rotate() {
     let secret = |n: u8| GossipSecret([n; 32]);
     c.join("a", 1);
     c.join("b", 2);
-    assert_eq!(c.keys(), (vec![1], 1), "the first secret wins");
+    assert_eq!(c.keys(), (vec![1], 1), "only the first join may install a key");
 
     assert_eq!(c.change_keys(GossipKeyOp::Rotate(secret(2))), Ok(2));
     assert_eq!(c.change_keys(GossipKeyOp::Rotate(secret(2))), Ok(2), "a retry");

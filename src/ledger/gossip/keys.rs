@@ -65,7 +65,8 @@ impl GossipKeys {
         self.keys.iter().find(|key| key.id == id)
     }
 
-    /// Returns whether a rotation is due: no key is less than a day old, and the keyring has room.
+    /// Returns whether a rotation is due: every key is at least a day old, and the keyring has
+    /// room.
     pub fn is_rotation_due(&self, now_ms: u64) -> bool {
         let latest = self.keys.iter().map(|key| key.since_ms).max();
         self.keys.len() < GOSSIP_KEYS_MAX
@@ -131,8 +132,8 @@ impl GossipKeys {
         next.into_iter().chain(active.map(|key| key.since_ms + DAY_MS)).min()
     }
 
-    /// Activates the pending key if its propagation delay has passed. Removes the keys that are
-    /// older than the active key if the active key is a day old.
+    /// Activates the pending key if its propagation delay has passed. Once the active key is a day
+    /// old, removes all older keys.
     pub(super) fn advance(&mut self, now_ms: u64) {
         if self.find(self.pending).is_some_and(|key| now_ms >= key.since_ms + PROPAGATION_MS) {
             (self.active, self.pending) = (self.pending, 0);

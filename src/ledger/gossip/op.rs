@@ -68,8 +68,8 @@ pub struct GossipRow {
 pub struct GossipPage {
     /// The current revision.
     pub rev: u64,
-    /// The compaction revision: tombstones up to it were discarded. A reader with an older revision
-    /// must reload from revision 0.
+    /// Tombstones up to this revision have been discarded. A reader that last read an older
+    /// revision may have missed a departure, and must reload from revision 0.
     pub floor: u64,
     /// The ledger time, in ms.
     pub clock_ms: u64,

@@ -1,7 +1,7 @@
 //! [`GossipRegistry`]: the gossip participants and keys as a component of the ledger.
 //!
-//! A *participant* is a session that has joined gossip. A *departure* is the tombstone row that
-//! replaces a participant's row when its session ends. Readers fetch only the rows that changed
+//! A *participant* is a session that has joined gossip. When that session ends, a tombstone row,
+//! called a *departure*, replaces the participant's row. Readers fetch only the rows that changed
 //! since their last read, and the tombstone shows them the removal.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -71,7 +71,7 @@ impl GossipRegistry {
         }
         debug_assert!(
             self.rows.len() == self.listed.len() + self.departures.len(),
-            "rows are indexed"
+            "every row must be in either `listed` or `departures`"
         );
     }
 

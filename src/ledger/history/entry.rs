@@ -59,8 +59,8 @@ pub struct HistoryEntry {
     pub seq: u64,
     /// The ledger time of the event, in ms.
     pub clock_ms: u64,
-    /// Number of additional losses coalesced into this entry: locks that the same holder lost for
-    /// the same reason within one second.
+    /// Number of further lock losses that this entry stands for. The same holder lost those locks
+    /// for the same reason within one second.
     pub coalesced: u64,
     /// The event.
     pub event: HistoryEvent,

@@ -66,7 +66,7 @@ impl History {
     }
 
     /// Returns whether `event` continues a burst: the last [`BURST_ENTRIES_MAX`] entries are recent
-    /// lock losses with the same holder and reason.
+    /// lock losses that have the same holder and reason as `event`.
     fn continues_burst(&self, event: &HistoryEvent, now: u64) -> bool {
         let same = |entry: &HistoryEntry| {
             entry.event.kind == event.kind
@@ -110,8 +110,9 @@ impl Component for History {
 
     fn recover(&mut self, recovery: Recovery, _: &mut ComponentContext<'_>) {
         // A reader requests the entries after the last sequence number that it has seen. That
-        // number may belong to an entry that the forced recovery lost. Renumber the entries above
-        // all such numbers, so that the reader does not skip new events.
+        // number may belong to an entry that the forced recovery lost. The reader would then skip
+        // new events that have lower numbers. Therefore raise every sequence number by more than
+        // the number of entries that can have been lost.
         let shift = recovery.advance(self.last()) - self.last();
         self.entries.iter_mut().for_each(|entry| entry.seq += shift);
     }

@@ -8,9 +8,9 @@
 //!
 //! 1. The granter commits [`IssuedLeaseOp::Extend`] *before* it sends a lease. The ledger records
 //!    the latest time at which the lease can expire, including a margin for clock drift.
-//! 2. [`IssuedLeaseOp::Promote`] installs a new holder with a higher epoch. It is rejected until
-//!    the recorded expiry has passed or [`IssuedLeaseOp::Acknowledge`] confirms that the holder has
-//!    stopped.
+//! 2. [`IssuedLeaseOp::Promote`] installs a new holder with a higher epoch. The ledger accepts the
+//!    promotion only after the recorded expiry has passed, or after [`IssuedLeaseOp::Acknowledge`]
+//!    has confirmed that the previous holder has stopped.
 //! 3. Every operation names the lock that elects the active granter, and carries that lock's
 //!    fencing token. A granter that has lost the lock cannot record anything further, but its
 //!    earlier records remain valid.

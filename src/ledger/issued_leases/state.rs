@@ -187,7 +187,8 @@ impl Component for IssuedLeases {
                 let floor = cx.ledger.floors().token;
                 match self.0.get_mut(lease_key).filter(|record| record.granter_token > floor) {
                     Some(record) if record.epoch == *epoch && !record.acknowledged => {
-                        // Never shorten the record: an earlier, longer lease may still be valid.
+                        // Never move the recorded expiry earlier: the holder may still have a
+                        // longer lease that was sent before this one.
                         record.expires_at =
                             record.expires_at.max(now.saturating_add(longest_lease_ms(*ttl_ms)));
                         Ok(IssuedLeaseOutcome::Extended { remaining_ms: record.expires_at - now })

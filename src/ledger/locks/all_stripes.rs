@@ -3,7 +3,7 @@
 //!
 //! A *stripe* is one partition of the lock table. A *record* is a grant or a waiting request. A
 //! grant's ID is its fencing token, and a waiter's ID is its *ticket*, which gives its arrival
-//! order. A *group* in an identifier is a multi-key request.
+//! order. In identifiers, `group` means a multi-key request.
 //!
 //! A *component* is a part of the ledger's state with its own operations, such as the routing
 //! table. A component can restrict which sessions are *eligible* for a lock.
@@ -42,8 +42,8 @@ impl StripeSet for Vec<Stripe> {
     }
 }
 
-/// Maps a key hash to one of `count` stripes; `count` must be a power of two. Uses the upper half
-/// of the hash, because the stripe's hash table selects buckets by the low bits.
+/// Maps a key hash to one of `count` stripes; `count` must be a power of two. Uses the upper 32
+/// bits of the hash, because the stripe's hash table selects buckets by the low bits.
 #[inline]
 pub(crate) fn stripe_of(hash: u64, count: usize) -> usize {
     (hash >> 32) as usize & (count - 1)
@@ -73,7 +73,8 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         let outcome = match &request.op {
             Op::Tick => Outcome::Ticked,
             // These two arms handle component requests without a sequence number. The last arm
-            // handles the others, and uses the session's outcome cache to deduplicate retries.
+            // handles component requests that have a sequence number, and uses the session's
+            // outcome cache to deduplicate retries.
             Op::Component(op) if request.seq == 0 => {
                 self.execute_component(request.session, None, op)
             }
@@ -163,7 +164,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         self.stripes.stripe(stripe_index).outcome_of(&mut self.cx, &hashed, session, *req)
     }
 
-    /// Rechecks the wait queues of the locks for which a component changed eligibility.
+    /// Rechecks the wait queue of each lock whose eligible sessions have changed.
     fn recheck_locks(&mut self) {
         for key in std::mem::take(&mut self.cx.locks_to_recheck) {
             let (stripe_index, hashed) = self.locate(&key);
@@ -276,8 +277,9 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         if keys.is_empty() || keys.iter().collect::<BTreeSet<_>>().len() != keys.len() {
             return reject(Rejection::Invalid(InvalidField::Keys));
         }
-        // A multi-key request relies on arrival order. It therefore cannot include a lock whose
-        // holder a component chooses, such as the lock of a replica group.
+        // A multi-key request relies on arrival order. Some locks, such as the lock of a replica
+        // group, ignore that order, because a component chooses the holder. The request cannot
+        // include such a lock.
         if keys.iter().any(|key| {
             key.is_reserved() && common.eligibility(key, session) != Eligibility::Unrestricted
         }) {
@@ -407,8 +409,8 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
     pub(crate) fn process_groups(&mut self) {
         while let Some(first) = self.cx.ready.iter().copied().min() {
             self.process_group(first);
-            // `process_group` has checked all keys of this multi-key request, so also drop any
-            // duplicates that it has just added to `ready`.
+            // `process_group` may have added this request to `ready` again. All keys of the request
+            // have just been checked, so remove those duplicates too.
             self.cx.ready.retain(|other| *other != first);
         }
     }
@@ -647,7 +649,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
             stripe.prune();
             next_deadline = next_deadline.min(stripe.next_deadline().unwrap_or(NEVER));
         }
-        // Orchestrator runs can start and sessions can terminate without any stripe lock. Both
+        // A thread that holds no stripe lock can start a scheduled run or terminate a session. Both
         // events register a deadline. Hold the component mutexes and the session index mutex until
         // `set_next_deadline` below. Otherwise that call could overwrite a newly registered
         // deadline with a later deadline.

@@ -132,8 +132,8 @@ impl CommonState {
         self.counter.0.store(last, Relaxed);
     }
 
-    /// Reserves at least `at_least` units from the record budget, and a full batch if possible.
-    /// Returns the number reserved, or 0 if fewer than `at_least` remain.
+    /// Reserves at least `at_least` units from the record budget. If `self.batch` is larger,
+    /// reserves up to that many. Returns the number reserved, or 0 if fewer than `at_least` remain.
     #[cold]
     pub(crate) fn reserve_capacity(&self, at_least: u64) -> u64 {
         let mut reserved = 0;
@@ -244,8 +244,8 @@ impl CommonState {
     }
 }
 
-/// The ledger time of an operation, in ms. The clock can be read lazily. An uncontended release
-/// never needs to read the clock.
+/// The ledger time of an operation, in ms. `Lazy` reads the clock on first use, because some
+/// operations, such as an uncontended release, never need the time.
 pub(crate) enum OpTime<'a> {
     At(u64),
     Lazy(&'a dyn Fn() -> u64),
@@ -259,11 +259,12 @@ pub(crate) struct OpContext<'a> {
     /// True if the caller has access to all stripes, which multi-key requests require.
     pub(crate) has_all_stripes: bool,
     pub(crate) events: Vec<Event>,
-    /// Multi-key requests to process, by first ticket. Each is at the head of one of its queues.
-    /// Either that key is now available to the request, or the request must be aborted.
+    /// Multi-key requests to process, by first ticket. Each request is at the head of the wait
+    /// queue of one of its keys. Either that key is now available to the request, or the request
+    /// must be aborted.
     pub(crate) ready: Vec<u64>,
-    /// Locks whose wait queues must be rechecked because a component changed which sessions may be
-    /// granted them.
+    /// Locks whose wait queues must be rechecked. A component of the ledger, such as the routing
+    /// table, has changed which sessions may acquire these locks.
     pub(crate) locks_to_recheck: Vec<Key>,
     /// Set if the operation registered a new earliest deadline.
     pub(crate) has_earlier_deadline: bool,

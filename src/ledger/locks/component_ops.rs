@@ -1,4 +1,5 @@
-//! Connects components to the lock and session tables: runs their operations and expiry.
+//! Executes the operations of components and expires their overdue items. Gives the components
+//! access to the lock and session tables.
 //!
 //! A *component* is a part of the ledger's state with its own operations, such as the routing
 //! table.

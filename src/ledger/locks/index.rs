@@ -1,5 +1,5 @@
-//! Secondary indexes of a stripe. They keep operations and queries at O(log N), are derived from
-//! the records, and are not stored in snapshots.
+//! Secondary indexes of a stripe. The indexes keep the cost of operations and queries at O(log N).
+//! Snapshots omit the indexes, because they can be rebuilt from the records.
 //!
 //! A *stripe* is one partition of the lock table. A *record* is a grant or a waiting request. An
 //! *entry* is the state of one key, not a log entry.
@@ -17,7 +17,7 @@ use super::stripe::Stripe;
 pub(crate) struct StripeIndex {
     /// Entries in key order. This index avoids full scans, which would stall the consensus (Raft)
     /// thread. A ledger that is shared between threads has no consensus thread. Such a ledger
-    /// leaves the index empty, because maintaining it would slow down every acquisition.
+    /// leaves the index empty, because index updates would slow down every acquisition.
     pub(super) keys: BTreeMap<Key, u32>,
     /// Keys that have waiters, grouped by queue length, longest first.
     pub(super) queues: BTreeMap<Reverse<u32>, BTreeMap<Key, ()>>,
@@ -25,7 +25,8 @@ pub(crate) struct StripeIndex {
     pub(super) waiting: u64,
     /// Grants that were added to a key that already had a holder, by token.
     by_token: BTreeMap<u64, u32>,
-    /// The same grants, by entry, session (as the index of its record list), request ID and token.
+    /// A second index of the grants in `by_token`. The map key is (entry, list, request ID, token).
+    /// `list` identifies the session: it is the index of the session's record list.
     by_request: BTreeMap<(u32, u32, u64, u64), u32>,
 }
 

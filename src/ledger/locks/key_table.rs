@@ -19,9 +19,9 @@ pub(crate) struct KeyTable {
     partitions: Option<Box<[HashTable<u32>; PARTITIONS]>>,
 }
 
-/// Selects a partition by bits 48 to 55 of the hash. Other bits select the stripe (a section of the
-/// lock table with its own `KeyTable`), the bucket and hashbrown's control tag. Reusing those bits
-/// would distribute the keys unevenly.
+/// Selects a partition by bits 48 to 55 of the hash. The lock table is divided into *stripes*, each
+/// with its own `KeyTable`. Other bits of the hash already select the stripe, the bucket and
+/// hashbrown's control tag. Reusing those other bits would distribute the keys unevenly.
 #[inline(always)]
 fn partition_of(hash: u64) -> usize {
     (hash >> 48) as usize % PARTITIONS

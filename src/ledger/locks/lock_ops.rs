@@ -95,8 +95,8 @@ impl Stripe {
         }
     }
 
-    /// Slow path of `acquire`, for a key that has a holder, a waiter or a lock-delay, or for which
-    /// the session is ineligible.
+    /// Slow path of `acquire`. It is taken if the key has a holder, a waiter or a lock-delay, or if
+    /// the session may not currently be granted the key.
     fn acquire_slow(
         &mut self,
         cx: &mut OpContext<'_>,
@@ -302,7 +302,7 @@ impl Stripe {
         self.release_slow(cx, entry, session, token)
     }
 
-    /// Slow path of `release`, for when removing the key's entry is not enough.
+    /// Slow path of `release`. It also handles other holders, waiters, lock-delays and watchers.
     fn release_slow(
         &mut self,
         cx: &mut OpContext<'_>,
@@ -508,9 +508,9 @@ impl Stripe {
     /// Transfers a grant to another session, with a new token that fences off the old holder. The
     /// wait queue is unaffected.
     ///
-    /// A grant cannot be transferred if it has expired, is being revoked, or is the lease of a gate
-    /// that may still be open. Nor can it be transferred if the new session is ineligible for the
-    /// lock. Such a grant is terminated instead, and the function returns false.
+    /// Terminates the grant instead, and returns false, if the grant has expired, is being revoked,
+    /// or is the lease of a gate that may still be open. The same happens if the new session is
+    /// ineligible for the lock.
     pub(crate) fn transfer(
         &mut self,
         cx: &mut OpContext<'_>,
@@ -554,8 +554,8 @@ impl Stripe {
         true
     }
 
-    /// Cancels request `req` of `session` on this key and returns what it matched. The caller is
-    /// responsible for aborting a waiting multi-key request.
+    /// Cancels request `req` of `session` on this key, and returns whether a grant or a waiter was
+    /// found. The caller is responsible for aborting a waiting multi-key request.
     pub(crate) fn cancel(
         &mut self,
         cx: &mut OpContext<'_>,
@@ -602,7 +602,8 @@ impl Stripe {
     }
 
     /// Removes a terminated session's first record in this stripe. If the record belongs to a
-    /// multi-key request, leaves it in place and returns its ticket.
+    /// multi-key request, leaves the record in place and returns its ticket, so that the caller can
+    /// abort the whole request.
     pub(crate) fn reap_first(&mut self, cx: &mut OpContext<'_>, session: SessionId) -> Option<u64> {
         let record = self.first_record_of(session)?;
         let liveness = self.slot_of(cx, record)?.liveness();

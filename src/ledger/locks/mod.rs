@@ -13,9 +13,10 @@
 //!   the deadline, so they cannot revive an expired grant.
 //! - When a grant is lost rather than released, its *lock-delay* keeps the key unavailable for a
 //!   while. This protects resources that do not check tokens.
-//! - A multi-key request (`group` in identifiers) joins all its queues in one step, and is granted
-//!   only when it is at the head of all of them. Any two such requests are therefore in the same
-//!   order in every queue that they share, so they cannot deadlock with each other.
+//! - A multi-key request (`group` in identifiers) is granted only when it is at the head of the
+//!   queue of each of its keys. The request joins all those queues atomically. Any two such
+//!   requests are therefore in the same order in every queue that they share, so they cannot
+//!   deadlock with each other.
 //!
 //! The lock table is partitioned into *stripes* by key hash, so that several threads can use an
 //! in-memory ledger concurrently. Expiry is ordered by deadline and then by token or ticket, so the

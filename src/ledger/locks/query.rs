@@ -183,8 +183,8 @@ impl Stripe {
         count
     }
 
-    /// Iterates over the keys in a range with their entries: in key order if the stripe has a key
-    /// index, otherwise by a full scan in no particular order.
+    /// Iterates over the keys in a range, with their entries. If the stripe has a key index, the
+    /// keys are in order. Otherwise the function scans all keys, in no particular order.
     pub(super) fn entries_in<'a>(
         &'a self,
         range: &'a KeyRange<'_>,
@@ -337,8 +337,8 @@ pub(crate) fn merge_busiest(
 
 /// Returns the first `limit` locks in key order.
 ///
-/// `keys(after, n)` must return the first `n` keys after the cursor. Keys for which `lock` returns
-/// `None` have expired. They are skipped, and more keys are fetched to fill the page.
+/// `keys(after, n)` must return the first `n` keys after the cursor. If `lock` returns `None`, the
+/// lock has expired. Such keys are skipped, and more keys are fetched to fill the page.
 ///
 /// # Errors
 /// Any error returned by a callback.

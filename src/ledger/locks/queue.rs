@@ -2,7 +2,7 @@
 //!
 //! A *record* is a grant or a waiting request. A grant's ID is its fencing token, and a waiter's ID
 //! is its *ticket*, which gives its arrival order. An *entry* is the state of one key, not a log
-//! entry. A *group* in an identifier is a multi-key request. A *lock-delay* keeps a key unavailable
+//! entry. In identifiers, `group` means a multi-key request. A *lock-delay* keeps a key unavailable
 //! for a while after its holder has lost it.
 
 use crate::base::Token;
@@ -456,8 +456,8 @@ impl Stripe {
         cx.events.push(Event::Granted { session, req, token: Token(token), remaining_ms });
     }
 
-    /// Removes a key's expired grants, and clears its lock-delay if the delay has elapsed. Unless
-    /// `all` is set, stops at the first unexpired grant.
+    /// Removes a key's expired grants, and clears its lock-delay if the delay has elapsed. Checks
+    /// every grant if `all` is set, and otherwise stops at the first unexpired grant.
     pub(crate) fn expire_holders(&mut self, cx: &mut OpContext<'_>, entry: u32, all: bool) {
         let now = cx.now();
         // Nothing expires before the ledger's earliest deadline, so the full scan can be skipped

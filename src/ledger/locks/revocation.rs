@@ -48,7 +48,8 @@ impl Stripe {
             return;
         }
         let Some(slot) = self.slot_of(cx, record) else { return };
-        // The holder may wait up to one lease TTL for in-flight writes before it confirms.
+        // Before it confirms, the holder may wait up to one lease TTL for in-flight writes. Allow
+        // one session TTL in addition.
         let timeout = now + u64::from(self.longest_lease(cx, record)) + u64::from(slot.ttl());
         self.records[record].set_revocation(Revocation::Unconfirmed { timeout });
         self.arm(cx, ExpiryTarget::Record(record), timeout);

@@ -6,13 +6,13 @@
 //! threads observe the same order.
 //!
 //! A terminated session keeps its slot until all its records have been removed, which may take
-//! several batches. A session ID combines the slot index with a serial number, so a stale ID never
-//! matches a reused slot.
+//! several log entries, because each entry removes a limited number. A session ID combines the slot
+//! index with a serial number, so a stale ID never matches a reused slot.
 //!
 //! A *record* is a grant or a waiting request, and a *stripe* is one partition of the lock table. A
-//! session's *secret* is a random value that proves ownership of it. A session is *superseded* when
-//! a new session takes it over, or when its owner fails to confirm the revocation of a gate's
-//! lease.
+//! session's *secret* is a random value that proves ownership of the session. A session is
+//! *superseded* when a new session takes it over, or when its owner fails to confirm the revocation
+//! of a gate's lease.
 
 use crate::base::mutant::mutant;
 use std::cmp::Reverse;
@@ -34,9 +34,9 @@ const SLOT_BITS: u32 = 24;
 const SLOT_MASK: u64 = (1 << SLOT_BITS) - 1;
 /// Number of low bits of a slot index that select the slot within its page.
 ///
-/// The table is a fixed-depth radix tree. Pages are allocated on first use and never move. Pages
-/// are small in order to bound the memory needed to load a snapshot. If the snapshot's session IDs
-/// are scattered, each session needs a page of its own (I-30).
+/// The table is a fixed-depth radix tree. Pages are allocated on first use and never move. If a
+/// snapshot's session IDs are scattered, each session needs a page of its own. Pages are therefore
+/// small, which bounds the memory needed to load a snapshot (I-30).
 const PAGE_BITS: u32 = 6;
 const PAGE: usize = 1 << PAGE_BITS;
 const BRANCH_BITS: u32 = 9;
@@ -383,14 +383,15 @@ impl Sessions {
             })
     }
 
-    /// Returns a session's slot if the session is live at `now`. Expires it if it is overdue.
+    /// Returns a session's slot if the session is live at `now`. Marks an overdue session as
+    /// expired.
     #[inline]
     pub(crate) fn find_alive(&self, id: SessionId, now: u64) -> Option<&SessionSlot> {
         let slot = self.find(id)?;
         if slot.is_alive(now) || self.check_expiry(slot, now) { Some(slot) } else { None }
     }
 
-    /// Returns whether the session in `slot` is live at `now`. Expires it if it is overdue.
+    /// Returns whether the session in `slot` is live at `now`. Marks an overdue session as expired.
     #[cold]
     pub(crate) fn check_expiry(&self, slot: &SessionSlot, now: u64) -> bool {
         loop {
@@ -409,7 +410,8 @@ impl Sessions {
         }
     }
 
-    /// Closes a session at its owner's request. Returns false if it had already terminated.
+    /// Closes a session at its owner's request. Returns false if the session had already
+    /// terminated.
     pub(crate) fn close(&self, slot: &SessionSlot) -> bool {
         self.terminate(slot, CLOSED)
     }

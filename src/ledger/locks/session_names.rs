@@ -1,5 +1,5 @@
-//! Resource usage per session name. It is derived from the sessions and their records, and is not
-//! stored in snapshots.
+//! Resource usage per session name. Snapshots omit these counts, because they can be rebuilt from
+//! the sessions and their records.
 //!
 //! A session's *records* are its grants and waiting requests.
 
@@ -13,7 +13,7 @@ use super::super::key_range::KeyRange;
 /// Session and record counts, by session name.
 #[derive(Default)]
 pub(crate) struct SessionNames {
-    /// For each name, its index in `usages` and its sessions.
+    /// Maps each name to its index in `usages` and to the sessions that have the name.
     by_name: BTreeMap<Vec<u8>, (u32, BTreeSet<SessionId>)>,
     usages: Vec<ClientUsage>,
     /// Unused indexes in `usages`.

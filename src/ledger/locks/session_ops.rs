@@ -37,8 +37,8 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         Outcome::Session { id, remaining_ms: u64::from(ttl) }
     }
 
-    /// Returns the outcome if no session should be created, because the request is invalid or the
-    /// session is already open.
+    /// Returns `None` if a session should be created. Otherwise returns the request's outcome: a
+    /// rejection, or the session that is already open with this secret.
     fn check_open_request(&mut self, secret: u128, name: &str, ttl: u32) -> Option<Outcome> {
         let now = self.cx.now();
         let common = self.common();
@@ -92,7 +92,7 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         let requester = Requester { session: id, slot: successor, req: 0, flags: 0 };
         for (record_id, stripe_index, record) in held {
             let stripe = self.stripes.stripe(stripe_index);
-            // Processing an earlier record may have removed this one or granted it a new token.
+            // An earlier iteration may have removed this record or given it a new token.
             if stripe.records[record].id != record_id || stripe.records[record].is(WAITING) {
                 continue;
             }
@@ -171,10 +171,10 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
             // so this scan is needed only while some timer is overdue.
             //
             // This block must do nothing but remove those grants, because not every member enters
-            // it. `min_ttl()` is the shortest TTL that the session's renewals have had to extend,
-            // including grants that were since released. A member that restores a snapshot does not
-            // see released grants, so its `min_ttl()` can be higher, and it can skip the block. Any
-            // other effect would therefore make the members diverge (I-13).
+            // it. `min_ttl()` is the shortest TTL of any grant that is renewed with the session,
+            // including grants that have since been released. A member that restores a snapshot
+            // does not see released grants, so its `min_ttl()` can be higher, and it can skip the
+            // block. Any other effect would therefore make the members diverge (I-13).
             for (_, stripe_index, record) in self.records_of(session) {
                 let stripe = self.stripes.stripe(stripe_index);
                 let (entry, renewed) =

@@ -179,7 +179,8 @@ impl<T, F: FirstChunk<T>> IndexMut<u32> for Slab<T, F> {
     }
 }
 
-/// A session's grant of a key, or its entry in the key's wait queue. Occupies one cache line.
+/// A session's grant of a key, or the session's place in the key's wait queue. Occupies one cache
+/// line.
 #[derive(Default)]
 #[repr(align(64))]
 pub(crate) struct LockRecord {
@@ -188,9 +189,9 @@ pub(crate) struct LockRecord {
     /// For a grant, the time from which its TTL is measured. For a waiter, its deadline.
     pub(crate) ttl_start_or_deadline: u64,
     pub(crate) req: u64,
-    /// The time of this slab slot's timer; 0 if there is none. The timer belongs to the slot. It
-    /// stays in the stripe's timer heap when the record is freed, and the slot's next record can
-    /// reuse the timer.
+    /// When this slab slot's timer fires; 0 if there is no timer. The timer belongs to the slot,
+    /// not to the record. When the record is freed, the timer stays in the stripe's timer heap, and
+    /// the slot's next record can reuse it.
     pub(crate) timer_at: u64,
     details: Option<Box<LockRecordDetails>>,
     pub(crate) ttl: u32,
@@ -218,10 +219,10 @@ struct LockRecordDetails {
 /// Progress of a forced revocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Revocation {
-    /// The grant is revoked at this time unless its holder releases it first.
+    /// The grant is revoked at time `at`, unless its holder releases it first.
     Scheduled { at: u64 },
-    /// A gate's lease was revoked, and its holder must confirm before this time, by releasing the
-    /// lease.
+    /// A gate's lease was revoked. The holder must confirm the revocation by releasing the lease
+    /// before `timeout`.
     Unconfirmed { timeout: u64 },
 }
 

@@ -198,7 +198,8 @@ impl Stripe {
 
     // ---- allocation ----------------------------------------------------------------------------
 
-    /// Ensures that `n` unused budget units are reserved. Returns false if too few are available.
+    /// Ensures that this stripe has reserved capacity for `n` more records under `max_locks`.
+    /// Returns false if too little capacity is left.
     pub(crate) fn reserve(&mut self, cx: &OpContext<'_>, n: u64) -> bool {
         if self.spare < n {
             self.spare += cx.common.reserve_capacity(n - self.spare);
@@ -224,7 +225,8 @@ impl Stripe {
         self.find_list(cx, slot_index, slot)
     }
 
-    /// Slow path of [`Stripe::list_for`], for when the `hot` list belongs to another session.
+    /// Slow path of [`Stripe::list_for`]. It is taken if the most recently used list (`hot`)
+    /// belongs to another session.
     fn find_list(&mut self, cx: &OpContext<'_>, slot_index: u32, slot: &SessionSlot) -> u32 {
         let at =
             match self.by_slot.find(slot_hash(slot_index), |&l| self.lists[l].slot == slot_index) {
@@ -324,8 +326,8 @@ impl Stripe {
         }
     }
 
-    /// Moves a record to the end of its session's list, because the list is sorted by ID and the
-    /// record has just received the largest ID (a new token).
+    /// Moves a record to the end of its session's list. The record has just received a new token,
+    /// which is the largest ID so far, and the list must stay sorted by ID.
     pub(crate) fn move_to_list_end(&mut self, record: u32) {
         self.unlink_from_session(record);
         let list = self.records[record].list;
@@ -417,7 +419,7 @@ impl Stripe {
 
     // ---- timers --------------------------------------------------------------------------------
 
-    /// Arms a grant's expiry timer, unless the grant can only expire together with its session.
+    /// Arms a grant's expiry timer, except if the grant cannot expire before its session does.
     #[inline]
     pub(crate) fn arm_grant_timer(
         &mut self,

@@ -16,7 +16,7 @@ use super::common::OpContext;
 use super::slab::{GROUP, WAITING};
 use super::stripe::Stripe;
 
-/// Stale timers are not pruned while the heap has fewer timers than this.
+/// Minimum number of timers in the heap before stale timers are pruned.
 const STALE_MIN: usize = 1 << 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,8 +96,8 @@ impl Stripe {
         None
     }
 
-    /// Fires the earliest timer, which must be due. If its target belongs to a multi-key request,
-    /// returns the ticket and leaves it to the caller to abort the request.
+    /// Fires the earliest timer, which must be due. If the target is a waiter of a multi-key
+    /// request, returns the waiter's ID (its ticket). The caller must then abort the request.
     pub(crate) fn fire(&mut self, cx: &mut OpContext<'_>, now: u64) -> Option<u64> {
         let Reverse(timer) = self.timers.pop()?;
         *self.timer_at(timer.target) = 0;
@@ -132,7 +132,7 @@ impl Stripe {
         self.timers.peek().map(|Reverse(t)| t.at)
     }
 
-    /// Removes stale timers once there are many. They accumulate when TTLs vary widely.
+    /// Removes stale timers once the heap is large. Stale timers accumulate when TTLs vary widely.
     pub(crate) fn prune(&mut self) {
         // A vacant slot keeps its timer for the next record, so pruning can leave one timer per
         // slot. The threshold therefore depends on the number of slots, not on the number of

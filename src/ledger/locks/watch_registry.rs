@@ -1,7 +1,7 @@
 //! [`WatchRegistry`]: the keys that are watched on one replica of the ledger.
 //!
 //! The registry is not replicated state. It affects only which watch events are generated. When a
-//! replica replaces its ledger, for example with a snapshot, the new ledger shares the same
+//! replica replaces its ledger, for example by installing a snapshot, the new ledger keeps the old
 //! registry.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::*};

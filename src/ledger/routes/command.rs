@@ -23,8 +23,9 @@ use crate::base::mutant::mutant;
 use crate::base::{NodeId, Token};
 
 impl RouteChange<'_> {
-    /// Executes a command. `has_primary` is whether the target group of a shard migration has a
-    /// primary. `next_id` allocates a migration ID.
+    /// Executes a command. If `expected` is set, the command is rejected if a row that it names has
+    /// changed since that revision. For a shard migration, `has_primary` is true if the target
+    /// group has a primary. `next_id` allocates a migration ID.
     pub(super) fn execute(
         &mut self,
         command: &RouteCommand,
@@ -83,8 +84,8 @@ impl RouteChange<'_> {
         if ranges.iter().any(|range| range.last >= self.table().settings.shards) {
             return Err(RouteRejection::NoShard);
         }
-        // Also abort migrations that are past cutover. Their cleanup would delete the data at the
-        // source group, which may be the group that now receives the shards.
+        // Also abort migrations that are past cutover. The cleanup step of such a migration would
+        // delete the data at the source group, which may be the group that now receives the shards.
         let overlaps =
             |row: &&Migration| row.ranges().iter().any(|a| ranges.iter().any(|b| a.overlaps(*b)));
         let overlapping: Vec<Migration> =
@@ -228,7 +229,8 @@ impl RouteChange<'_> {
         Ok(self.done())
     }
 
-    /// Returns a learner on the node `name`, if that node can join `group`.
+    /// Returns a new learner for `group` on the node `name`. Fails if that node cannot join the
+    /// group.
     fn new_replica(
         &self,
         name: &str,
@@ -268,7 +270,8 @@ impl RouteChange<'_> {
         };
         check_settings(&row)?;
         if row.min_in_sync > old.min_in_sync && row.in_sync() < row.min_in_sync as usize {
-            // The change would stop all writes.
+            // The group would have fewer in-sync replicas than `min_in_sync`, which would stop all
+            // writes.
             return Err(RouteRejection::TooFewInSync);
         }
         if row != old {
@@ -462,7 +465,7 @@ impl RouteChange<'_> {
             }
             (GroupPhase::Serving, _) if row.successor == node => {}
             (GroupPhase::Serving, _) => {
-                // Naming the primary itself withdraws a pending request.
+                // A switchover to the current primary cancels the pending switchover request.
                 row.successor = if row.primary == node { String::new() } else { node.to_owned() };
                 row.switchover_error.clear();
                 self.put_group(row);
@@ -481,7 +484,8 @@ impl RouteChange<'_> {
     fn set_state(&mut self, name: &str, state: NodeState) -> RouteOpResult {
         let node = self.table().nodes.get(name).cloned().ok_or(RouteRejection::NoNode)?;
         if state == NodeState::Evacuating && node.state != NodeState::Active {
-            // Decommissioning already implies evacuation.
+            // The node is already being evacuated, or is being or has been decommissioned.
+            // Decommissioning includes evacuation.
             return if node.state == NodeState::Decommissioned {
                 Err(RouteRejection::Decommissioned)
             } else {

@@ -14,8 +14,8 @@
 //! 2. When there are enough reports, the ledger waits up to [`REPORT_WAIT_MS`] for more, and elects
 //!    the *furthest* replica, the one with the highest position. In the `Elected` phase, only that
 //!    replica can acquire the lease.
-//! 3. The winner promotes its host and records the promotion in the ledger. The phase becomes
-//!    `Serving`, and only then do the other replicas follow the winner.
+//! 3. The winner's host becomes the primary, and the winner records the promotion in the ledger.
+//!    The phase becomes `Serving`, and only then do the other replicas follow the winner.
 //!
 //! A replica is *unproven* after a restart, a resynchronization or a rollback, until the primary
 //! has seen it catch up again; otherwise it is *proven*. An unproven replica may have lost records
@@ -32,8 +32,8 @@
 //! # Why it is safe
 //! - A detached replica cannot confirm further writes of the old primary, so its report stays true.
 //! - `sync`: every in-sync replica has confirmed every acknowledged write, and a proven replica
-//!   still has those writes. If all in-sync replicas have reported and at least one has kept its
-//!   data, that replica's report covers those writes.
+//!   still has those writes. Without a proven replica, the election waits for all in-sync replicas.
+//!   If at least one of them has kept its data, that replica's report covers those writes.
 //! - `async`: any half of the replicas intersects every majority, so a write that the host has
 //!   replicated to a majority is on at least one reporting replica. After a membership change, half
 //!   of the old replicas must report as well. This requirement ends once a majority of the new
@@ -75,11 +75,12 @@ pub enum ElectionBlocker {
     /// Too few replicas have reported a position. Lists the replicas whose position is missing or
     /// unknown.
     MissingReports(Vec<String>),
-    /// The furthest replica is behind this floor.
+    /// The furthest replica is behind the group's floor, which is the given position.
     BehindFloor(LogPosition),
     /// The group is new, and these replicas have data.
     NeedsFirstPrimary(Vec<String>),
-    /// The operator named this replica as the first primary, but it is empty and others are not.
+    /// The operator named this replica as the first primary, but it has no data while other
+    /// replicas have data.
     EmptyFirstPrimary(String),
 }
 
@@ -152,7 +153,8 @@ impl<'a> ElectionReports<'a> {
     }
 
     /// Returns whether a replica has reported and is proven. With `trusts_disks`, a restarted
-    /// replica also counts, unless it is behind its last report from before the restart.
+    /// replica also counts, provided that its position is at least the last position that it
+    /// reported before the restart.
     fn is_proven(&self, replica: &GroupReplica, trusts_disks: bool) -> bool {
         let Some(position) = self.position(replica).filter(|p| p.is_exact()) else { return false };
         let before = self.progress.replicas.get(&replica.node).and_then(|r| r.before_restart);
@@ -202,7 +204,8 @@ impl<'a> ElectionReports<'a> {
         reported.filter(|(_, position)| filter(*position)).rev().max_by_key(rank)
     }
 
-    /// Counts the reports. `allows_unsafe` is whether [`UNSAFE_WAIT_MS`] has elapsed.
+    /// Determines the winner from the reports. `allows_unsafe` is true once [`UNSAFE_WAIT_MS`] has
+    /// elapsed.
     fn count(&self, allows_unsafe: bool) -> Result<ElectionWinner<'a>, ElectionBlocker> {
         match &self.group.basis {
             ElectionBasis::AllEmpty => self.count_empty(),
@@ -231,10 +234,10 @@ impl<'a> ElectionReports<'a> {
         }
     }
 
-    /// An operator may accept a data loss, and the missing replicas may then return. In that case
-    /// the loss is unnecessary, and this function returns the winner of a regular election. The
-    /// operator's decision becomes final once a replica has been elected: that replica's log may
-    /// then be in a later epoch, and would also win a regular election.
+    /// Returns the winner of a regular election if a data loss that an operator has accepted is no
+    /// longer necessary. This happens when the missing replicas come back. The operator's decision
+    /// becomes final once a replica has been elected: that replica's log may then be in a later
+    /// epoch, and would also win a regular election.
     fn avoid_accepted_loss(&self) -> Option<ElectionWinner<'a>> {
         let is_revocable = matches!(self.group.basis, ElectionBasis::AcceptedLoss(_))
             && self.group.epoch.0 != 0
@@ -308,9 +311,9 @@ impl RouteTable {
 }
 
 impl RouteChange<'_> {
-    /// Starts an election. `round` is the table revision at which the group entered the phase that
-    /// the caller saw. Does nothing if the phase has changed since then or an election is in
-    /// progress. Fails if the group's lease is held.
+    /// Starts an election. `round` identifies the phase that the caller saw: it is the table
+    /// revision at which that phase started. Does nothing if the phase has changed or an election
+    /// is in progress. Fails if the group's lease is held.
     pub(super) fn open_election(
         &mut self,
         number: u32,
@@ -380,9 +383,9 @@ impl RouteChange<'_> {
         };
         if winner.is_unclean {
             // Keep `basis` (the rule for the next election) at `Unclean` until a promotion is
-            // recorded. The winner may fail after writing the first record of its epoch. It would
-            // then win a later election by position, and that election must still report the data
-            // loss.
+            // recorded. The winner may fail after writing the first record of its epoch. That
+            // replica would then win a later election by position, and the later election must
+            // still report the data loss.
             group.basis = ElectionBasis::Unclean;
         } else if reports.avoid_accepted_loss().is_some() {
             group.basis = ElectionBasis::Positions;
@@ -396,8 +399,8 @@ impl RouteChange<'_> {
         self.set_phase(group, GroupPhase::Elected(elect));
     }
 
-    /// Records that the elected replica has promoted its host under `epoch`. `max_loss_ms` bounds
-    /// the loss if this primary fails.
+    /// Records that the elected replica has become the primary under `epoch`. If this primary
+    /// fails, the group loses at most the writes of the last `max_loss_ms` milliseconds.
     pub(super) fn record_promotion(
         &mut self,
         mut group: GroupRow,

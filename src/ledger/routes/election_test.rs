@@ -1,4 +1,5 @@
-//! Tests of elections and the floor, run through the ledger. Each test has one group, `g1`.
+//! Tests of primary elections and of the floor (the highest position that all in-sync replicas have
+//! reported), run through the ledger. Each test has one group, `g1`.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use super::ReplicaPosition::{At, Empty, Resyncing, Unknown};
@@ -43,8 +44,8 @@ impl RoutesFixture {
         self.execute(RouteCommand::AlterGroup(GroupChange { group: "g1".into(), ..change }))
     }
 
-    /// Promotes the winner, and returns the upper bound on lost writes that the resulting failover
-    /// event reports, in ms.
+    /// Promotes the election's winner, which records a failover event. Returns that event's upper
+    /// bound on the time span of the lost writes, in ms.
     fn reported_loss_ms(&mut self) -> Option<u64> {
         self.promote(1);
         let result = self.ledger.query(&Query::Component(ComponentQuery::History(0)));
@@ -75,7 +76,7 @@ fn only_the_winner_acquires_the_lease() {
     assert_eq!(c.row(1).in_sync(), 2);
     assert_eq!(c.open_election(1), Err(RouteRejection::HasPrimary));
     c.stop("n1");
-    assert_eq!(c.primary(1), "", "a free lease goes to no one before an election");
+    assert_eq!(c.primary(1), "", "nobody may acquire a free lease before an election");
 }
 
 #[test]
@@ -179,7 +180,7 @@ fn floor_follows_the_slowest_in_sync_replica_in_the_current_epoch() {
     c.propose(1, PrimaryOp::Exclude { node: "n3".into() }).unwrap();
     assert_eq!(c.progress(1).floor, Some(c.at(7)));
     c.report_offsets(&[("n2", 1)]);
-    assert_eq!(c.progress(1).floor, Some(c.at(7)), "the floor never falls");
+    assert_eq!(c.progress(1).floor, Some(c.at(7)), "the floor must never fall");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::ledger::{
 
 /// TTL of sessions and leases. Nothing renews them.
 pub(super) const TTL_MS: u32 = 60_000;
-/// The upper bound on lost writes that every primary declares at promotion, as a time span in ms.
+/// Every primary declares at promotion that its failure loses at most this many ms of writes.
 pub(super) const MAX_LOSS_MS: u64 = 7_000;
 
 /// A ledger with a session for each node.
@@ -67,8 +67,8 @@ impl RoutesFixture {
         self.sessions.insert(name.into(), id);
     }
 
-    /// Returns a node's registration. The session ID serves as the process ID, so each new session
-    /// looks like a restarted process.
+    /// Builds the registration data of a node. The session ID serves as the process ID, so each new
+    /// session looks like a restarted process.
     pub(super) fn spec(&self, name: &str) -> NodeSpec {
         NodeSpec {
             address: format!("{name}:1"),
@@ -102,7 +102,7 @@ impl RoutesFixture {
         }
     }
 
-    /// Returns a copy whose ledger was restored from a snapshot.
+    /// Returns a copy of the fixture whose ledger was restored from a snapshot.
     pub(super) fn restored(&self) -> RoutesFixture {
         let mut restore = Restore::new();
         self.ledger.snapshot(&mut |part| restore.push(part)).unwrap();
@@ -198,7 +198,7 @@ impl RoutesFixture {
         }
     }
 
-    /// Lets the winner of the group's election acquire the lease and record its promotion.
+    /// Acquires the group's lease for the election's winner, and records the winner's promotion.
     pub(super) fn promote(&mut self, group: u32) {
         let node = self.elected(group);
         if self.primary(group) != node {
@@ -259,7 +259,7 @@ impl RoutesFixture {
         self.propose_as(&primary, group, token, step)
     }
 
-    /// Admits a learner to the in-sync set.
+    /// Admits the replica on `node` to the group's in-sync set.
     pub(super) fn admit(&mut self, group: u32, node: &str) -> Result<(), RouteRejection> {
         self.propose(group, PrimaryOp::Admit { node: node.into(), rev: self.row(group).rev })
     }

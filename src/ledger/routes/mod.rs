@@ -9,13 +9,15 @@
 //! primary.
 //!
 //! This module is the ledger's side of failover and migration. `election` describes how a primary
-//! is chosen, and `shards::migration` how shards move. A shard migration copies the data, *fences*
-//! the shards (pauses writes to them), and then *cuts over* (makes the target group their owner).
+//! is chosen, and `shards::migration` describes how shards move. A shard migration copies the data,
+//! *fences* the shards (pauses writes to them), and then *cuts over* (makes the target group their
+//! owner).
 //!
 //! Invariants after every operation:
-//! - A shard has at most one owner and at most one migration that has not reached cutover.
+//! - A shard has at most one owner. At most one of the shard's migrations has not reached cutover.
 //! - The group's lock is granted only to the process that an election or a switchover has chosen.
-//! - A learner joins the in-sync set only when the primary admits it, or when it becomes primary.
+//! - A learner joins the in-sync set only when the primary admits it, or when the learner itself
+//!   becomes primary.
 //! - From `Fence` until `Cutover` or `Unfence`, a migrating shard stays fenced against writes, even
 //!   across a failover.
 //! - A group that owns shards cannot be deleted, nor can a node that has replicas.
@@ -77,8 +79,8 @@ pub const RANGES_MAX: usize = 64;
 /// Maximum number of nodes in one command.
 pub const COMMAND_NODES_MAX: usize = 1_024;
 /// Maximum number of pending deletions per node. A deletion is pending from when the node leaves a
-/// group until the node has deleted that group's data. If the node leaves another group while at
-/// this limit, it keeps that group's data.
+/// group until the node has deleted that group's data. If a node at this limit leaves one more
+/// group, the node never deletes that group's data.
 pub const DROPS_MAX: usize = 1_024;
 /// Maximum number of groups in one position report or progress query.
 pub const REPORTS_MAX: usize = 64;
@@ -99,14 +101,14 @@ pub const GROUP_LOCK_PREFIX: &[u8] = b"tenure/group/";
 /// place of a fencing token.
 pub const ROUTES_WATCH_KEY: &[u8] = b"tenure/routes";
 
-/// Key prefix of the locks whose metadata carry the nodes' load reports.
+/// Key prefix of the load report locks. A node publishes its load in the metadata of such a lock.
 pub const LOAD_LOCK_PREFIX: &[u8] = b"tenure/load/";
 /// Key of the lock that elects the rebalancer, the node that plans migrations automatically.
 pub const BALANCER_KEY: &[u8] = b"tenure/balance";
 
-/// Returns whether `key` is an internal lock for the hosts that store replicas: a group lock, a
-/// load report lock or the rebalancer's lock. Such hosts may be clients of the cluster rather than
-/// members.
+/// Returns whether `key` is a group lock, a load report lock or the rebalancer's lock. The hosts
+/// that store replicas acquire these internal locks. Such hosts may be clients of the cluster
+/// rather than members.
 pub fn is_shard_host_lock(key: &Key) -> bool {
     let name = key.as_bytes();
     name.starts_with(GROUP_LOCK_PREFIX)

@@ -5,9 +5,9 @@
 //!
 //! A shard migration copies the data, *fences* the shards (pauses writes to them), and then *cuts
 //! over* (makes the target group their owner). After a forced recovery (a restart of the cluster
-//! from a state that lacks later log entries), the table is *frozen*: it accepts only corrections
-//! until an operator confirms it. The *rebalancer* is the node that is elected to plan migrations
-//! automatically.
+//! from a state that lacks later log entries), the table is *frozen*: until an operator confirms
+//! that the table is correct, the ledger accepts only corrections to it. The *rebalancer* is the
+//! node that is elected to plan migrations automatically.
 
 use super::super::issued_leases::RequiredLock;
 use super::position::{LogPosition, ReplicaPosition};
@@ -23,8 +23,9 @@ pub struct PositionReport {
     pub group: u32,
     /// The position.
     pub position: ReplicaPosition,
-    /// The election round ([`super::GroupRow::round`]) for which the replica detached before it
-    /// read the position; `None` if the report does not count in an election.
+    /// The election round ([`super::GroupRow::round`]) in which the replica detached (stopped
+    /// replicating). The replica read its position after detaching. `None` if the report does not
+    /// count in an election.
     pub detached_in: Option<u64>,
     /// True if the replica has lost records or started a resynchronization since its last report.
     pub has_regressed: bool,
@@ -50,7 +51,8 @@ pub enum RouteOp {
     Report {
         /// ID of the reporting process.
         process: u64,
-        /// Increases with each report of the process, so that a delayed report is ignored.
+        /// Sequence number of the report. It increases with each report of the process, so that the
+        /// ledger can ignore a delayed report.
         seq: u64,
         /// Table revision that the node has seen.
         seen_rev: u64,
@@ -109,8 +111,8 @@ pub struct GroupSpec {
     /// Whether replicas confirm and report only what they have persisted. The default is true in
     /// `sync` mode and false in `async` mode.
     pub durable: Option<bool>,
-    /// The first primary: the replica whose existing data replaces that of the other replicas. If
-    /// this name is empty, the group starts only if no replica has data.
+    /// The first primary: the replica whose existing data replaces that of the other replicas. An
+    /// empty name requires that all replicas have no data; otherwise the group does not start.
     pub primary: String,
     /// Unassigned shards to assign to the new group.
     pub ranges: Vec<ShardRange>,
@@ -128,8 +130,9 @@ pub struct GroupChange {
     /// Unsafe option: if no safe election is possible for 10 s, elect the furthest replica anyway.
     pub unclean_election: Option<bool>,
     /// Unsafe option for durable groups: if no safe election is possible for 10 s, assume that
-    /// restarted replicas have lost no records. A disk rollback by less than one reporting interval
-    /// (250 ms by default) then goes undetected.
+    /// restarted replicas have lost no records. The ledger then cannot detect a disk that has lost
+    /// only the writes since the replica's last position report. Replicas report every 250 ms by
+    /// default.
     pub trust_restarted_disks: Option<bool>,
 }
 
@@ -150,8 +153,8 @@ pub enum RouteCommand {
         ranges: Vec<ShardRange>,
         /// Name of the target group.
         to: String,
-        /// Maximum write pause of the first cutover attempt, in ms; 0 for the source's `pause_ms`
-        /// option.
+        /// Maximum write pause of the first cutover attempt, in ms. 0 selects the `pause_ms` option
+        /// of the source group's primary.
         budget_ms: u32,
     },
     /// Adds, removes or replaces a replica of a group.
@@ -171,10 +174,10 @@ pub enum RouteCommand {
         /// Node that is to become primary.
         node: String,
     },
-    /// Evacuates a node: it transfers its primary roles, and from then on becomes primary only if
-    /// no other replica can.
+    /// Evacuates a node: each group whose primary is on the node switches over to another replica.
+    /// From then on, the node becomes primary only if no other replica can.
     Evacuate(String),
-    /// Makes a node active again.
+    /// Makes an evacuated or decommissioned node active again.
     Restore(String),
     /// Decommissions nodes: their primary roles and replicas move to other nodes.
     Decommission(Vec<String>),
@@ -248,8 +251,7 @@ pub enum PrimaryOp {
         /// Duration of the write pause, in microseconds.
         pause_us: u64,
     },
-    /// Records the progress of a migration and restarts the timeout after which it counts as
-    /// stalled.
+    /// Records the progress of a migration and restarts the migration's stall timeout.
     Progress {
         /// Migration ID.
         id: u64,
@@ -288,8 +290,9 @@ pub enum PrimaryOp {
     /// Removes a replica for the migration with this ID: the old replica, or the new one if the
     /// migration was aborted.
     RemoveReplica(u64),
-    /// Completes a membership change (the addition or removal of a replica) in `async` mode. From
-    /// then on, elections no longer need reports from half of the previous replicas.
+    /// Completes a membership change (the addition or removal of a replica) in `async` mode. During
+    /// the change, an election also needs position reports from half of the replicas that the group
+    /// had before the change. This operation lifts that requirement.
     ConfirmMembership {
         /// The replicas that have all log records from before the membership change.
         holders: Vec<String>,
@@ -307,10 +310,10 @@ pub enum PrimaryOp {
         /// Revision of the group's row, as for `Admit`.
         rev: u64,
     },
-    /// Abandons a switchover, for this reason.
+    /// Abandons a switchover. The string is the reason.
     CancelSwitchover(String),
-    /// Raises the group's floor ([`GroupProgress::floor`]) to the position of a primary that is
-    /// closing without a successor.
+    /// Raises the group's floor ([`GroupProgress::floor`]) to the primary's position. A primary
+    /// proposes this when it shuts down without a successor.
     RaiseFloor {
         /// The primary's position.
         position: LogPosition,
@@ -364,7 +367,7 @@ pub enum RouteRejection {
     /// The node has yet to delete the data of a former replica. Either that replica belonged to the
     /// requested group, or its data occupies the capacity that the new replica needs.
     StillDropping,
-    /// The node was started for a different group, or its host cannot store shards.
+    /// The node is configured to join only a different group, or its host cannot store shards.
     WrongHost,
     /// The migration has more shard ranges than one of its nodes supports.
     TooManyRanges {
@@ -438,7 +441,8 @@ pub enum RouteQuery {
     Page(Option<PageCursor>),
     /// Rows that have changed after this revision.
     Changes(u64),
-    /// Human-readable descriptions of the groups that a command would leave with too few nodes.
+    /// One human-readable message for each group whose replicas could not all be placed after this
+    /// decommission command.
     Rejections(RouteCommand),
     /// An empty page, which carries the table's revision.
     Revision,

@@ -25,12 +25,12 @@ pub struct Placement<'a> {
     removed: BTreeSet<&'a str>,
     /// Zones of all nodes that have not been decommissioned.
     zones: BTreeSet<&'a str>,
-    /// Number of replicas per node, including those placed by this instance.
+    /// Number of replicas per node, including the replicas that this `Placement` has planned.
     load: BTreeMap<&'a str, u32>,
 }
 
 impl<'a> Placement<'a> {
-    /// Creates a placement that treats the nodes in `removed` as removed.
+    /// Creates a placement that puts no replica on the nodes in `removed`.
     pub fn new(table: &'a RouteTable, removed: impl IntoIterator<Item = &'a str>) -> Placement<'a> {
         let present = table.nodes.values().filter(|node| node.state != NodeState::Decommissioned);
         let zones = present.map(NodeRow::zone).filter(|zone| !zone.is_empty()).collect();
@@ -61,7 +61,7 @@ impl<'a> Placement<'a> {
     }
 
     /// Returns whether a node may receive a replica of `group` without an operator's command. A new
-    /// replica replaces the node's data, so the node must have none of its own.
+    /// replica replaces the node's data, so the node must have no data of its own.
     pub fn is_spare_for(&self, node: &NodeRow, group: &GroupRow) -> bool {
         let has_same_host = match node.spec.stores_shards() {
             true => self.table.can_own_shards(group),

@@ -81,15 +81,16 @@ pub struct PositionHistory {
 impl PositionHistory {
     /// Records that the primary's log ended at `position` at time `now`.
     pub fn push(&mut self, now: u64, position: LogPosition) {
-        // While the log is idle, keep only the first and the last sample at its position.
+        // While the log is idle, its position repeats. Keep only the first and the last of those
+        // samples.
         if self.samples.iter().nth_back(1).is_some_and(|(_, earlier)| *earlier == position) {
             self.samples.pop_back();
         }
         self.samples.push_back((now, position));
         if self.samples.len() > SAMPLES_MAX {
             // Removing a sample leaves a time gap between its two neighbours. Remove the sample for
-            // which that gap is smallest relative to the sample's age. This keeps the relative
-            // error similar for short and for long lags.
+            // which that gap is smallest relative to the sample's age. Recent samples thus stay
+            // dense, and the relative error is similar for short and for long lags.
             let time = |index: usize| u128::from(self.samples[index].0);
             let relative_gap = |index: &usize| {
                 let gap = time(index + 1).saturating_sub(time(index - 1));

@@ -36,7 +36,7 @@ impl RouteChange<'_> {
             PrimaryOp::Promoted { max_loss_ms } => {
                 self.record_promotion(group, (session, primary_epoch), *max_loss_ms)
             }
-            // The lock's holder is not the primary before its promotion, nor after its handover.
+            // The lock's holder is the primary only from its promotion until its handover.
             _ if group.phase != GroupPhase::Serving => Err(RouteRejection::Stale),
             // If the group's row has changed, a replica may have restarted or been excluded after
             // the primary saw it catch up.
@@ -193,8 +193,8 @@ impl RouteChange<'_> {
             // At least half of the replicas lack some log records from before the membership
             // change. An `async` election needs reports from only half of the replicas, so these
             // replicas could elect a primary that lacks those records. Mark them as unproven, so
-            // that they do not count toward that half. The change can then complete without waiting
-            // for them, and the repair of a degraded group can continue.
+            // that the election does not count their reports toward that half. The change can then
+            // complete without waiting for them, and the repair of a degraded group can continue.
             for node in behind {
                 group.mark_unproven(&node, self.rev);
                 self.progress(group.number).replicas.entry(node).or_default().before_restart = None;
@@ -209,7 +209,7 @@ impl RouteChange<'_> {
         self.put_migration(Migration { progress_ms, ..row });
     }
 
-    /// Returns migration `id` if the primary of `group` is responsible for it.
+    /// Returns migration `id` if the primary of `group` drives that migration.
     fn owned_migration(&self, id: u64, group: &GroupRow) -> Result<Migration, RouteRejection> {
         let row = self.table().migrations.get(&id).filter(|row| row.group() == group.number);
         row.cloned().ok_or(RouteRejection::Stale)

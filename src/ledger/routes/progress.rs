@@ -26,7 +26,8 @@ pub struct ReplicaProgress {
     pub seen_rev: u64,
     /// Sequence number of the report, which orders the reports of one process.
     pub(super) seq: u64,
-    /// The last position before the restart, if the replica is unproven only because it restarted.
+    /// The replica's last position before it restarted. Set only if that restart is the sole reason
+    /// why the replica is unproven (may have lost writes).
     pub(super) before_restart: Option<ReplicaPosition>,
 }
 
@@ -41,9 +42,8 @@ pub struct GroupProgress {
     pub replicas: BTreeMap<String, ReplicaProgress>,
     /// The positions that the last promoted primary has reported, each with its ledger time.
     pub(super) history: PositionHistory,
-    /// The replicas that have been chosen as primary since the last recorded promotion. In this
-    /// group, only these replicas can have written records with an epoch higher than that
-    /// promotion's epoch.
+    /// The replicas that have been chosen as primary since the last recorded promotion. No other
+    /// replica of the group can have written log records in a later epoch than that promotion.
     pub(super) winners: BTreeSet<String>,
     /// Ledger time since which the current election has had at least one report.
     pub(super) first_report_ms: Option<u64>,

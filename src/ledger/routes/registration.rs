@@ -42,9 +42,9 @@ impl RouteChange<'_> {
         if !is_same_session || !only_errors {
             self.put_node(node);
         } else if node != old {
-            // Only the callback errors have changed, so keep the row's revision. A new revision
-            // would fail the commands that expect the old revision, and make the rebalancer plan
-            // again.
+            // Only the callback errors have changed, so keep the row's revision. With a new
+            // revision, the ledger would reject the commands that expect the old revision. The
+            // rebalancer (the node that plans migrations) would then have to plan again.
             self.put_node_unversioned(node);
         }
         if is_restart || !is_same_session {
@@ -95,7 +95,7 @@ impl RouteChange<'_> {
         Ok(self.done())
     }
 
-    /// Records that a node has deleted the data of a former group.
+    /// Records that a node has deleted its data for a group that the node has left.
     pub(super) fn record_drop(&mut self, name: &str, group: &str) -> RouteOpResult {
         let mut node = self.table().nodes.get(name).cloned().ok_or(RouteRejection::NoNode)?;
         if node.is_dropping(group) {

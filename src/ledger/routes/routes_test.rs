@@ -50,7 +50,7 @@ fn second_process_registers_only_after_the_first_has_ended() {
         c.submit("n2", RouteOp::Leave(spec.process.id)).unwrap();
         let report = |process| RouteOp::Report { process, seq: 1, seen_rev: 0, reports: vec![] };
         assert_eq!(c.submit("n2", report(first)), Err(RouteRejection::NoNode));
-        assert_eq!(c.row(1).replicas[1].session, first_session, "the new process had no effect");
+        assert_eq!(c.row(1).replicas[1].session, first_session, "the registration must not change");
         match end {
             "session" => _ = c.apply(first_session, Op::CloseSession),
             "leave" => c.submit("n2", RouteOp::Leave(first)).unwrap(),
@@ -152,7 +152,7 @@ fn altered_settings_are_consistent_and_keep_the_group_writable() {
 fn cutover_requires_both_current_primaries() {
     let mut c = two_groups();
     let id = c.execute(migrate("g2", 0, 3)).unwrap();
-    assert_eq!(c.execute(migrate("g2", 0, 3)), Ok(id), "a retry");
+    assert_eq!(c.execute(migrate("g2", 0, 3)), Ok(id), "a retry must return the same migration");
     assert_eq!(c.execute(migrate("g2", 3, 4)), Err(RouteRejection::Busy { id }));
     assert_eq!(c.execute(migrate("g2", 7, 8)), Err(RouteRejection::SeveralGroups));
     let epoch = c.primaries["g2"].1;
@@ -176,19 +176,19 @@ fn cutover_requires_both_current_primaries() {
     assert_eq!(
         c.propose_as("n2", 1, old_epoch, cutover(1, epoch)),
         Err(RouteRejection::NotPrimary { current: c.primaries["g1"].1 }),
-        "the epoch of a former primary"
+        "a cutover with the epoch of a former primary must be rejected"
     );
     assert_eq!(
         c.table().migrations[&id].step,
         MigrationStep::Fence,
-        "the successor keeps the fence"
+        "the shards must stay fenced after the failover"
     );
     c.stop("n3");
     c.fail_over(2);
     assert_eq!(
         c.propose(1, cutover(1, epoch)),
         Err(RouteRejection::NotPrimary { current: c.primaries["g2"].1 }),
-        "the former target primary confirmed the copy"
+        "a copy that only the former target primary confirmed must be rejected"
     );
     let epoch = c.primaries["g2"].1;
     assert_eq!(c.propose(1, cutover(1, epoch)), Err(RouteRejection::Stale), "not acknowledged");
@@ -241,7 +241,8 @@ fn aborted_replica_change_is_rolled_back() {
     assert_eq!(c.table().groups[&1].replicas.len(), 3);
     c.execute(RouteCommand::Abort(id)).unwrap();
     assert_eq!(c.table().groups[&1].replicas, before.replicas);
-    // After admission, an abort requires the primary to remove the new replica.
+    // Once the new replica is in sync, an abort completes only when the primary removes that
+    // replica.
     c.submit("n5", RouteOp::Dropped("g1".into())).unwrap();
     let id = c.execute(replace()).unwrap();
     c.admit(1, "n5").unwrap();
@@ -268,7 +269,7 @@ fn decommission_is_rejected_if_too_few_nodes_remain() {
         Err(RouteRejection::TooFewNodes { group: 2, count: 1 }),
         "n5 can take only one group"
     );
-    assert_eq!(c.table().nodes["n2"].state, NodeState::Active, "the command had no effect");
+    assert_eq!(c.table().nodes["n2"].state, NodeState::Active, "a rejection must change nothing");
     c.execute(decommission(&["n2"])).unwrap();
     assert_eq!(c.execute(decommission(&["n4"])), Err(RouteRejection::DecommissionInProgress));
     let id = c.execute(change_replica("n5", "n2")).unwrap();
@@ -408,7 +409,7 @@ fn recovered_table_is_frozen_until_confirmed() {
     ["n1", "n2"].iter().for_each(|node| c.stop(node));
     let before = c.table();
     c.ledger.recover(0, 1);
-    assert!(c.table().rev > before.rev + (1 << 31), "all cached copies are invalidated");
+    assert!(c.table().rev > before.rev + (1 << 31), "the revision must jump past cached copies");
     assert_eq!(c.query(RouteQuery::Changes(before.rev)), RouteQueryResult::Compacted);
 
     c.open("n1");
@@ -418,11 +419,11 @@ fn recovered_table_is_frozen_until_confirmed() {
     assert_eq!(c.execute(command), Err(RouteRejection::Frozen));
     assert!(matches!(c.campaign(1, "n1"), Outcome::Queued { .. }), "no primary is elected");
 
-    // The hosts report that these shards had already been migrated.
+    // Correct the table, as an operator would if the lost log entries had migrated these shards.
     c.execute(RouteCommand::Assign { ranges, to: "g2".into() }).unwrap();
     let ranges = vec![ShardRange { first: 4, last: 5 }];
     c.execute(RouteCommand::Assign { ranges, to: "g1".into() }).unwrap();
-    assert!(c.table().migrations.is_empty(), "cleanup would delete the only copy");
+    assert!(c.table().migrations.is_empty(), "cleanup must be cancelled: it deletes the only copy");
     c.execute(RouteCommand::Confirm).unwrap();
     assert_eq!([0, 3, 4, 8].map(|shard| c.table().owner(shard)), [2, 2, 1, 2].map(Some));
     c.join("n1");

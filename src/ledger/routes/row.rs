@@ -43,11 +43,13 @@ pub enum NodeState {
     /// The node may become primary and may receive new replicas.
     #[default]
     Active,
-    /// The node transfers its primary roles, and becomes primary only if no other replica can.
+    /// Each group whose primary is on the node switches over to another replica. The node becomes
+    /// primary only if no other replica can.
     Evacuating,
     /// The node is being decommissioned: it is evacuated, and its replicas migrate to other nodes.
     Decommissioning,
-    /// The node is decommissioned. Its name cannot register again until an operator restores it.
+    /// The node is decommissioned. No process can register under its name until an operator
+    /// restores the node.
     Decommissioned,
 }
 
@@ -71,8 +73,8 @@ pub struct ProcessIdentity {
     pub id: u64,
     /// Identifies the current boot of the machine and the PID namespace; 0 if unknown.
     pub namespace: u64,
-    /// Process ID within that namespace. A later process on the same machine uses the PID to verify
-    /// that the registered process has exited.
+    /// Operating system process ID (PID) within that namespace. A later process on the same machine
+    /// uses the PID to verify that the registered process has exited.
     pub pid: u32,
 }
 
@@ -102,7 +104,8 @@ pub struct NodeSpec {
     pub max_groups: u32,
     /// Maximum number of shard ranges in a migration from or to this node; 0 for no limit.
     pub max_ranges: u32,
-    /// For a host that cannot migrate shards, the only group that it can join. Otherwise empty.
+    /// The only group that the node can join, if its host cannot migrate shards. Empty for a host
+    /// that can migrate shards.
     pub only_group: String,
     /// The node's process.
     pub process: ProcessIdentity,
@@ -177,10 +180,12 @@ impl GroupReplica {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReplicationMode {
-    /// Once all in-sync replicas have it. A failover loses no acknowledged write.
+    /// A write is acknowledged once all in-sync replicas have it. A failover loses no acknowledged
+    /// write.
     #[default]
     Sync,
-    /// Immediately. A failover loses at most the lag limit plus one lease TTL of writes.
+    /// A write is acknowledged immediately. A failover can lose the latest writes, which span at
+    /// most the lag limit plus one lease TTL.
     Async,
 }
 
@@ -197,14 +202,14 @@ impl ReplicationMode {
 /// How a replica was chosen to become primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum PromotionCause {
-    /// It won an election.
+    /// The replica won an election.
     Election {
         /// Upper bound on the time span of the lost writes, in ms; `None` if there is no bound.
         max_loss_ms: Option<u64>,
     },
-    /// The primary handed over to it.
+    /// The previous primary handed over to the replica.
     Switchover {
-        /// How long writes had been paused by then, in microseconds.
+        /// How long writes had been paused at the handover, in microseconds.
         pause_us: u64,
     },
 }
@@ -214,7 +219,8 @@ pub enum PromotionCause {
 pub struct PrimaryElect {
     /// Name of the node.
     pub node: String,
-    /// The only session that can acquire the group's lock; 0 if the choice has been invalidated.
+    /// The only session that can acquire the group's lock; 0 if the replica's session or data has
+    /// changed since the replica was chosen.
     pub session: SessionId,
     /// The replica's position when it was chosen.
     pub position: ReplicaPosition,
@@ -260,9 +266,9 @@ pub struct GroupRow {
     pub number: u32,
     /// Name of the group.
     pub name: String,
-    /// The replicas. Their order is the last tie-breaker in an election: the earlier replica wins.
-    /// Before that, the election compares their positions, whether their nodes are available,
-    /// whether they were the last primary, and whether they are in sync.
+    /// The replicas. An election compares their positions, whether their nodes are available,
+    /// whether they were the last primary, and whether they are in sync. If two replicas still tie,
+    /// the replica that is earlier in this list wins.
     pub replicas: Vec<GroupReplica>,
     /// Target number of replicas.
     pub size: u32,
@@ -274,7 +280,8 @@ pub struct GroupRow {
     pub durable: bool,
     /// Unsafe option: if no safe election is possible, elect the furthest replica anyway.
     pub unclean_election: bool,
-    /// Unsafe option: if no safe election is possible, count restarted replicas as proven.
+    /// Unsafe option: if no safe election is possible, assume that restarted replicas have lost no
+    /// records.
     pub trust_restarted_disks: bool,
     /// The phase of the failover cycle.
     pub phase: GroupPhase,
@@ -293,8 +300,9 @@ pub struct GroupRow {
     /// removal of a replica); empty if no change is in progress.
     pub previous_members: Vec<String>,
     /// The smallest range that covers the shards of all migrations into or out of the group. A
-    /// replica may have data for shards that its group does not own. Outside this range, no
-    /// migration can have left such data, so the data predates the group and is never deleted.
+    /// replica may have data for shards that its group does not own. A migration can have left such
+    /// data only inside this range. Outside the range, such data predates the group and is never
+    /// deleted.
     pub migrated: Option<ShardRange>,
     /// Target node of a pending switchover; empty if none.
     pub successor: String,
@@ -434,8 +442,8 @@ pub struct Migration {
     pub copied: u64,
     /// Estimated total amount of existing data, in the same unit.
     pub total: u64,
-    /// Maximum write pause of the first cutover attempt, in ms; 0 for the source's `pause_ms`
-    /// option.
+    /// Maximum write pause of the first cutover attempt, in ms. 0 selects the `pause_ms` option of
+    /// the source group's primary.
     pub budget_ms: u32,
     /// Duration of the write pause at cutover, in microseconds.
     pub pause_us: u64,
@@ -529,7 +537,8 @@ pub struct RouteSettings {
     pub balance: bool,
     /// Highest group ID issued so far.
     pub last_group: u32,
-    /// True from a forced recovery until an operator confirms the table. Meanwhile no group has a
+    /// Set by a forced recovery (a restart of the cluster from a state that lacks later log
+    /// entries), and cleared when an operator confirms the table. While it is set, no group has a
     /// primary, and nothing is migrated or deleted.
     pub frozen: bool,
 }

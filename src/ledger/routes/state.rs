@@ -1,8 +1,8 @@
 //! [`Routes`]: the routing table's state machine, a component of the ledger.
 //!
 //! A *group* is a primary and its replicas. A *forced recovery* restarts the cluster from a state
-//! that lacks later log entries. The table is then *frozen*: it accepts only corrections until an
-//! operator confirms it.
+//! that lacks later log entries. The table is then *frozen*: until an operator confirms that the
+//! table is correct, the ledger accepts only corrections to it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -73,7 +73,7 @@ pub enum RoutesImage {
 /// The effects of an operation on other parts of the ledger.
 #[derive(Default)]
 pub(super) struct RouteEffects {
-    /// Group locks whose waiters may have become eligible.
+    /// Group locks that the ledger may now be able to grant to a waiting replica.
     group_locks: BTreeSet<Key>,
     pub(super) events: Vec<HistoryEvent>,
 }
@@ -159,18 +159,18 @@ impl RouteChange<'_> {
         let table = self.table();
         debug_assert!(
             (1..=table.settings.last_group).contains(&row.number),
-            "the group ID was issued"
+            "the group ID must have been issued"
         );
         debug_assert!(
             table.group(&row.name).is_none_or(|existing| existing.number == row.number),
-            "group names are unique"
+            "group names must be unique"
         );
-        debug_assert!(!row.replicas.is_empty(), "a group has replicas");
+        debug_assert!(!row.replicas.is_empty(), "a group must have a replica");
         debug_assert!(
             row.replicas.iter().all(|replica| table.nodes.contains_key(&replica.node)),
-            "replicas are on registered nodes"
+            "replicas must be on registered nodes"
         );
-        debug_assert!((1..=row.size).contains(&row.min_in_sync), "the write quorum is reachable");
+        debug_assert!((1..=row.size).contains(&row.min_in_sync), "min_in_sync must be 1 to size");
         self.log_change(RouteKey::Group(row.number));
         if matches!(row.phase, GroupPhase::Elected(_)) {
             self.effects.group_locks.extend(group_lock_key(&row.name));
@@ -180,8 +180,9 @@ impl RouteChange<'_> {
     }
 
     /// Records that a migration moves `ranges` into or out of a group. The row's revision does not
-    /// change, because the rebalancer plans several commands from one table revision. A newer row
-    /// would make the ledger reject the remaining commands.
+    /// change, because the rebalancer (the node that plans migrations) bases several commands on
+    /// one table revision. A newer row revision would make the ledger reject the remaining
+    /// commands.
     pub(super) fn record_migrated(&mut self, number: u32, ranges: &[ShardRange]) {
         let Some(mut group) = self.table().groups.get(&number).cloned() else { return };
         let span = |a: ShardRange, b: ShardRange| ShardRange {
@@ -196,7 +197,7 @@ impl RouteChange<'_> {
     }
 
     pub(super) fn remove_group(&mut self, number: u32) {
-        debug_assert!(self.table().owned(number) == 0, "a deleted group has no shards");
+        debug_assert!(self.table().owned(number) == 0, "a deleted group must own no shards");
         self.log_change(RouteKey::Group(number));
         self.set_timer(number, None);
         self.routes.progress.remove(&number);
@@ -210,15 +211,15 @@ impl RouteChange<'_> {
                     row.step,
                     MigrationStep::Copy | MigrationStep::Fence | MigrationStep::Cleanup
                 ),
-            "the step fits the kind of migration"
+            "the step must belong to this kind of migration"
         );
         if let Some(existing) = self.table().migrations.get(&row.id) {
-            debug_assert!(existing.kind == row.kind, "a migration's kind never changes");
-            debug_assert!(existing.attempt <= row.attempt, "attempt numbers never decrease");
+            debug_assert!(existing.kind == row.kind, "a migration's kind must not change");
+            debug_assert!(existing.attempt <= row.attempt, "attempt numbers must not decrease");
             debug_assert!(existing.is_abortable() || !row.is_abortable(), "a cutover is final");
             debug_assert!(
                 existing.step != MigrationStep::Copy || row.is_abortable(),
-                "a fence precedes the cutover"
+                "the shards must be fenced before the cutover"
             );
         }
         self.log_change(RouteKey::Migration(row.id));
@@ -226,7 +227,7 @@ impl RouteChange<'_> {
     }
 
     pub(super) fn finish_migration(&mut self, row: Migration, end: MigrationOutcome) {
-        debug_assert!(self.table().migrations.contains_key(&row.id), "a migration finishes once");
+        debug_assert!(self.table().migrations.contains_key(&row.id), "migration finished twice");
         self.log_change(RouteKey::Migration(row.id));
         self.log_change(RouteKey::Finished(row.id));
         self.routes.table.migrations.remove(&row.id);
@@ -235,8 +236,8 @@ impl RouteChange<'_> {
     }
 
     pub(super) fn set_owner(&mut self, range: ShardRange, group: u32) {
-        debug_assert!(self.table().groups.contains_key(&group), "the owner of a shard exists");
-        debug_assert!(range.last < self.table().settings.shards, "the shards exist");
+        debug_assert!(self.table().groups.contains_key(&group), "a shard's owner must exist");
+        debug_assert!(range.last < self.table().settings.shards, "the shards must exist");
         self.log_change(RouteKey::Shards(range));
         self.routes.table.set_owner(range, group);
     }
@@ -273,7 +274,8 @@ impl Routes {
                 ElectionBasis::AcceptedLoss(_) => ElectionBasis::Unclean,
                 basis => basis.clone(),
             };
-            // The in-sync set may be out of date, so the election must hear from every replica.
+            // The in-sync set may be out of date, so the election needs a report from every
+            // replica. Marking all replicas as in sync and unproven has that effect.
             for replica in &mut group.replicas {
                 (replica.in_sync, replica.unproven_rev) = (true, rev);
             }
@@ -444,7 +446,8 @@ impl Routes {
         page
     }
 
-    /// Describes each group that a decommission command would leave with too few nodes.
+    /// Returns one message for each group whose replicas could not all be placed after a
+    /// decommission command.
     fn rejections(&self, command: &RouteCommand) -> Vec<String> {
         let RouteCommand::Decommission(nodes) = command else { return Vec::new() };
         let mut placement = Placement::new(&self.table, nodes.iter().map(String::as_str));
@@ -547,7 +550,7 @@ impl Component for Routes {
         });
         debug_assert!(
             matches!(result, Ok(Ok(_))) || self.table.rev == rev,
-            "a rejected operation changes nothing"
+            "a rejected operation must change nothing"
         );
         effects.apply(cx);
         result.map(|outcome| outcome.unwrap_or_else(RouteOutcome::Rejected))

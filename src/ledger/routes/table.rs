@@ -1,8 +1,8 @@
 //! [`RouteTable`]: the routing rows and their indexes. The ledger owns the authoritative table.
 //! Each node keeps a copy and updates that copy by applying changed rows.
 //!
-//! A *group* is a primary and its replicas. A migration *cuts over* when the
-//! target group becomes the owner of its shards.
+//! A *group* is a primary and its replicas. A migration *cuts over* when the target group becomes
+//! the owner of the migrating shards.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -131,7 +131,8 @@ impl RouteTable {
         self.groups.values().filter(move |group| group.replica(node).is_some())
     }
 
-    /// Returns whether a node is active and not draining, and therefore accepts primary roles.
+    /// Returns whether a node is active and not draining, and is therefore available to become a
+    /// primary.
     pub fn is_available(&self, node: &str) -> bool {
         let is_available = |row: &NodeRow| row.state == NodeState::Active && !row.spec.is_draining;
         self.nodes.get(node).is_some_and(is_available)
@@ -188,7 +189,7 @@ impl RouteTable {
                 let unknown = ranges.iter().find(|range| range.last >= self.settings.shards);
                 let wrong = foreign.map(|(part, _)| part.first).or(unknown.map(|range| range.last));
                 wrong.map(|shard| {
-                    format!("migration {}: the source does not own shard {shard}", row.id)
+                    format!("migration {}: the source group does not own shard {shard}", row.id)
                 })
             }
             MigrationKind::Replica { group, .. } if !self.groups.contains_key(group) => {

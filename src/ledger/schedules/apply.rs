@@ -1,10 +1,10 @@
 //! Applies the operations of the orchestrator (the job scheduler). The result is deterministic: it
 //! depends only on the state, the ledger clock and the operation.
 //!
-//! A *tick* is a scheduled fire time, and a *target* is the cluster, node or host-defined unit that
-//! it runs for. A target's *watermark* is the time up to which its ticks have been started,
-//! buffered or skipped. A *worker* is a session that has registered to execute runs, and the
-//! *driver* is the node that dispatches work. A *budget* is a named cluster-wide semaphore.
+//! A *tick* is a scheduled fire time. A tick runs for a *target*: the cluster, a node or a unit
+//! that the host defines. A target's *watermark* is the time up to which its ticks have been
+//! started, buffered or skipped. A *worker* is a session that has registered to execute runs, and
+//! the *driver* is the node that dispatches work. A *budget* is a named cluster-wide semaphore.
 //! *Cluster time* is the median of the nodes' wall clocks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -27,7 +27,8 @@ use super::state::{
 };
 use super::tasks::{TaskRecord, unsuccessful_tasks};
 
-/// When `first_seen` holds more worker names than this, the names of departed workers are removed.
+/// Soft limit on the number of worker names in `first_seen`. Above the limit, the names of departed
+/// workers are removed.
 const NAMES_MAX: usize = 4096;
 
 /// Truncates a message, note or reason to [`MESSAGE_MAX`] bytes.
@@ -91,7 +92,7 @@ impl OrchestratorState {
             OrchOp::Reset { schedule } => self.reset(schedule.as_deref()),
         };
         if self.version != before {
-            // Waking session 0 wakes the driver, whichever node that is.
+            // Session 0 stands for the driver, so this wakes whichever node is the driver.
             cx.wake(SessionId(0));
         }
         outcome
@@ -125,18 +126,18 @@ impl OrchestratorState {
             return OrchOutcome::Limit { max: DEFINITION_BYTES_MAX };
         }
         self.definition_bytes = self.definition_bytes - before + after;
-        // This time may become the schedule's `created_ms`, and only ticks after `created_ms` are
-        // due. Every tick that has started is either at or before this time, or recorded in
-        // `early`, the set of ticks that had started before cluster time stepped back. Neither kind
-        // of tick can start again. Clearing the watermarks below therefore cannot repeat a tick.
+        // The code below may clear the watermarks, but no tick can start twice as a result. The
+        // schedule's `created_ms` then becomes `now_ms`, and only later ticks are due. A later tick
+        // can have started already only if cluster time has stepped back. `early` records such a
+        // tick, which keeps it from starting again.
         let now_ms = self.effective_time(now_ms).max(self.nominal_ms);
-        // Revisions come from one global counter, so a recreated schedule never reuses one.
+        // Revisions come from one global counter, so a recreated schedule never reuses a revision.
         self.last_revision += 1;
         let (revision, definition) = (self.last_revision, Arc::new(schedule.clone()));
         match self.schedules.get_mut(&schedule.id) {
             Some(entry) => {
-                // If the tick times have changed or the schedule is re-enabled, restart it from
-                // now, so that it does not catch up on earlier ticks.
+                // If the tick times have changed or the schedule is re-enabled, restart the
+                // schedule from now, so that it does not catch up on earlier ticks.
                 if calendar(&entry.definition) != calendar(schedule)
                     || (schedule.enabled && !entry.definition.enabled)
                 {
@@ -144,8 +145,8 @@ impl OrchestratorState {
                     entry.watermarks.clear();
                 }
                 // Runs that never started adopt the new definition if the size limit and the
-                // caller's quota allow. They may be waiting only because of an error in the old
-                // definition.
+                // caller's quota allow. Those runs may be waiting only because of an error in the
+                // old definition.
                 for run in &entry.active {
                     let run = self.runs.get_mut(run);
                     let Some(run) = run.filter(|r| r.state == RunState::Due && r.attempt == 0)
@@ -615,7 +616,7 @@ impl OrchestratorState {
         known.any(|session| !is_alive(session))
     }
 
-    /// Returns the number of active runs of a target and the ID of one of them.
+    /// Returns the number of a target's active runs, and the ID of one such run.
     pub(super) fn active_runs(&self, entry: &ScheduleEntry, target: &str) -> (u32, u64) {
         let mut active = (0, 0);
         for run in

@@ -1,5 +1,5 @@
-//! Validates schedule changes that another component of the ledger, such as the catalog, applies as
-//! part of an atomic batch.
+//! Validates a batch of changes to job schedules. Another component of the ledger, such as the
+//! catalog, then applies the whole batch atomically.
 
 use std::collections::BTreeMap;
 
@@ -65,7 +65,7 @@ impl<'a> ScheduleValidator<'a> {
             _ => {}
         }
         // A schedule that this batch has already written has no known revision yet, so no expected
-        // revision can match. That includes an expected revision of 0, which means that the
+        // revision can match. Even an expected revision of 0 fails, because 0 requires that the
         // schedule does not exist.
         let revision =
             existing.filter(|_| !self.changed.contains_key(id)).map_or(0, |e| e.revision);

@@ -3,10 +3,10 @@
 //! All start conditions are checked atomically in one log entry, before any host code runs. The
 //! parent module describes the protocol.
 //!
-//! A *tick* is a scheduled fire time, and a *target* is the cluster, node or host-defined unit that
-//! it runs for. A target's *watermark* is the time up to which its ticks have been started,
-//! buffered or skipped. To *claim* a tick is to advance the watermark to that tick and start its
-//! run.
+//! A *tick* is a scheduled fire time. A tick runs for a *target*: the cluster, a node or a unit
+//! that the host defines. A target's *watermark* is the time up to which its ticks have been
+//! started, buffered or skipped. To *claim* a tick is to advance the watermark to that tick and
+//! start its run.
 //!
 //! A *worker* is a session that has registered to execute runs. An operation's *proposer* is the
 //! node that submits it, and the *driver* is the node that dispatches work. A *budget* is a named
@@ -40,7 +40,8 @@ impl OrchestratorState {
             return OrchOutcome::Invalid(OrchInvalidReason::Name);
         }
         let watermark = entry.watermarks.get(&claim.target).copied().unwrap_or(entry.created_ms);
-        // After a clock correction, a tick above the watermark may already have been started.
+        // If cluster time has stepped back, the watermark may have been rewound below a tick that
+        // has already started. Such a tick is called *early*.
         let early = self.is_early(id, &claim.target, claim.tick_ms);
         if !mutant!("claim-without-check")
             && (early || claim.tick_ms <= watermark.max(entry.created_ms))
@@ -86,7 +87,7 @@ impl OrchestratorState {
             return rejection;
         }
         // All checks passed. The rejections above leave the watermark unchanged. The exception is
-        // an overlap, which advances the watermark because it buffers or skips the tick.
+        // `apply_overlap`, which buffers or skips the tick and therefore advances the watermark.
         self.advance_watermark(id, &claim.target, claim.tick_ms);
         if let Some(entry) = self.schedules.get_mut(id)
             && entry.tick_failures.0 != claim.tick_ms
@@ -315,7 +316,8 @@ impl OrchestratorState {
         OrchOutcome::Claimed { run, token, attempt, lease_ms }
     }
 
-    /// Builds the outcome of a duplicate claim, including the tick's run if it is still on record.
+    /// Builds the outcome of a duplicate claim, which names the tick's run if that run is active or
+    /// in the history.
     fn existing_claim(&self, schedule: &str, target: &str, tick_ms: i64) -> OrchOutcome {
         let none =
             OrchOutcome::AlreadyClaimed { run: 0, token: Token(0), by: SessionId(0), since_ms: 0 };
@@ -339,8 +341,8 @@ impl OrchestratorState {
     }
 
     /// Advances a target's watermark past skipped ticks. With a `count` of 0, advances the
-    /// watermark past an *early* tick instead. An early tick had already started when cluster time
-    /// stepped back.
+    /// watermark past an *early* tick instead. An early tick has already started, but is above the
+    /// watermark again because cluster time stepped back.
     pub(super) fn skip(&mut self, op: &OrchOp) -> OrchOutcome {
         let OrchOp::Skip { schedule, target, revision, from_ms, upto_ms, count, reason, now_ms } =
             op

@@ -10,12 +10,14 @@
 //! - A *target* is the unit that a tick runs for: the whole cluster, one node, or a unit that the
 //!   host defines, such as a shard.
 //! - A *run* executes one tick for one target. An *attempt* assigns a run to one *worker*, which is
-//!   a session that has registered to execute runs. A *try* is one handler call within an attempt.
-//! - The *driver* is the node that dispatches work by proposing claims. It also computes ticks and
-//!   window status, which keeps cron and time zone logic out of the state machine.
+//!   a session that has registered to execute runs. A *try* is one call of a task's handler (a host
+//!   callback) within an attempt.
+//! - The *driver* is the node that dispatches work by requesting that ticks start. It also computes
+//!   the ticks, and whether a schedule's time windows allow a start. The state machine therefore
+//!   needs no cron or time zone logic.
 //!
 //! An operation's *proposer* is the node that submits it to the ledger. A *budget* is a named
-//! cluster-wide semaphore, of which a run holds some units while it is assigned to a worker.
+//! cluster-wide semaphore. A run holds units of its budgets while the run is assigned to a worker.
 //!
 //! # Claiming ticks
 //!

@@ -1,10 +1,10 @@
 //! Operations of the orchestrator (the job scheduler), and their outcomes.
 //!
-//! A *tick* is a scheduled fire time, and a *target* is the cluster, node or host-defined unit that
-//! it runs for. A target's *watermark* is the time up to which its ticks have been started,
-//! buffered or skipped. The *proposer* is the node that submits an operation. A *worker* is a
-//! session that has registered to execute runs. A *budget* is a named cluster-wide semaphore. A
-//! *singleton* schedule has the whole cluster as its only target. *Cluster time* is the median of
+//! A *tick* is a scheduled fire time. A tick runs for a *target*: the cluster, a node or a unit
+//! that the host defines. A target's *watermark* is the time up to which its ticks have been
+//! started, buffered or skipped. The *proposer* is the node that submits an operation. A *worker*
+//! is a session that has registered to execute runs. A *budget* is a named cluster-wide semaphore.
+//! A *singleton* schedule has the whole cluster as its only target. *Cluster time* is the median of
 //! the nodes' wall clocks.
 
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ pub const CHECKPOINT_MAX: usize = 64 << 10;
 pub const MESSAGE_MAX: usize = 256;
 
 /// Whether a schedule's windows (times at which runs may start) and blackouts (times at which they
-/// may not) allow a start. Applies to one schedule revision at one point in time.
+/// may not) allow a start. The status applies to one schedule revision at one point in time.
 ///
 /// The proposer computes the status, because members may have different time zone data. If each
 /// member computed the status, their ledgers could diverge. The ledger only checks that the
@@ -59,7 +59,8 @@ pub struct Claim {
     pub from_ms: i64,
     /// Nominal time of the tick, in Unix ms.
     pub tick_ms: i64,
-    /// The proposer's wall clock, in Unix ms. Cluster time replaces a reading that is too far off.
+    /// The proposer's wall clock, in Unix ms. If the reading differs too much from cluster time,
+    /// the ledger uses cluster time instead.
     pub now_ms: i64,
     /// Window status at `now_ms`.
     pub window: WindowStatus,
@@ -71,7 +72,7 @@ pub struct Claim {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum SkipReason {
     /// No node started the tick in time, and the schedule's policy for late ticks (`MisfirePolicy`)
-    /// does not run it.
+    /// does not allow a late start.
     Misfire,
     /// The start deadline passed before the tick could be started.
     Deadline,
@@ -155,7 +156,8 @@ pub enum OrchOp {
         kinds: Vec<String>,
         /// Worker labels.
         labels: BTreeMap<String, String>,
-        /// Worker version, compared with `min_version`.
+        /// Worker version. The worker is eligible only for schedules whose `min_version` is not
+        /// higher.
         version: u32,
         /// Maximum number of concurrent runs; 0 for no limit.
         capacity: u32,
@@ -297,8 +299,9 @@ pub enum OrchOp {
         /// The wall clock, in Unix ms.
         now_ms: i64,
     },
-    /// Rewinds future watermarks to the current time, to recover from a clock that ran ahead. Ticks
-    /// that started too early because of that clock can then run a second time.
+    /// Rewinds each watermark that is in the future to the current time, to recover from a clock
+    /// that ran ahead. Ticks that started too early because of that clock can then run a second
+    /// time.
     Reset {
         /// Schedule ID; `None` for all schedules.
         schedule: Option<String>,
@@ -457,7 +460,7 @@ pub enum OrchOutcome {
     /// The operation succeeded.
     Done,
     /// The target's watermark differs from the expected one. Accepting the claim could silently
-    /// drop the ticks in between.
+    /// drop the ticks between the watermark and the claimed tick.
     WatermarkMismatch {
         /// Current watermark, in Unix ms; `i64::MIN` for none.
         watermark_ms: i64,

@@ -2,11 +2,11 @@
 //!
 //! The C and Python APIs return these results as JSON, so the field names are public API.
 //!
-//! A *tick* is a scheduled fire time, and a *target* is the cluster, node or host-defined unit that
-//! it runs for. A target's *watermark* is the time up to which its ticks have been started,
-//! buffered or skipped. The *driver* is the node that dispatches work, and a *worker* is a session
-//! that has registered to execute runs. A *budget* is a named cluster-wide semaphore. *Cluster
-//! time* is the median of the nodes' wall clocks.
+//! A *tick* is a scheduled fire time. A tick runs for a *target*: the cluster, a node or a unit
+//! that the host defines. A target's *watermark* is the time up to which its ticks have been
+//! started, buffered or skipped. The *driver* is the node that dispatches work, and a *worker* is a
+//! session that has registered to execute runs. A *budget* is a named cluster-wide semaphore.
+//! *Cluster time* is the median of the nodes' wall clocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -97,7 +97,7 @@ pub struct ScheduleInfo {
     pub paused: Option<Pause>,
     /// See [`ScheduleEntry::watermarks`].
     pub watermarks: BTreeMap<String, i64>,
-    /// Number of ticks that are buffered behind an active run.
+    /// Number of ticks that are buffered until an active run finishes.
     pub waiting: u64,
     /// Active runs.
     pub runs: Vec<RunInfo>,
@@ -127,7 +127,8 @@ pub struct RunInfo {
     pub started_ms: i64,
     /// Time since the run was created, in ms.
     pub age_ms: u64,
-    /// Time until the lease expires or, for a waiting run, until it may start, in ms.
+    /// Time until the run's lease expires, in ms. For a waiting run, the time until the run may
+    /// start.
     pub remaining_ms: u64,
     /// The run's tasks, in definition order.
     pub tasks: Vec<TaskInfo>,
@@ -171,7 +172,7 @@ pub struct OrchestratorStatus {
     pub nominal_ms: i64,
     /// Offset of each node's wall clock from the cluster time, in ms.
     pub clocks: BTreeMap<String, i64>,
-    /// Schedules with a watermark far in the future, and that watermark, in Unix ms.
+    /// Watermarks that are far in the future, in Unix ms, by schedule ID.
     pub future_watermarks: BTreeMap<String, i64>,
     /// Order-sensitive digest of all run starts and outcomes, in hexadecimal.
     pub history_digest: String,
@@ -299,7 +300,8 @@ impl OrchestratorState {
 
     // ---- accessors for the node's own threads ---------------------------------------------------
 
-    /// Returns the state version, which increases with every change that cached copies must see.
+    /// Returns the state version. Nodes cache parts of this state, and the version increases with
+    /// every change that those caches must see.
     pub fn version(&self) -> u64 {
         self.version
     }
@@ -314,8 +316,8 @@ impl OrchestratorState {
         &self.time
     }
 
-    /// Returns, by target, the ticks of a schedule that have already started but are above the
-    /// watermark again, because cluster time stepped back.
+    /// Returns a schedule's *early* ticks, by target. An early tick has already started, but is
+    /// above the watermark again because cluster time stepped back.
     pub fn early(&self, schedule: &str) -> BTreeMap<String, BTreeSet<i64>> {
         self.early.get(schedule).cloned().unwrap_or_default()
     }

@@ -19,10 +19,11 @@ impl OrchestratorState {
         self.touch_common();
     }
 
-    /// Marks all ticks up to `floor_ms` as processed, because they may have started already.
+    /// Prevents all ticks (scheduled fire times) up to `floor_ms`, in Unix ms, from starting. The
+    /// lost log entries may have started those ticks already.
     fn skip_ticks_upto(&mut self, floor_ms: i64) {
-        // The offset between wall time and the ledger clock dates from the snapshot, so discard it.
-        // The next report of a node's wall clock sets a new offset.
+        // The offset between wall time and the ledger clock is as old as the recovered snapshot, so
+        // discard the offset. The next report of a node's wall clock sets a new offset.
         (self.time, self.cluster_time_ms) = (ClusterTime::default(), None);
         self.nominal_ms = self.nominal_ms.max(floor_ms);
         for entry in self.schedules.values_mut() {
@@ -34,8 +35,9 @@ impl OrchestratorState {
         ids.iter().for_each(|id| self.touch(id));
     }
 
-    /// Ends the runs that were waiting for a worker, because they may have run already. An assigned
-    /// run keeps its lease, and is handled like any run whose worker is lost.
+    /// Ends the runs that were waiting for a worker, because the lost log entries may have started
+    /// those runs. An assigned run keeps its lease, and is handled like any run whose worker is
+    /// lost.
     fn abandon_waiting_runs(&mut self, now_ms: i64, cx: &mut ComponentContext<'_>) {
         let waiting = self.runs.values().filter(|run| run.state == RunState::Due);
         for run in waiting.map(|run| run.id).collect::<Vec<_>>() {

@@ -20,8 +20,9 @@ pub const TASKS_MAX: usize = 64;
 pub const WINDOWS_MAX: usize = 64;
 /// Maximum size of the parameters of a schedule or task, in bytes.
 pub const PARAMS_MAX: usize = 16 << 10;
-/// Maximum total encoded size of all schedules and of the copies held by their runs, in bytes.
-/// Prevents a few large schedules with many runs from exhausting every member's memory.
+/// Maximum total encoded size of all schedule definitions, in bytes. Each run holds a copy of its
+/// definition, and the copies count too. The limit prevents a few large schedules with many runs
+/// from exhausting every member's memory.
 pub const DEFINITION_BYTES_MAX: u64 = 128 << 20;
 /// Maximum run lease TTL, in ms.
 pub const LEASE_MAX_MS: u32 = 3_600_000;
@@ -212,8 +213,8 @@ pub struct Task {
     pub retry: RetryPolicy,
     /// Retry only failures whose message starts with one of these prefixes; empty to retry all.
     pub retry_on: Vec<String>,
-    /// Time limit for one try (handler call), in ms; 0 for no limit. Exceeding it times out the
-    /// whole attempt.
+    /// Time limit for one try (handler call), in ms; 0 for no limit. If a try exceeds the limit,
+    /// the whole attempt times out.
     pub max_runtime_ms: u64,
     /// Whether the task is idempotent.
     pub idempotent: bool,
@@ -234,8 +235,9 @@ impl Task {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Throttle {
-    /// Duty cycle, per mille; 1000 never sleeps. After a unit of work that took `d`, the handler
-    /// sleeps for `d * (1000 / intensity - 1)`.
+    /// Duty cycle: the share of time that the handler works, per mille. At 1000, the handler never
+    /// sleeps. After a unit of work that took `d`, the handler sleeps for `d * (1000 / intensity -
+    /// 1)`.
     pub intensity: u32,
     /// Maximum bytes per second; 0 for no limit.
     pub bytes_per_s: u64,
@@ -306,7 +308,8 @@ pub struct Schedule {
     /// Units of each named budget that a run acquires when it starts. A budget is a cluster-wide
     /// semaphore.
     pub budgets: BTreeMap<String, u32>,
-    /// Priority, 0 to 255; higher starts first. A waiting run gains one level per second.
+    /// Priority, 0 to 255; higher starts first. The priority of a waiting run rises by 1 per
+    /// second.
     pub priority: u8,
     /// Run lease TTL, in ms.
     pub lease_ms: u32,
@@ -326,7 +329,8 @@ pub struct Schedule {
     pub placement: PlacementPolicy,
     /// Limit on the load that a run causes.
     pub throttle: Throttle,
-    /// Time-of-day throttles. The first match overrides `throttle`.
+    /// Time-of-day throttles. The first entry whose window contains the current time overrides
+    /// `throttle`.
     pub throttle_windows: Vec<ThrottleWindow>,
     /// Whether ticks start runs.
     pub enabled: bool,
@@ -420,7 +424,7 @@ fn check_windows<'a>(
     if windows.all(is_valid) {
         return Ok(());
     }
-    Err(Error::invalid(field, "minutes must be 0 to 1439, and days a bit mask of 1 to 127"))
+    Err(Error::invalid(field, "minutes must be 0 to 1439, and days must be a bit mask of 1 to 127"))
 }
 
 fn check_throttle(field: &str, throttle: &Throttle) -> Result<()> {
@@ -436,9 +440,9 @@ impl Schedule {
         self.lost_retries.unwrap_or(if self.tasks.iter().all(|t| t.idempotent) { 3 } else { 0 })
     }
 
-    /// The part of [`Schedule::validate`] that the ledger repeats when it applies a definition. It
-    /// does not check the cron expression or the time zone, because time zone data may differ
-    /// between members.
+    /// Performs the part of [`Schedule::validate`] that the ledger repeats when it applies a
+    /// definition. This function does not check the cron expression or the time zone, because time
+    /// zone data may differ between members.
     pub(super) fn check(&self) -> Result<()> {
         name("id", &self.id)?;
         self.check_interval()?;
@@ -513,7 +517,7 @@ impl Schedule {
             if *amount == 0 {
                 return Err(Error::invalid(
                     "budgets",
-                    format_args!("{budget}: the amount must be at least 1"),
+                    format_args!("budget {budget}: the amount must be at least 1"),
                 ));
             }
         }
@@ -540,13 +544,13 @@ impl Schedule {
             if task.retry.jitter_percent > 100 {
                 return Err(Error::invalid(
                     "tasks",
-                    format_args!("{}: retry.jitter_percent must be 0 to 100", task.name()),
+                    format_args!("task {}: retry.jitter_percent must be 0 to 100", task.name()),
                 ));
             }
             if task.params.len() > PARAMS_MAX {
                 return Err(Error::invalid(
                     "tasks",
-                    format_args!("{}: params exceed the limit of {PARAMS_MAX} bytes", task.name()),
+                    format_args!("task {}: params exceed {PARAMS_MAX} bytes", task.name()),
                 ));
             }
         }
@@ -557,7 +561,7 @@ impl Schedule {
             {
                 return Err(Error::invalid(
                     "tasks",
-                    format_args!("{} depends on unknown task {}", task.name(), unknown.task),
+                    format_args!("task {} depends on unknown task {}", task.name(), unknown.task),
                 ));
             }
         }
@@ -580,7 +584,7 @@ impl Schedule {
                 in_degree.iter().position(|w| *w > 0).map_or("", |at| self.tasks[at].name());
             return Err(Error::invalid(
                 "tasks",
-                format_args!("{stuck} is blocked by a dependency cycle"),
+                format_args!("task {stuck} can never start, because of a dependency cycle"),
             ));
         }
         Ok(())

@@ -38,7 +38,8 @@ pub enum OrchImage {
     Runs(Vec<Run>),
     /// Clock reports and the cluster time offset. Omitted before the first report.
     Time(ClusterTime),
-    /// Ticks that had already started when cluster time stepped back, as (schedule, target, ticks).
+    /// Ticks (scheduled fire times) that had already started when cluster time stepped back, as
+    /// (schedule, target, ticks).
     Early(Vec<(String, String, BTreeSet<i64>)>),
     /// Items that belong to no schedule or run.
     Items(Vec<OrchestratorItem>),

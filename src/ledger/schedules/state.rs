@@ -1,11 +1,11 @@
 //! [`OrchestratorState`]: the orchestrator's part of the replicated state machine.
 //!
-//! A *tick* is a scheduled fire time, and a *target* is the cluster, node or host-defined unit that
-//! it runs for. A target's *watermark* is the time up to which its ticks have been started,
-//! buffered or skipped. A tick's *nominal* time is the time for which it is scheduled. The *driver*
-//! is the node that dispatches work. A *worker* is a session that has registered to execute runs. A
-//! *singleton* schedule has the whole cluster as its only target. *Cluster time* is the median of
-//! the nodes' wall clocks.
+//! A *tick* is a scheduled fire time. A tick runs for a *target*: the cluster, a node or a unit
+//! that the host defines. A target's *watermark* is the time up to which its ticks have been
+//! started, buffered or skipped. A tick's *nominal* time is the time for which it is scheduled. The
+//! *driver* is the node that dispatches work. A *worker* is a session that has registered to
+//! execute runs. A *singleton* schedule has the whole cluster as its only target. *Cluster time* is
+//! the median of the nodes' wall clocks.
 //!
 //! Nodes cache parts of this state. The *state version* increases with every change that those
 //! cached copies must see.
@@ -128,7 +128,8 @@ pub struct Run {
     pub force: bool,
     /// Overrides the schedule's parameters, if set.
     pub params: Option<String>,
-    /// Lease expiry on the ledger clock, in ms. For a waiting run, the earliest start time.
+    /// When the run's lease expires, in ms on the ledger clock. For a waiting run, this is the
+    /// earliest time at which the run may start.
     pub until: u64,
     /// When the run first started, in Unix ms; 0 if it has not started.
     pub started_ms: i64,
@@ -171,7 +172,8 @@ pub struct HistoryRecord {
     pub started_ms: i64,
     /// Completion time, in Unix ms.
     pub ended_ms: i64,
-    /// The tasks that did not succeed. Empty unless a multi-task run started and did not succeed.
+    /// The tasks that did not succeed. Filled only for a run that has several tasks, was started
+    /// and did not succeed.
     pub tasks: BTreeMap<String, TaskState>,
 }
 
@@ -262,7 +264,8 @@ impl SkipCounts {
             SkipReason::Blackout => &mut self.blackout,
             SkipReason::Overlap => &mut self.overlap,
             SkipReason::Halted => &mut self.halted,
-            // Not counted: a paused schedule defers its ticks, and a disabled one has none.
+            // These reasons are not counted: a paused schedule defers its ticks, and a disabled
+            // schedule has no ticks.
             SkipReason::Paused | SkipReason::Disabled => return,
         };
         *counter = counter.saturating_add(ticks);
@@ -299,7 +302,8 @@ pub struct OrchCounts {
 }
 
 impl OrchCounts {
-    /// Subtracts the counts of a history record whose ticks have become due again.
+    /// Subtracts a history record's skipped ticks from the counters. Called when cluster time has
+    /// stepped back, which makes those ticks due again.
     pub(super) fn subtract(&mut self, record: &HistoryRecord) {
         let counter =
             if record.state == RunState::Missed { &mut self.missed } else { &mut self.skipped };
@@ -350,7 +354,8 @@ pub struct ScheduleEntry {
 }
 
 impl ScheduleEntry {
-    /// Sets a target's watermark. At [`TARGETS_MAX`], evicts the lowest watermark first.
+    /// Sets a target's watermark. If a new target would exceed [`TARGETS_MAX`], first evicts the
+    /// target with the lowest watermark.
     pub(super) fn set_watermark(&mut self, target: &str, upto_ms: i64) {
         if self.watermarks.len() >= TARGETS_MAX && !self.watermarks.contains_key(target) {
             let oldest = self
@@ -360,8 +365,8 @@ impl ScheduleEntry {
                 .map(|(target, at)| (target.clone(), *at));
             if let Some((oldest, at)) = oldest {
                 // Raise `created_ms`, which applies to all targets, so that the evicted target's
-                // ticks cannot become due again. The remaining watermarks are at least this high,
-                // so their targets lose no ticks.
+                // ticks cannot become due again. The remaining watermarks are at least as high as
+                // the evicted watermark, so their targets lose no ticks.
                 self.watermarks.remove(&oldest);
                 self.created_ms = self.created_ms.max(at);
             }
@@ -393,7 +398,8 @@ pub struct OrchestratorState {
     /// When each worker name was first seen, in Unix ms.
     pub(super) first_seen: BTreeMap<String, i64>,
     pub(super) budgets: BTreeMap<String, RunBudget>,
-    /// Tombstones of removed schedules, by removal version, so that cached copies see removals.
+    /// IDs of removed schedules, by the state version of the removal. Nodes use these tombstones to
+    /// remove the schedules from their caches.
     pub(super) removed: BTreeMap<u64, String>,
     /// Version at which the workers, budgets, cluster time or global pause last changed.
     pub(super) common_version: u64,

@@ -1,4 +1,4 @@
-//! Per-task state of a run.
+//! The state of each task in a run (one execution of a scheduled job).
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,8 @@ pub(super) fn states(definition: &Schedule, records: &[TaskRecord]) -> Vec<TaskS
     }
     let indexes: BTreeMap<&str, usize> =
         definition.tasks.iter().enumerate().map(|(at, task)| (task.name(), at)).collect();
-    // `UpstreamFailed` is not stored. Derive it by propagating failures to a fixed point.
+    // `UpstreamFailed` is not stored. Derive it by marking the dependents of failed tasks, until no
+    // state changes.
     loop {
         let has_failed = |at: &usize| {
             matches!(states.get(*at), Some(TaskState::Failed | TaskState::UpstreamFailed))

@@ -1,9 +1,9 @@
 //! Cluster time: the wall time that schedules follow.
 //!
-//! A *tick* is a scheduled fire time, and a *target* is the cluster, node or host-defined unit that
-//! it runs for. A target's *watermark* is the time up to which its ticks have been started,
-//! buffered or skipped. An operation's *proposer* is the node that submits it, and the *driver* is
-//! the node that dispatches work.
+//! A *tick* is a scheduled fire time. A tick runs for a *target*: the cluster, a node or a unit
+//! that the host defines. A target's *watermark* is the time up to which its ticks have been
+//! started, buffered or skipped. An operation's *proposer* is the node that submits it, and the
+//! *driver* is the node that dispatches work.
 //!
 //! Ticks are wall-clock times, but any node's wall clock may be wrong. A single fast clock must not
 //! start ticks early. Nor may that clock push a watermark far into the future, because no tick
@@ -90,8 +90,9 @@ impl ClusterTime {
             .collect()
     }
 
-    /// Returns the median offset. Of two middle values, picks the one closer to the current offset:
-    /// averaging them would let one wrong clock out of two shift cluster time.
+    /// Returns the median offset. If there are two middle values, picks the value that is closer to
+    /// the current offset. With their average, one wrong clock in a two-node cluster would shift
+    /// cluster time.
     fn median(&self) -> Option<i64> {
         let mut all: Vec<i64> = self.reports.values().map(|report| report.offset_ms).collect();
         all.sort_unstable();
@@ -300,8 +301,8 @@ impl OrchestratorState {
             self.early.get(id).and_then(|targets| targets.get(target)).into_iter().flatten(),
         );
         let watermark = processed.range(..first).next_back().copied();
-        // A history at its size limit may have evicted the records of started ticks. Without a
-        // watermark, those ticks would run a second time.
+        // A history at its size limit may have evicted the records of started ticks. If the rewind
+        // then removed the watermark, those ticks would run a second time.
         if watermark.is_none() && entry.history.len() >= HISTORY_MAX {
             return None;
         }
@@ -345,8 +346,9 @@ impl OrchestratorState {
         self.update_history_digest(id, target, [watermark.unwrap_or(i64::MIN) as u64, 0, 0, 0, 98]);
     }
 
-    /// Rewinds future watermarks to the current time, for one schedule or for all. This also
-    /// forgets the early ticks, so a tick that has already started can then run a second time.
+    /// Rewinds each watermark that is in the future to the current time, for one schedule or for
+    /// all. This also forgets the early ticks, so a tick that has already started can then run a
+    /// second time.
     pub(super) fn reset(&mut self, schedule: Option<&str>) -> OrchOutcome {
         if schedule.is_some_and(|id| !self.schedules.contains_key(id)) {
             return OrchOutcome::NotFound;
@@ -372,8 +374,8 @@ impl OrchestratorState {
         OrchOutcome::Done
     }
 
-    /// Returns the schedules with a watermark too far in the future to be explained by the
-    /// tolerated clock skew, each with its highest watermark, in Unix ms.
+    /// Returns the highest watermark of each schedule, in Unix ms, if that watermark is further in
+    /// the future than the tolerated clock skew can explain.
     pub(super) fn future_watermarks(&self, clock: u64) -> BTreeMap<String, i64> {
         let Some(current_ms) = self.time.at(clock) else { return BTreeMap::new() };
         let last = |entry: &ScheduleEntry| {

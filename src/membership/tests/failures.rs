@@ -3,8 +3,9 @@
 use super::simulator::{GossipProcess, GossipSimulator, LAN, Observation, StallKind};
 use crate::membership::{GossipInput, PeerState};
 
-/// Returns cluster sizes, each with the time limit in milliseconds for all processes to detect a
-/// crash. `TENURE_HOSTS` selects a single size, up to 1000.
+/// Returns the cluster sizes to test, each with a time limit in milliseconds. All processes must
+/// detect a crash within that limit. The environment variable `TENURE_HOSTS` selects a single size,
+/// up to 1000.
 fn sizes() -> Vec<(usize, u64)> {
     let bound = |hosts| match hosts {
         0..=9 => 7_000,
@@ -24,8 +25,8 @@ fn healthy_cluster_has_no_suspicions() {
         sim.run(1_000 * LAN.interval_ms);
         assert_eq!(sim.observations, []);
         for process in &sim.processes {
-            assert!(process.messages > 1_900, "{}", process.messages);
-            assert!(process.bytes < 200_000, "more than 200 bytes a second: {}", process.bytes);
+            assert!(process.messages > 1_900, "too few messages sent: {}", process.messages);
+            assert!(process.bytes < 200_000, "sent {} bytes, over 200 per second", process.bytes);
         }
     }
 }
@@ -50,7 +51,7 @@ pub fn detection_time_ms(hosts: usize, crashes: usize, runs: u64) -> u64 {
 
 fn check_crashes(hosts: usize, crashes: usize, runs: u64, bound_ms: u64) {
     let elapsed_ms = detection_time_ms(hosts, crashes, runs);
-    assert!(elapsed_ms <= bound_ms, "{crashes} of {hosts}: {elapsed_ms} ms");
+    assert!(elapsed_ms <= bound_ms, "{crashes} of {hosts} crashed; too slow: {elapsed_ms} ms");
 }
 
 // I-28.
@@ -101,13 +102,13 @@ fn suspect_is_unreachable_only_after_a_local_probe_fails() {
     probe_from_all(&mut sim);
     for _ in 0..100 {
         sim.run(10);
-        assert_eq!(count_unreachable(&sim, "n3"), 0, "it responds to every probe");
+        assert_eq!(count_unreachable(&sim, "n3"), 0, "n3 responds, so it must be reachable");
     }
     assert!(sim.all_see(&[3], PeerState::Alive));
 
     sim.crash(3);
     sim.inject_update(7, 3, PeerState::Suspect, incarnation + 1);
-    assert_eq!(count_unreachable(&sim, "n3"), 0, "gossip alone must not mark it unreachable");
+    assert_eq!(count_unreachable(&sim, "n3"), 0, "gossip alone must not make n3 unreachable");
     probe_from_all(&mut sim);
     sim.run(510);
     assert_eq!(count_unreachable(&sim, "n3"), 49);
@@ -138,8 +139,9 @@ fn refuted_suspect_is_never_declared_dead() {
     assert_eq!(sim.processes[3].detector.incarnation(), incarnation + 1);
 }
 
-/// Every message to a suspect includes the suspicion. If the suspect learned of it only through
-/// random gossip, this packet loss rate would cause hundreds of live peers to be declared dead.
+/// Every message to a suspect includes the suspicion. If the suspect learned of the suspicion only
+/// through random gossip, this packet loss rate would cause hundreds of live peers to be declared
+/// dead.
 #[test]
 fn packet_loss_causes_no_false_deaths() {
     let mut sim = GossipSimulator::new(40, LAN, 1);
@@ -155,7 +157,8 @@ fn paused_process_raises_no_false_suspicions() {
         for kind in [StallKind::Stopped, StallKind::Suspended] {
             let mut sim = GossipSimulator::new(10, LAN, duration_ms);
             sim.run(3_000);
-            // Process 4 receives the suspicion, but stalls before the refutation arrives.
+            // Process 4 receives a suspicion of process 7, but stalls before the refutation from
+            // process 7 arrives.
             let incarnation = sim.processes[7].detector.incarnation();
             sim.inject_update(1, 7, PeerState::Suspect, incarnation);
             sim.stall(4, kind, duration_ms);

@@ -19,7 +19,7 @@ const BATCH_US: u64 = 100_000;
 /// Size overhead of encrypting a message, in bytes.
 pub const ENVELOPE: u64 = 37;
 
-/// The default settings of a node.
+/// The failure detector settings that a node uses by default.
 pub const LAN: DetectorOptions = DetectorOptions {
     interval_ms: 1_000,
     direct_timeout_ms: 300,
@@ -339,7 +339,9 @@ impl GossipSimulator {
         self.run_timers(process);
     }
 
-    /// Delivers a forged update from `from` about process `about` to every other process.
+    /// Forges a gossip message from process `from`, and delivers it to all processes except `from`.
+    /// The message reports that process `about` has `state` at `incarnation`, the counter that
+    /// orders the reports about a process.
     pub fn inject_update(&mut self, from: usize, about: usize, state: PeerState, incarnation: u64) {
         let (sender, subject) = (name(from), name(about));
         let mut writer = MessageWriter::new(&GossipHeader {
@@ -373,8 +375,8 @@ impl GossipSimulator {
         self.now_us = until_us;
     }
 
-    /// Advances time until `condition` holds, and returns the elapsed milliseconds. Panics after
-    /// `limit_ms`.
+    /// Advances time until `condition` holds, and returns the elapsed milliseconds. Panics if the
+    /// condition still does not hold after `limit_ms`.
     pub fn run_until(
         &mut self,
         limit_ms: u64,

@@ -57,8 +57,8 @@ fn payload_limits_are_enforced() {
                 .status(),
             Status::Limit
         );
-        // A request that exceeds the peer's cap for the method closes the connection. The next call
-        // reconnects.
+        // A request that exceeds the peer's size limit for the method closes the connection. The
+        // next call reconnects.
         let connection = peer.connection(ConnectionClass::Bulk, SECOND).await.unwrap();
         assert!(connection.call(call_options(SMALL), &[0; 17]).await.is_err());
         connection.closed().await;
@@ -66,7 +66,7 @@ fn payload_limits_are_enforced() {
             peer.call(ConnectionClass::Bulk, call_options(SMALL), &[0; 16]).await.unwrap().len(),
             16
         );
-        // A response that exceeds the caller's cap also closes the connection.
+        // A response that exceeds the caller's size limit also closes the connection.
         let capped = CallOptions { response_cap: Some(10), ..call_options(ECHO) };
         let error = peer.call(ConnectionClass::Bulk, capped, &[0; 11]).await.unwrap_err();
         assert!(error.message().contains("at most 10"), "{error}");

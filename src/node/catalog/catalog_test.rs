@@ -64,7 +64,7 @@ enum CrashPoint {
 #[derive(Default)]
 pub(super) struct SchemaStore {
     data: Mutex<StoredSchema>,
-    /// Schema versions in delivery order; 0 marks a reset.
+    /// The schema version of each applied batch, in order. A reset is recorded as 0.
     batches: Mutex<Vec<u64>>,
     crash: Mutex<Option<CrashPoint>>,
     has_crashed: AtomicBool,
@@ -380,7 +380,8 @@ fn lease_expires_with_the_local_session_deadline() {
 /// Number of running transactions per leased version.
 type VersionsInUse = Mutex<BTreeMap<u64, u32>>;
 
-/// Runs transactions that lease one object until `stop` is set. Runs at least one transaction.
+/// Runs transactions until `stop` is set and at least one transaction has finished. Each
+/// transaction leases the object `x`.
 fn read_until(catalog: &Catalog, in_use: &VersionsInUse, stop: &AtomicBool) {
     let mut transactions = 0;
     while !stop.load(SeqCst) || transactions == 0 {
@@ -440,7 +441,7 @@ fn concurrent_transactions_use_adjacent_versions() {
     change_under_load(&catalogs, 40);
 }
 
-/// Three members and a client, each with a host.
+/// A cluster of three members and one client. Each of the four nodes runs a catalog host.
 pub(super) struct CatalogCluster {
     pub(super) nodes: Vec<Node>,
     pub(super) catalogs: Vec<Catalog>,

@@ -32,7 +32,7 @@ const FALLBACK_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A committed change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CommittedChange {
-    /// Position of a host that has applied the change.
+    /// The position that a host reaches by applying this change.
     pub position: CatalogPosition,
     /// True if the change has converged: all hosts have applied it, and no transaction uses an
     /// earlier version.
@@ -59,7 +59,8 @@ pub struct CatalogChange {
     id: u128,
     steps: Vec<CatalogStep>,
     stage: ChangeStage,
-    /// True if the local host has already checked the steps for the next commit.
+    /// True if the local host has already validated the steps, so that the next commit skips the
+    /// local `check_batch`.
     is_checked: bool,
 }
 
@@ -199,8 +200,9 @@ impl CatalogChange {
         self.is_checked = true;
     }
 
-    /// Has a host validate the steps. Uses the local host if it implements `check_batch`, and a
-    /// remote host otherwise.
+    /// Passes the steps to a host for validation. The local host validates them if it implements
+    /// `check_batch`. If it does not, or if this node is a client, the steps are sent to a member's
+    /// host.
     fn check(&self, is_checked: bool) -> Result<()> {
         let request = self.request(self.steps.clone());
         let Some((_, steps)) = validation::checked_steps(&request) else { return Ok(()) };

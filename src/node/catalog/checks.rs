@@ -17,7 +17,8 @@ use crate::node::wake::Deadline;
 
 /// Maximum number of concurrent checks. A hung check occupies its thread.
 const MAX_THREADS: usize = 16;
-/// Maximum number of pending checks, and of callers waiting for any one check.
+/// Maximum number of queued or running checks. The same limit applies to the callers that wait for
+/// one check.
 const MAX_PENDING: usize = 64;
 
 /// Receives the host's verdict. Called at most once, on a pool thread.
@@ -29,7 +30,7 @@ struct PendingCheck {
     steps: Vec<CatalogStep>,
     /// Callers waiting for the verdict. A caller that times out and retries joins the same check.
     callers: Vec<CheckCallback>,
-    /// Deadline after which the check counts as hung; `None` until it starts.
+    /// Deadline after which the check counts as hung; `None` until the check starts.
     deadline: Option<Deadline>,
 }
 
@@ -137,7 +138,7 @@ impl HostChecks {
         self.pool.submit(check).inspect_err(|_| drop(remove_check(&self.pending, change)))
     }
 
-    /// Returns the name of the first object in each change whose check is hung.
+    /// For each hung check, returns the name of the first object in the change being checked.
     pub fn hung(&self) -> Vec<String> {
         let pending = lock(&self.pending);
         let hung = pending.iter().filter(|check| check.is_hung());

@@ -37,7 +37,8 @@ use crate::node::session::Session;
 use crate::node::table_feed::LockFeed;
 use crate::node::wake::{Deadline, WakeSignal};
 
-/// Maximum sleep between rounds, which is also the poll interval for detecting a new session.
+/// Maximum sleep between rounds. Each round checks whether the host's session was reopened, so a
+/// new session is noticed within this interval.
 const MAX_SLEEP: Duration = Duration::from_millis(250);
 /// Backoff after a ledger error.
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
@@ -46,7 +47,8 @@ const REDELIVERY_BACKOFF_US: (u64, u64) = (100_000, 10_000_000);
 /// Fallback poll interval: the ledger is read this often even without a notification.
 const POLL_INTERVAL_US: u64 = 30_000_000;
 
-/// Process-wide sequence number for registrations and reports.
+/// Process-wide counter that numbers the host registrations and progress reports sent to the
+/// ledger.
 static SEQUENCE: AtomicU64 = AtomicU64::new(0);
 
 fn next_sequence() -> u64 {
@@ -182,7 +184,8 @@ impl CatalogCore {
         let has_applied = |progress: &CatalogProgress| {
             progress.position.is_some_and(|position| position.version >= version)
         };
-        // Closing the node does not signal the condition variable, so wait in slices.
+        // Closing the node does not signal the condition variable, so wake up periodically to check
+        // for that.
         while !self.wait(deadline.remaining().min(MAX_SLEEP), has_applied) {
             let should_stop = deadline.remaining().is_zero() || self.is_closed.load(SeqCst);
             if should_stop || is_interrupted() || self.session.context.check().is_err() {
@@ -191,7 +194,7 @@ impl CatalogCore {
         }
     }
 
-    /// Waits until the host can grant leases, then opens one.
+    /// Waits until the host can grant leases, then opens a lease.
     #[cold]
     pub(super) fn wait_lease(&self) -> Result<CatalogLease> {
         let deadline = Deadline::after(if in_callback() {
@@ -252,8 +255,8 @@ pub(super) struct CatalogFollower {
     table: CatalogTable,
     table_version: u64,
     position: Option<CatalogPosition>,
-    /// Session under which the host is registered, and the schema version that the host must apply
-    /// before it grants leases.
+    /// The session under which the host is registered, and the schema version at the time of the
+    /// registration. The host must apply that version before it grants leases.
     registered: Option<(SessionId, u64)>,
     /// True if the host must discard its schema and reload the whole catalog.
     must_reset: bool,
@@ -265,7 +268,8 @@ pub(super) struct CatalogFollower {
     is_stale: bool,
     /// Time of the last read from the ledger.
     last_read_us: u64,
-    /// Earliest time to redeliver the pending batch, and the backoff after another failure.
+    /// The earliest time at which the pending batch may be redelivered, and the backoff to use if
+    /// that delivery also fails.
     redelivery_us: (u64, u64),
     /// The host's last error for the pending batch; empty if none.
     last_error: String,
@@ -485,8 +489,8 @@ impl CatalogFollower {
         true
     }
 
-    /// Returns whether the host may grant leases. It must have applied both the schema version at
-    /// which it registered and the version of the local table.
+    /// Returns whether the host may grant leases. The host must have applied both `table_version`
+    /// and the schema version at which it registered.
     fn is_ready(&self) -> bool {
         let min_version = self
             .registered
@@ -505,7 +509,7 @@ impl CatalogFollower {
         }
     }
 
-    /// Reports the host's progress to the ledger if it has changed.
+    /// Reports the host's progress to the ledger, unless the last report had the same contents.
     fn report(&mut self, core: &CatalogCore) -> Result<()> {
         let Some((session, _)) = self.registered else { return Ok(()) };
         let report = HostReport {

@@ -30,8 +30,8 @@ pub trait SchemaHost: Send + Sync {
     /// Applies a batch. Must persist the effects and [`CatalogBatch::position`] atomically before
     /// returning.
     ///
-    /// The batch is already committed and cannot be rejected. It is redelivered after an error, and
-    /// also if the host crashes before it has persisted the position.
+    /// The batch is already committed and cannot be rejected. The batch is delivered again after an
+    /// error, and also if the host crashes before it has persisted the position.
     ///
     /// # Errors
     /// Any error. The error is shown to operators, and the batch is retried with exponential
@@ -60,9 +60,10 @@ pub trait SchemaHost: Send + Sync {
         Ok(())
     }
 
-    /// Called when a batch supersedes a family version that is still leased; `leases` is the number
-    /// of leases. These leases block the next change to the family, so the host may want to abort
-    /// long transactions. `object` is the family's root object at the superseded version.
+    /// Called when a batch supersedes a family version that transactions still use. Each such
+    /// transaction holds a *lease* on the version, and `leases` is their number. These leases block
+    /// the next change to the family, so the host may want to abort long transactions. `object` is
+    /// the family's root object at the superseded version.
     fn replaced(&self, _object: &Arc<CatalogObject>, _leases: u64) {}
 }
 

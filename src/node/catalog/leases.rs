@@ -71,7 +71,7 @@ impl LeasedFamily {
         [&self.root].into_iter().chain(&self.children)
     }
 
-    /// Acquires a reference. Returns false, holding no reference, if the version is superseded.
+    /// Acquires a reference. If the version is superseded, returns false and keeps no reference.
     #[inline]
     fn acquire(&self, wake: &WakeSignal) -> bool {
         let before = self.refs.fetch_add(1, SeqCst);
@@ -261,7 +261,8 @@ impl LeaseTable {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Opens a lease; `None` while the host is catching up.
+    /// Opens a lease. Returns `None` until the host has caught up with the catalog under its
+    /// current session.
     #[inline]
     pub(super) fn open(&self) -> Option<CatalogLease> {
         let catalog = self.current();
@@ -280,8 +281,9 @@ impl LeaseTable {
     }
 }
 
-/// A transaction's lease on the catalog. It pins the version of each object that it reads until it
-/// is finished or dropped. Dropping it skips the validity check of [`CatalogLease::finish`].
+/// A transaction's lease on the catalog. Each object that the transaction reads stays pinned at its
+/// version until the lease is finished or dropped. Dropping the lease skips the validity check of
+/// [`CatalogLease::finish`].
 pub struct CatalogLease {
     catalog: Arc<CatalogSnapshot>,
     /// The first family in use. Most transactions use only one family, so storing it outside
@@ -301,9 +303,10 @@ impl CatalogLease {
     /// lease is released.
     ///
     /// # Errors
-    /// [`Status::NotFound`]; [`Status::Replaced`] if the object changed between opening the lease
-    /// and first reading it, in which case the transaction must restart; [`Status::Expired`] if the
-    /// session has ended; [`Status::InvalidArgument`] if `kind` or `name` is not UTF-8.
+    /// [`Status::NotFound`]; [`Status::Replaced`] if the object changed after the lease was opened
+    /// but before the lease first read the object, in which case the transaction must restart;
+    /// [`Status::Expired`] if the session has ended; [`Status::InvalidArgument`] if `kind` or
+    /// `name` is not UTF-8.
     #[inline]
     pub fn get(&mut self, kind: impl AsRef<[u8]>, name: impl AsRef<[u8]>) -> Result<&LeasedObject> {
         let (kind, name) = (kind.as_ref(), name.as_ref());
@@ -359,9 +362,10 @@ impl CatalogLease {
     /// taken effect and before acknowledging it.
     ///
     /// # Errors
-    /// [`Status::Expired`] if the session has ended, because the leased objects may now be two or
-    /// more versions behind; also [`Status::Closed`], [`Status::Poisoned`] and [`Status::Forked`].
-    /// After any error, the transaction must not be acknowledged.
+    /// [`Status::Expired`] if the session has ended. The ledger then no longer waits for this
+    /// lease, so the leased objects may be two or more versions behind. Other possible errors are
+    /// [`Status::Closed`], [`Status::Poisoned`] and [`Status::Forked`]. After any error, the
+    /// transaction must not be acknowledged.
     #[inline]
     pub fn finish(self) -> Result<()> {
         self.catalog.host.check(self.catalog.session)

@@ -72,8 +72,9 @@ fn check_engine(context: &NodeContext) -> Result<()> {
 impl Node {
     /// Registers this process as a host of the cluster's catalog.
     ///
-    /// From then on, a change to an object waits until this host has applied the previous change
-    /// and released its leases on older versions, or until the host's session ends.
+    /// From then on, a change to an object waits for this host. The host must first apply the
+    /// previous change and release its leases on older versions. The wait also ends if the host's
+    /// session ends.
     ///
     /// # Errors
     /// [`Status::DataForeign`] if the position belongs to another catalog or is ahead of this
@@ -92,7 +93,7 @@ impl Node {
     /// Starts a catalog change. The process need not be a catalog host.
     ///
     /// # Errors
-    /// [`Status::Misuse`] if the node runs on a lock service, and the common errors.
+    /// [`Status::Misuse`] if the node runs on a lock service; the common errors listed at `Node`.
     pub fn catalog_change(&self) -> Result<CatalogChange> {
         check_engine(&self.0.context)?;
         Ok(CatalogChange::new(&self.session(), None))
@@ -127,7 +128,8 @@ impl Node {
         read_hosts(&self.0.context.engine)
     }
 
-    /// Formats a list of lagging hosts, adding the error of each host that cannot apply a change.
+    /// Formats the host names in `lagging` as a list. If a host cannot apply a change, its error
+    /// follows its name.
     pub fn describe_lagging_hosts(&self, lagging: &[String]) -> String {
         reads::describe_lagging_hosts(&self.0.context.engine, lagging)
     }
@@ -210,7 +212,8 @@ impl Catalog {
     ///
     /// # Errors
     /// [`Status::Unavailable`] if the host has not caught up within `request_timeout_ms`, or
-    /// immediately inside a callback; [`Status::Closed`], and the common errors.
+    /// without any wait if the call is made inside a callback; [`Status::Closed`]; the common
+    /// errors listed at `Node`.
     #[inline]
     pub fn lease(&self) -> Result<CatalogLease> {
         match self.0.core.leases.open() {
@@ -235,8 +238,8 @@ impl Catalog {
         self.0.core.position()
     }
 
-    /// Closes the catalog. Changes no longer wait for this host, so its outstanding leases fail
-    /// when they finish. Idempotent.
+    /// Closes the catalog. Changes no longer wait for this host, so `finish` fails on each of its
+    /// outstanding leases. Idempotent.
     ///
     /// Waits up to `timeout` for a running host callback. Until that callback returns, no other
     /// catalog can be opened under this session.

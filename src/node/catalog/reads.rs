@@ -63,7 +63,7 @@ pub(in crate::node) fn read_hosts(ledger: &impl LedgerReader) -> Result<Vec<Cata
     }
 }
 
-/// Returns the names of the members whose hosts check changes.
+/// Returns the names of the members whose hosts validate changes with `check_batch`.
 pub(super) fn read_checkers(ledger: &impl LedgerReader) -> Result<Vec<String>> {
     match query_catalog(ledger, CatalogQuery::Checkers)? {
         CatalogQueryResult::Names(names) => Ok(names),
@@ -89,7 +89,7 @@ pub(super) fn read_pending_hosts(
 
 /// Returns the names of the hosts on which a committed change has not converged. Reads the local
 /// ledger replica if that replica contains the change. The replica may be stale, but a converged
-/// change stays converged, so a stale read can only overstate which hosts lag.
+/// change stays converged, so a stale read may list too many hosts but never too few.
 ///
 /// # Errors
 /// Any engine error.
@@ -145,8 +145,8 @@ pub(super) fn read_catalog(ledger: &impl LedgerReader) -> Result<(CatalogTable, 
         let Some(next) = page.next else { break };
         after = next;
     }
-    // The pages were read at different versions. Replaying all batches since the first page makes
-    // the table consistent.
+    // The pages may have been read at different schema versions. Replaying all batches since the
+    // first page makes the table consistent.
     let mut version = first.unwrap_or(0);
     loop {
         let CatalogQueryResult::Batches(batches) =
@@ -170,7 +170,8 @@ pub(super) fn read_catalog(ledger: &impl LedgerReader) -> Result<(CatalogTable, 
 pub(super) enum RejectedCall<'a> {
     /// Registration of a host that supports these kinds.
     Open(&'a [String]),
-    /// A commit, with the rejected step and its 1-based position in the batch.
+    /// A commit. `step` is the rejected step, and `number` is its index in the batch, counted from
+    /// 1.
     Commit { step: &'a CatalogStep, number: usize },
 }
 
@@ -222,8 +223,8 @@ fn suggestion(engine: &Engine, call: &RejectedCall<'_>) -> String {
     did_you_mean(&wanted.name, of_kind.map(|name| name.name.as_str()))
 }
 
-/// Formats a list of lagging hosts, adding the error of each host that cannot apply a change. Such
-/// a host blocks further changes until it is stopped or repaired.
+/// Formats the host names in `lagging` as a list. If a host cannot apply a change, its error
+/// follows its name. Such a host blocks further changes until it is stopped or repaired.
 pub(super) fn describe_lagging_hosts(engine: &Engine, lagging: &[String]) -> String {
     let hosts = read_hosts(engine).unwrap_or_default();
     let describe = |name: &String| {
@@ -334,8 +335,8 @@ pub(super) fn rejection_error(
             let host = hosts.into_iter().find(|row| row.session == host);
             let host = host.map_or("another node".to_owned(), |row| row.node);
             let message = format!(
-                "{name}: {host} does not support this kind; correct the kind or \
-                     upgrade that host"
+                "cannot create {name}: {host} does not support this kind; correct the kind \
+                 or upgrade that host"
             );
             error(Status::Unsupported, message)
         }
@@ -371,7 +372,7 @@ pub(super) fn rejection_error(
             error(Status::Limit, format!("{name}: catalog or schedule limit of {max} reached"))
         }
         CatalogRejection::InvalidSchedule => {
-            error(Status::InvalidArgument, format!("{name} is invalid"))
+            error(Status::InvalidArgument, format!("the definition of {name} is invalid"))
         }
         CatalogRejection::TooManyEffects { max } => {
             let message = format!(

@@ -23,7 +23,7 @@ use crate::node::rpc::{self, NodeCall};
 use crate::node::wake::Deadline;
 
 /// The response to [`NodeCall::CheckChange`]. If the check could not run, the call returns an error
-/// instead of a verdict.
+/// instead of this response.
 #[derive(Debug, Encode, Decode)]
 pub(super) enum CheckVerdict {
     /// No host checks changes.
@@ -32,7 +32,8 @@ pub(super) enum CheckVerdict {
     Rejected(WireError),
 }
 
-/// Returns the ID and the steps of a change that a host must check. Hosts do not check schedules.
+/// Returns the ID and the steps of the change in `request`. Returns `None` if no check is needed,
+/// because the request is not a commit or changes only schedules.
 pub(super) fn checked_steps(request: &Request) -> Option<(u128, &[CatalogStep])> {
     let Op::Component(ComponentOp::Catalog(CatalogOp::Commit { id, steps, .. })) = &request.op
     else {
@@ -42,7 +43,7 @@ pub(super) fn checked_steps(request: &Request) -> Option<(u128, &[CatalogStep])>
     steps.iter().any(is_for_hosts).then_some((*id, steps))
 }
 
-/// Has a member's host check a change that was created in this process.
+/// Sends a change that was created in this process to a checker, and waits for the result.
 ///
 /// # Errors
 /// The host's rejection; [`Status::Unavailable`] if no host responds within `timeout`.
@@ -110,7 +111,8 @@ fn check_on_any_host(
         Ok(verdict) => return Ok(verdict),
         Err(error) => failures.push(format!("{local_id}: {}", error.message())),
     }
-    // The read is linearizable, so it includes every host that was opened before this change.
+    // The read is linearizable, so its result includes every checker that registered before this
+    // call.
     let mut members = read_checkers(&context.engine)?;
     members.retain(|member| member != local_id);
     for (index, member) in members.iter().enumerate() {

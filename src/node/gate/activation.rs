@@ -63,16 +63,16 @@ impl Gate {
         self.state.activate(token)
     }
 
-    /// Stops admitting writes, without blocking. [`Gate::cancel_drain`] reverses it.
+    /// Stops admitting writes, without blocking. [`Gate::cancel_drain`] admits writes again.
     ///
     /// # Errors
-    /// The common errors.
+    /// The common errors listed at `Node`.
     pub(in crate::node) fn begin_drain(&self) -> Result<()> {
         self.step(|publisher, now, events| publisher.begin_drain(now.moment, events))
     }
 
     /// Waits for the writes in flight after [`Gate::begin_drain`]. Unlike [`Gate::drain`], this
-    /// keeps the lease usable, so the drain can still be cancelled.
+    /// method keeps the lease usable, so the drain can still be cancelled.
     ///
     /// # Errors
     /// [`Status::Timeout`] if writes are still in flight.

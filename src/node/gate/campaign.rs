@@ -14,8 +14,8 @@
 //! The holder computes the gate's deadline from its own clocks, such that the deadline passes
 //! before the lease expires in the ledger (see `session::grants`). A partitioned holder therefore
 //! closes its gate before the lock is granted again. A voluntary release waits until in-flight
-//! writes have finished or that deadline has passed. Each request carries a [`CampaignId`], so a
-//! late grant for an abandoned campaign is released and cannot open the gate.
+//! writes have finished or the gate's deadline has passed. Each request carries a [`CampaignId`],
+//! so a late grant for an abandoned campaign is released and cannot open the gate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,8 +25,8 @@ use crate::base::{Key, Moment, Result, Token};
 use crate::node::options::LockOptions;
 use crate::node::session::{AcquireId, Session};
 
-/// Receives the grants of a campaign that does not open its gate automatically. May run on any
-/// thread, with no gate mutex held.
+/// Receives the token of each grant in an `OnGrant::Notify` campaign. May run on any thread, with
+/// no gate mutex held.
 pub(in crate::node) type ElectedCallback = Arc<dyn Fn(Token) + Send + Sync>;
 
 /// What a campaign does with a grant.
@@ -46,7 +46,8 @@ const RETRY_DELAY_NS: u64 = 100_000_000;
 enum CampaignPhase {
     /// No request is pending. The next one is due at `retry_ns` (on `CLOCK_BOOTTIME`).
     Idle { retry_ns: u64 },
-    /// The request is queued for the lock. Its ID is `None` until the submitting call returns.
+    /// The request is queued for the lock. The request ID is `None` until the call that submits the
+    /// request returns.
     Waiting(Option<AcquireId>),
     /// The lock is granted. `activated` is set once the gate has opened under this grant.
     Held { lease: GateLeaseEntry, activated: bool },
@@ -129,7 +130,7 @@ impl GateCampaign {
         }
     }
 
-    /// Backs off for a third of the TTL.
+    /// Delays the next request by a third of the lease TTL.
     pub(super) fn back_off(&mut self, now: Moment) {
         self.phase = CampaignPhase::Idle {
             retry_ns: now.boottime_ns.saturating_add(self.options.ttl.as_nanos() as u64 / 3),

@@ -60,8 +60,9 @@ impl GateRegistry {
 }
 
 impl Gate {
-    /// Drains the gate and releases its lease. Unlike [`Gate::resign`], this keeps the campaign so
-    /// that it can resume. A closed gate without a lease needs no drain.
+    /// Drains the gate and releases its lease. Unlike [`Gate::resign`], this keeps the campaign, so
+    /// the gate requests the lease again once the node stops draining. A closed gate without a
+    /// lease needs no drain.
     fn drain_and_release(&self, timeout: Duration) -> Result<()> {
         if self.needs_final_record() {
             return Err(Error::new(Status::Unsupported, FINAL_RECORD_NEEDED));

@@ -1,7 +1,7 @@
 //! Persists the epochs of new gate leases in the background.
 //!
-//! A gate opens only after its epoch is durable, so that it still rejects older epochs after a
-//! restart. Grants arrive on the Raft thread or on a client's network thread, and those threads
+//! A gate opens only after its epoch is durable, so that the gate still rejects older epochs after
+//! a restart. Grants arrive on the Raft thread or on a client's network thread, and those threads
 //! must not wait for a disk. A failover can also deliver thousands of grants at once. Grants are
 //! therefore queued here, and each disk commit stores all queued epochs.
 
@@ -25,7 +25,7 @@ impl EpochWriter {
         queue.push((Arc::downgrade(gate), token));
         if queue.len() > 1 {
             // A flush was scheduled for the first queued entry and has not taken the queue yet, so
-            // it will store this entry too.
+            // that flush will store the new entry too.
             return;
         }
         drop(queue);

@@ -15,8 +15,8 @@ use crate::node::wake::Deadline;
 /// Interval at which a queued caller checks for timeout or interruption.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Runs a gate's grace periods one at a time. A grace period also satisfies every caller that
-/// arrived before it started.
+/// Runs a gate's grace periods one at a time. Callers share grace periods: a caller returns as soon
+/// as any grace period that started after its call has completed.
 #[derive(Default)]
 pub(super) struct GracePeriods {
     counters: Mutex<GraceCounters>,
@@ -37,7 +37,8 @@ impl GracePeriods {
     pub(super) fn wait(&self, cell: GateRef, timeout: Duration) -> Result<()> {
         let deadline = Deadline::after(timeout);
         let is_expired = || deadline.remaining().is_zero() || is_interrupted();
-        // A grace period already in progress does not cover permits issued after it started.
+        // Wait for the next grace period. A grace period that is already in progress does not cover
+        // the permits issued since its start.
         let required = lock(&self.counters).last_started + 1;
         let sequence = loop {
             let mut counters = lock(&self.counters);

@@ -42,10 +42,11 @@ use crate::node::wake::Deadline;
 /// Interval at which a waiting caller checks whether it was interrupted or the gate was shut down.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Error text for an attempt by the library to hand over a lease that was acquired with
-/// [`Gate::campaign`].
-pub(super) const FINAL_RECORD_NEEDED: &str = "the lease has a handover record, which only its \
-    host can update; start the switchover in the host";
+/// Error text for a node drain or switchover of a lease that was acquired with [`Gate::campaign`].
+/// Only the host can hand over such a lease, because the host must first store the final handover
+/// record.
+pub(super) const FINAL_RECORD_NEEDED: &str = "the lease has a handover record, which only the \
+    lease holder's host can update; start the switchover in the host";
 
 /// A grant that the host has not yet accepted or declined.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +58,7 @@ pub struct PendingGrant {
 }
 
 impl Gate {
-    /// Like [`Gate::hold_as`], but a grant does not open the gate. The host receives it from
+    /// Like [`Gate::hold_as`], but a grant does not open the gate. The host receives the grant from
     /// [`Gate::wait_for_grant`], and calls [`Gate::accept`] or [`Gate::decline`]. Every candidate
     /// for `key` must campaign this way, because [`Gate::hold`] ignores the handover record.
     ///
@@ -76,8 +77,9 @@ impl Gate {
     }
 
     /// Waits until a grant is pending, and returns it; `None` if `timeout` expires first. The same
-    /// grant is returned until it is accepted, declined or lost. Its lease is renewed meanwhile, so
-    /// a successor can replay its log up to the position in the record before it accepts.
+    /// grant is returned until it is accepted, declined or lost. The lease is renewed while the
+    /// grant is pending. Before accepting, a successor therefore has time to replay its log up to
+    /// the position in the handover record.
     ///
     /// # Errors
     /// [`Status::Misuse`] without a prior [`Gate::campaign`]; [`Status::WouldDeadlock`] inside a
@@ -140,8 +142,8 @@ impl Gate {
         Ok(())
     }
 
-    /// Returns the lease's handover record, which is empty if no holder has stored one.
-    /// Linearizable.
+    /// Returns the lease's handover record, which is empty if no holder has stored a record. The
+    /// read is linearizable.
     ///
     /// # Errors
     /// [`Status::Misuse`] without a prior [`Gate::campaign`]; the common errors.
@@ -160,9 +162,9 @@ impl Gate {
         }
     }
 
-    /// Replaces the handover record while this gate holds the grant `epoch`. An empty record
-    /// deletes it. In a planned handover, call this between [`Gate::drain`] and [`Gate::resign`] to
-    /// pass the final log position to the successor.
+    /// Replaces the handover record while this gate holds the grant `epoch`. An empty `record`
+    /// deletes the stored record. In a planned handover, call this between [`Gate::drain`] and
+    /// [`Gate::resign`] to pass the final log position to the successor.
     ///
     /// # Errors
     /// - [`Status::NotHolder`] if the grant was lost.
@@ -215,8 +217,9 @@ impl Gate {
         // this gate has not received the grant and its token yet.
         let holder = session.holder(key.as_bytes())?.filter(|holder| holder.node != session.name());
         let Some(token) = holder.map(|holder| holder.token) else { return Ok(()) };
-        // Read the record after the token. A primary stores its record before its gate opens. So if
-        // the record is unchanged, no newer primary has opened its gate under that token.
+        // Read the record after reading the holder's token. A primary stores its record before its
+        // gate opens. So if the record is unchanged, no newer primary has opened its gate under
+        // that token.
         if self.record()? != record {
             return Ok(());
         }

@@ -112,8 +112,9 @@ impl Gate {
     }
 
     /// Makes this process the *owner* of `shared`, whose workers can then write under this gate's
-    /// lease. Drains, `Gate::grace` and the status include the workers' permits. Ownership ends
-    /// when the gate is closed or the process exits; another process can then share its own gate.
+    /// lease. A drain and `Gate::grace` also wait for the workers' permits, and the gate's status
+    /// counts those permits. Ownership ends when `Gate::close` is called or the process exits.
+    /// Another process can then become the owner of `shared`.
     ///
     /// # Errors
     /// - [`Status::Busy`] if `shared` has another owner.
@@ -190,8 +191,8 @@ impl Gate {
         Error::new(status, format!("gate {} is closed: {reason}", self.state.name()))
     }
 
-    /// Fails if `epoch` is lower than the highest epoch this gate has seen. Use it to fence records
-    /// received from another node.
+    /// Fails if `epoch` is lower than the highest epoch that this gate has seen. Use this check to
+    /// fence log records received from another node.
     ///
     /// # Errors
     /// [`Status::Fenced`], with the highest epoch seen as the error's token.
@@ -244,8 +245,8 @@ impl Gate {
                 !publisher.is_stored(heartbeat.epoch) && publisher.accepts(heartbeat, now.moment);
             Ok((now.moment, publisher.invalidations(), needs_store))
         })?;
-        // Persist the epoch between the two calls of `step`, each of which locks the publisher, so
-        // that the lock is not held during the fsync.
+        // `step` locks the publisher. Persist the epoch outside `step`, so that the lock is not
+        // held during the fsync.
         if needs_store && !self.state.is_watchdog_expired() {
             GateState::store_epochs(&self.context, [(&*self.state, heartbeat.epoch)])?;
         }
@@ -330,8 +331,8 @@ impl Gate {
     }
 
     /// Like [`Gate::hold`], but attaches up to [`super::METADATA_MAX`] bytes of metadata, such as
-    /// the service address. Other nodes read it with [`Gate::leader`] while this node holds the
-    /// lease.
+    /// the service address. Other nodes read the metadata with [`Gate::leader`] while this node
+    /// holds the lease.
     ///
     /// # Errors
     /// See [`Gate::hold`]. [`Status::Unsupported`] on a lock service, which cannot store metadata.
@@ -394,8 +395,8 @@ impl Gate {
 
     /// Returns the holder (possibly this node) and metadata of the lease whose key was most
     /// recently passed to [`Gate::hold`]. Returns `None` if the lease is free or its holder is
-    /// unknown, and always on a lock service. This is a local view that may be stale: use it only
-    /// to redirect clients.
+    /// unknown. On a lock service, the result is always `None`. This is a local view that may be
+    /// stale: use it only to redirect clients.
     pub fn leader(&self) -> Option<Leader> {
         self.state.leader()
     }
@@ -438,13 +439,14 @@ impl Gate {
     }
 
     /// Waits for a grace period, as in RCU: blocks until all writes in flight at the time of the
-    /// call have finished, while still admitting new writes. Call it after publishing a change that
-    /// new writes check, such as a blocked key range. On return, no write that missed the change is
-    /// still running.
+    /// call have finished, while still admitting new writes. Call it after changing state that
+    /// every new write checks, for example after blocking a key range. On return, no write that saw
+    /// the old state is still running.
     ///
     /// The call does not wait for writes that the gate does not count as in flight:
-    /// [`WriteClass::Replication`], [`WriteClass::Bootstrap`], and writes admitted in an unsafe
-    /// mode before the mode changed. Concurrent callers may have to wait for each other.
+    /// [`WriteClass::Replication`], [`WriteClass::Bootstrap`], and writes that were admitted while
+    /// the gate's mode was `Disabled` or `LogOnly`. Concurrent callers may have to wait for each
+    /// other.
     ///
     /// # Errors
     /// - [`Status::Timeout`] if an earlier write is still in flight. Each call starts a new grace
@@ -497,7 +499,7 @@ impl Gate {
         self.transfer_lease(grant, to)
     }
 
-    /// Fails unless this gate holds its lease and `to` is queued for it.
+    /// Fails unless this gate holds its lease and `to` is waiting in the lease's queue.
     fn check_successor(&self, to: &str) -> Result<()> {
         NodeId::from_argument("to", to)?;
         self.context.check()?;

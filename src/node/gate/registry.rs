@@ -1,7 +1,8 @@
 //! Registry of a node's gates, indexed by name and by lease token.
 //!
-//! In this file, an *open* gate is one that has not been shut down with `Gate::close`. It need not
-//! be admitting writes.
+//! In this file, an *open* gate is one that has not been shut down with `Gate::close`. Such a gate
+//! need not be admitting writes. Likewise, a *closed* gate has been shut down. A gate's *campaign*
+//! is its standing request for its lease.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Bound;
@@ -21,10 +22,11 @@ pub(in crate::node) struct GateRegistry {
     pub(super) leases: Arc<GateLeaseIndex>,
     pub(super) epoch_writer: Arc<EpochWriter>,
     pub(super) switchovers: SwitchoverInbox,
-    /// Gates, including closed ones, whose lease release is waiting for in-flight writes.
+    /// Gates, including closed ones, that must wait for in-flight writes before releasing their
+    /// leases.
     releasing: Mutex<Vec<Arc<GateState>>>,
     /// Set if the machine was restored or cloned since the data directory was last open. Another
-    /// copy of the machine may hold the epochs stored there.
+    /// copy of the machine may be using the epochs stored in that directory.
     pub(super) restored: bool,
 }
 
@@ -140,8 +142,7 @@ impl GateRegistry {
         gate.belongs_to(session).then(|| lock(&self.leases.0).keys().copied().collect())
     }
 
-    /// Returns whether the host has failed to send a watchdog ping in time to any gate of this
-    /// session.
+    /// Returns whether any gate of this session has timed out waiting for the host's watchdog ping.
     pub(in crate::node) fn is_watchdog_expired(&self, session: SessionId) -> bool {
         self.belong_to(session) && self.iter().any(|gate| gate.is_watchdog_expired())
     }
@@ -153,7 +154,8 @@ impl GateRegistry {
         }
     }
 
-    /// Extends the deadline of the gate, if any, whose lease is the renewed grant.
+    /// Extends the deadline of the gate, if any, whose lease is the grant `token`, which was just
+    /// renewed.
     pub(in crate::node) fn lease_renewed(&self, token: Token) {
         if let Some(gate) = self.leases.gate_of(token) {
             gate.lease_renewed(token);
@@ -174,7 +176,8 @@ impl GateRegistry {
         }
     }
 
-    /// Stops admitting writes at the gate, if any, whose lease was the lost grant.
+    /// Stops admitting writes at the gate, if any, whose lease was the grant `token`, which was
+    /// just lost.
     pub(in crate::node) fn lease_lost(&self, token: Token) {
         if let Some(gate) = self.leases.gate_of(token) {
             gate.handle_lease_loss(token);

@@ -73,15 +73,15 @@ pub(in crate::node) struct GateState {
     clock_anomaly_ns: AtomicU64,
     /// Set from an involuntary loss of the lease until the next grant.
     lease_lost: AtomicBool,
-    /// Set once the gate is permanently closed. Later grants are released.
+    /// Set once the gate is permanently closed. A grant that arrives afterwards is released.
     closed: AtomicBool,
-    /// Leases to release once no write is in flight, each with the gate's last deadline under that
-    /// lease (BOOTTIME ns).
+    /// Leases to release once no write is in flight, each with the time at which the lease expires
+    /// locally (BOOTTIME ns).
     pending_releases: Mutex<Vec<(GateCampaign, u64)>>,
     watchdog: Option<Mutex<Watchdog>>,
     pub(super) grace: GracePeriods,
-    /// Set for the gate of a replica group. A node drain leaves such a gate alone, because its
-    /// lease may move only after a replica has caught up.
+    /// Set for the gate of a replica group. `Node::drain` skips such a gate, because the group's
+    /// lease may pass only to a replica that has caught up.
     pub(super) is_managed: AtomicBool,
 }
 
@@ -152,8 +152,8 @@ impl GateState {
         }
         for event in events {
             if matches!(event, GateEvent::Granted { .. }) {
-                // The keeper scheduled its next round while the gate was closed. Wake it, or it may
-                // sleep past the time at which the gate's deadline must be refreshed.
+                // The keeper scheduled its next round while the gate was closed. Wake the keeper,
+                // or it may sleep past the time at which the gate's deadline must be refreshed.
                 self.context.wake.raise();
             }
             if event.is_warning() {
@@ -192,7 +192,8 @@ impl GateState {
         }
     }
 
-    /// Blocks until the publisher's next step or `timeout`, unless the gate admits writes already.
+    /// Waits up to `timeout` for the publisher's next step. Returns immediately if the gate already
+    /// admits writes.
     pub(super) fn wait_for_change(&self, timeout: Duration) {
         // The gate opens only with the publisher locked, so no wakeup is lost after this check.
         let publisher = lock(&self.publisher);
@@ -350,8 +351,9 @@ impl GateState {
         next
     }
 
-    /// Records in the ledger that a lock is this gate's lease, so that operators can find it. Shard
-    /// group leases need no record, because their reserved names identify them.
+    /// Records in the ledger that a lock is this gate's lease, so that operators can find it. The
+    /// lease of a replica group needs no such record, because its reserved key already identifies
+    /// it as a gate lease.
     fn announce(self: &Arc<GateState>, lease_key: &Key) {
         if lease_key.is_reserved() || self.context.engine.lock_service().is_some() {
             return;
@@ -431,8 +433,8 @@ impl GateState {
         campaign_id: &CampaignId,
         result: &Result<Token>,
     ) -> bool {
-        // Hold the mutex until the grant is recorded. A thread that abandons the campaign then
-        // either finds the grant, or makes the ID check below fail.
+        // Hold the mutex until the grant is recorded. If another thread abandons the campaign
+        // first, the ID check below fails. If that thread comes second, it finds the grant.
         let mut slot = lock(&self.campaign);
         let Some(campaign) = slot.as_mut().filter(|campaign| campaign.has_id(campaign_id)) else {
             return false;
@@ -455,7 +457,7 @@ impl GateState {
             return false;
         }
         // Add the gate to the lease index before checking that the lease is still held. If the
-        // lease is lost later, the loss handler finds this gate in the index. If it was lost
+        // lease is lost later, the loss handler finds this gate in the index. If the lease was lost
         // earlier, the check below fails.
         let entry = self.leases.add(token, self);
         if self.lease_of(token).is_none() {
@@ -525,8 +527,9 @@ impl GateState {
         self.session.state.grants.lease(token, self.context.now())
     }
 
-    /// Copies the grant's lease to the gate. Does nothing if the lease is lost or predates a clock
-    /// anomaly. Returns false if the publisher rejects the epoch, and true in all other cases.
+    /// Passes the current start and duration of the lease to the publisher, which opens the gate or
+    /// extends its deadline. Does nothing if the lease is lost or predates a clock anomaly. Returns
+    /// false if the publisher rejects the epoch, and true in all other cases.
     fn extend(&self, token: Token) -> bool {
         let Some((ttl_ns, sent)) = self.lease_of(token) else { return true };
         if sent.boottime_ns < self.clock_anomaly_ns.load(SeqCst) {
@@ -596,7 +599,8 @@ impl GateState {
         }
     }
 
-    /// Extends the gate's deadline after a renewal of the individual grant.
+    /// Extends the gate's deadline after the grant `token` was renewed on its own, rather than
+    /// through its session.
     pub(in crate::node) fn lease_renewed(&self, token: Token) {
         let campaign = lock(&self.campaign);
         if campaign.as_ref().and_then(GateCampaign::active_token) == Some(token) {
@@ -652,8 +656,8 @@ impl GateState {
         self.disarm();
     }
 
-    /// Closes the gate until the next campaign or heartbeat. [`GateState::release_idle_leases`]
-    /// releases its lease.
+    /// Stops the campaign, and closes the gate until a new campaign or a heartbeat opens it.
+    /// [`GateState::release_idle_leases`] releases its lease.
     pub(super) fn withdraw(&self) {
         self.stop_campaign(|publisher, events| {
             if let Err(error) = publisher.reset(events) {
@@ -673,15 +677,15 @@ impl GateState {
         lock(&self.pending_releases).extend(campaign.take().map(|campaign| (campaign, until_ns)));
     }
 
-    /// Releases the leases in `pending_releases` once no write is in flight or their deadline has
-    /// passed.
+    /// Releases all leases in `pending_releases` if no write is in flight. Otherwise releases only
+    /// the leases that have expired locally.
     pub(super) fn release_idle_leases(&self) {
         let now_ns = self.context.clock.boottime_ns();
         let releasable: Vec<_> = {
             let mut pending_releases = lock(&self.pending_releases);
             // Check for in-flight writes with the list locked. A lease is listed only after the
-            // gate has stopped admitting writes under it. So if no write is in flight now, none
-            // remains under any listed lease.
+            // gate has stopped admitting writes under it. So if no write is in flight now, all
+            // writes under the listed leases have finished.
             let idle = pending_releases.is_empty()
                 || self.cell.is_idle()
                 || mutant!("lease-released-before-drain");

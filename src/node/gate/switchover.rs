@@ -34,7 +34,7 @@ pub(super) struct SwitchoverInbox {
     is_unread: AtomicBool,
     /// Set while a worker is reading and executing commands.
     is_busy: AtomicBool,
-    /// Watch on the commands. Only clients use it.
+    /// Watch that reports changes to the ledger's switchover commands. Used only on a client.
     feed: Mutex<Option<LockFeed>>,
 }
 
@@ -49,7 +49,7 @@ impl GateRegistry {
         is_own
     }
 
-    /// Starts a worker if there are unread commands and none is running. Does not block.
+    /// Starts a worker if there are unread commands and no worker is running. Does not block.
     pub(in crate::node) fn poll_switchovers(self: &Arc<Self>, context: &Arc<NodeContext>) {
         if self.watch_reports_switchover(context) {
             self.switchovers.is_unread.store(true, SeqCst);
@@ -113,7 +113,8 @@ impl GateRegistry {
                 tracing::info!(%lease_key, "skipping an expired switchover command");
                 continue;
             };
-            // The process may have been paused since it sent the request.
+            // Subtract the time since the request was sent, because the process may have been
+            // paused meanwhile.
             let elapsed = Duration::from_nanos(sent.elapsed_ns(context.now()));
             let remaining = Duration::from_millis(remaining_ms).saturating_sub(elapsed);
             let result = match self.execute_switchover(context, &command, remaining) {

@@ -9,7 +9,8 @@ use std::os::unix::fs::OpenOptionsExt;
 
 use crate::base::descriptor::Descriptor;
 
-/// A gate's watchdog. Opening the device arms it, so it is opened lazily on the first feed.
+/// A gate's watchdog. Opening the device starts its timer, so the device is not opened until the
+/// first call of `feed`.
 #[derive(Debug)]
 pub(super) struct Watchdog {
     path: String,
@@ -25,7 +26,8 @@ impl Watchdog {
     fn open(&self) -> io::Result<Descriptor> {
         let device =
             OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(&self.path)?;
-        // Descriptors 0 to 2 are reserved for the host. `try_clone` never returns one of them.
+        // Descriptors 0 to 2 are reserved for the host's standard streams. If the device got such a
+        // descriptor, duplicate it: `try_clone` always returns a higher descriptor.
         Descriptor::new(if device.as_raw_fd() > 2 { device } else { device.try_clone()? })
     }
 

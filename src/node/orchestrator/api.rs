@@ -29,10 +29,11 @@ pub struct RunNow {
     pub target: String,
     /// Idempotency key: requests with the same key and target create one run. Empty for none.
     pub key: String,
-    /// Ignores the schedule's windows, the periods in which its runs may start. Blackouts (periods
-    /// in which no run may start), pauses, overlap limits, budgets and locks still apply.
+    /// If set, the run may start outside the schedule's windows, the periods in which runs normally
+    /// start. Blackouts (periods in which no run may start), pauses, overlap limits, budgets and
+    /// locks still apply.
     pub force: bool,
-    /// Scheduled time to record as the run's tick, in Unix ms; `None` for now.
+    /// Scheduled time to record as the run's tick, in Unix ms. `None` means the current time.
     pub tick_ms: Option<i64>,
     /// Overrides the schedule's parameters, if set.
     pub params: Option<String>,
@@ -124,7 +125,8 @@ impl Orchestrator {
     /// revision, if `expected` does not match.
     pub fn put(&self, schedule: &Schedule, expected: Option<u64>) -> Result<u64> {
         self.core()?;
-        // An in-memory ledger has no log, so nothing else validates its operations.
+        // Validate the schedule here. An in-memory ledger has no log, so its operations skip the
+        // validation that log entries get.
         schedule.validate()?;
         self.check_lock(schedule)?;
         let revision = self.write(schedule, expected)?;
@@ -315,7 +317,8 @@ impl Orchestrator {
         )
     }
 
-    /// Lifts a pause. The schedule's misfire policy applies to the ticks missed during the pause.
+    /// Lifts a pause. The schedule's misfire policy determines whether the ticks missed during the
+    /// pause still run.
     ///
     /// # Errors
     /// As [`Orchestrator::pause`].
@@ -327,9 +330,9 @@ impl Orchestrator {
     /// is `None`. A target's *watermark* is the time up to which its ticks have been started,
     /// buffered or skipped.
     ///
-    /// Use this when a clock that ran ahead has started or skipped future ticks, which leaves the
-    /// schedule idle until real time catches up. After the reset, these ticks run at their
-    /// scheduled times. Ticks that were already started run a second time.
+    /// Use this after a wall clock has run ahead, so that future ticks were started or skipped.
+    /// Such a schedule stays idle until real time passes those ticks. After the reset, these ticks
+    /// run at their scheduled times. Ticks that were already started run a second time.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if the schedule does not exist.
@@ -353,8 +356,8 @@ impl Orchestrator {
         }
     }
 
-    /// Returns up to `count` fire times of a schedule after `after_ms` (`None` for now), in Unix
-    /// ms.
+    /// Returns up to `count` fire times of a schedule after `after_ms`, in Unix ms. `None` means
+    /// the current time.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if the schedule does not exist.
@@ -376,9 +379,9 @@ impl Orchestrator {
         Ok(fires)
     }
 
-    /// Returns a warning for each schedule in the format of the ThemisDB database whose run lock
-    /// (the optional lock around a run) may expire mid-run. Always empty on a client, which has no
-    /// ledger replica.
+    /// Returns a warning for each schedule whose run lock (the optional lock around a run) may
+    /// expire mid-run. Checks only schedules that were written in the format of the ThemisDB
+    /// database. The list is always empty on a client, which has no ledger replica.
     pub(super) fn short_ttl_warnings(&self) -> Vec<String> {
         let collect = |state: &OrchestratorState, _| {
             state.changed_since(0).0.filter_map(themis::short_ttl_warning).collect()

@@ -5,8 +5,8 @@
 //! stalls while there is no Raft leader. BOOTTIME below is the local `CLOCK_BOOTTIME`, which never
 //! steps. A node reports again when its session changes, when its wall clock steps or drifts, and
 //! when the ledger clock has stalled. If its clock is more than `MAX_SKEW_MS` from cluster time,
-//! the node corrects its readings by that offset. When uncertain, it uses the earlier time: a late
-//! tick is safer than an early one.
+//! the node corrects its readings by the difference. When the time is uncertain, the node uses the
+//! earlier time: a late tick is safer than an early one.
 
 use std::sync::Arc;
 
@@ -19,10 +19,12 @@ use crate::ledger::schedules::{MAX_SKEW_MS, OrchOp, OrchOutcome};
 
 /// Wall clock drift that triggers a new report, in ms.
 const MAX_DRIFT_MS: u64 = 1_000;
-/// Ledger clock lag that triggers a new report, in ms. The ledger clock stalls without a leader.
+/// A new report is sent once the ledger clock has lost this many ms against the wall clock since
+/// the last report. The ledger clock loses time because it stalls without a Raft leader.
 const MAX_LEDGER_LAG_MS: i64 = 3_000;
-/// Report interval for a clock that is far from cluster time, in ms. The nodes that determined the
-/// median may have left, and only a report recomputes the median.
+/// Report interval for a clock that is far from cluster time, in ms. Such a clock may in fact be
+/// right, and the nodes that determined the median may have left. The ledger recomputes the median
+/// only when it receives a report.
 const SKEWED_REPORT_INTERVAL_MS: u64 = 10_000;
 
 /// State of this node's clock reporting.
@@ -64,8 +66,8 @@ struct AckedReport {
     wall_ms: i64,
     /// When the report was sent, in BOOTTIME ms.
     local_ms: i64,
-    /// The clock period before the report was sent. If it is unchanged afterwards, the report was
-    /// applied within that period.
+    /// The clock period before the report was sent. If the period is still the same afterwards, the
+    /// report was applied within that period.
     period: ClockPeriod,
 }
 
@@ -75,8 +77,9 @@ impl OrchestratorCore {
         let (wall_ms, local_ms) = (self.wall_ms(), self.uptime_ms());
         let reporting = lock(&self.clock_report);
         let extrapolated = local_ms.saturating_add(reporting.base_ms);
-        // Do not trust a clock step until the ledger has a report of it. Use the earlier of the old
-        // and new times, because a late tick is safer than an early one.
+        // Do not trust a step of the wall clock until this node has reported the new time to the
+        // ledger. Use the earlier of the old and new times, because a late tick is safer than an
+        // early one.
         let has_unreported_step =
             reporting.confirmed_session.0 != 0 && wall_ms.abs_diff(extrapolated) > MAX_DRIFT_MS;
         (if has_unreported_step { extrapolated.min(wall_ms) } else { wall_ms })
@@ -184,7 +187,8 @@ impl OrchestratorCore {
         reporting.in_flight = false;
         match response {
             Ok(OrchOutcome::Done) => {
-                // The next iteration reads back this clock's offset from cluster time.
+                // The next call of `report_time_if_due` reads the report back from the local
+                // replica, and thereby learns this clock's offset from cluster time.
                 reporting.acked = Some(report);
                 drop(reporting);
                 self.wake.raise();

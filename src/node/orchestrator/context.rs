@@ -95,7 +95,8 @@ pub(super) struct RunAttempt {
     acked: Mutex<Moment>,
     /// Send time of the latest renewal, acknowledged or not, in BOOTTIME ns.
     pub(super) sent_ns: AtomicU64,
-    /// Set when the first renewal is sent; cleared if that renewal fails with an error.
+    /// Set when the first renewal, which confirms the attempt, is sent. Cleared if that renewal
+    /// fails with an error, so that it is resent immediately.
     pub(super) renewing: AtomicBool,
     /// Notified when the attempt must stop.
     stop_signal: (Mutex<()>, Condvar),
@@ -217,7 +218,7 @@ pub(super) struct TaskTry {
     checkpoint: Mutex<Vec<u8>>,
     core: Weak<OrchestratorCore>,
     finished: AtomicBool,
-    /// Start of the current unit of work, in BOOTTIME ns.
+    /// When the try started or `TaskContext::pace` last returned, in BOOTTIME ns.
     segment_ns: AtomicU64,
     bytes: Mutex<ThrottleBucket>,
 }
@@ -233,8 +234,9 @@ struct ThrottleBucket {
 }
 
 impl ThrottleBucket {
-    /// Adds bytes to the debt. Drains the bucket up to `now_ns` first; otherwise the idle time
-    /// before this call would later be credited against the new bytes.
+    /// Adds bytes to the debt. `rate` is in bytes per second. Drains the bucket up to `now_ns`
+    /// first; otherwise the next drain would count the idle time before this call as time spent on
+    /// the new bytes.
     fn add(&mut self, bytes: u64, rate: u64, now_ns: u64) {
         self.drain(rate, now_ns);
         self.debt = self.debt.saturating_add(u128::from(bytes) * NS_PER_S);
@@ -371,8 +373,8 @@ impl TaskContext {
         format!("{}/{}/{}", self.schedule(), self.target(), self.tick_ms())
     }
 
-    /// Returns the parameters of the manual trigger, the task or the schedule, in that order of
-    /// precedence.
+    /// Returns the task's parameters. Parameters passed to a manual trigger take precedence over
+    /// those of the task's definition, which take precedence over those of the schedule.
     pub fn params(&self) -> &str {
         let (attempt, task) = (&self.0.attempt, &self.0.attempt.schedule.tasks[self.0.task]);
         match &attempt.params {
@@ -484,8 +486,9 @@ impl TaskContext {
             .map_or(schedule.throttle, |c| c.throttle(core.cluster_time_ms(), &schedule))
     }
 
-    /// Sleeps as required by the schedule's duty cycle and byte rate. Call it after each unit of
-    /// work, passing the number of bytes read and written.
+    /// Sleeps long enough to respect the schedule's byte rate limit and its duty cycle, the
+    /// fraction of time that a task may spend working. Call it after each unit of work, passing the
+    /// number of bytes read and written.
     ///
     /// Throttle changes take effect within a second. Returns false, without completing the sleep,
     /// if the handler must stop.

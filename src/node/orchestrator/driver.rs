@@ -24,7 +24,7 @@ use crate::node::planner_election::{ElectedPlanner, LOCK_POLL_INTERVAL_NS, Propo
 use crate::orchestrator::planner::{LedgerChanges, Planner};
 
 /// If cluster time (the median of the nodes' wall clocks) steps back by more than this many ms, the
-/// driver resets the planner. After a smaller step, it waits for the time to catch up.
+/// driver resets the planner. After a smaller step, the driver waits for the time to catch up.
 const MAX_BACKWARD_STEP_MS: i64 = 1_000;
 
 pub(super) struct ScheduleDriver {
@@ -38,8 +38,8 @@ pub(super) struct ScheduleDriver {
 }
 
 impl ScheduleDriver {
-    /// Returns, for each resource (such as a free worker), the number of runs that are waiting for
-    /// it in order to start.
+    /// Returns the number of runs that cannot start yet, grouped by the resource that they are
+    /// waiting for, such as a free worker node.
     pub(super) fn waiting(&self) -> BTreeMap<String, usize> {
         self.planner.waiting()
     }
@@ -49,8 +49,8 @@ impl ScheduleDriver {
         self.now_ns = now_ns;
         let wall_ms = core.cluster_time_ms();
         if wall_ms < self.planned_ms.saturating_sub(MAX_BACKWARD_STEP_MS) {
-            // Time stepped back. The old planner's timers are now in the future, so it would stay
-            // idle until time caught up with them.
+            // Time stepped back. The old planner's timers are now in the future, so that planner
+            // would stay idle until cluster time reached the timers again.
             self.planner = Planner::new();
         }
         self.planned_ms = wall_ms;

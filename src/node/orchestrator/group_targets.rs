@@ -1,5 +1,6 @@
 //! Lists the groups in the routing table as the default targets of `each_target` schedules. The
-//! default applies if the host sets no *topology callback*, its own function for listing targets.
+//! default applies if the host sets no *topology callback*, the host's own function for listing
+//! targets.
 //!
 //! An `each_target` schedule starts one run per *target* at each fire time. A *group* is a set of
 //! replicas that store the same shards.
@@ -12,7 +13,8 @@ use crate::node::table_feed::query_table;
 /// Returns each group that has in-sync replicas, with the node names of those replicas.
 ///
 /// # Errors
-/// A message if there is no such group or the table cannot be read.
+/// Returns an error message if no group has in-sync replicas, or if the routing table cannot be
+/// read.
 pub(super) fn group_targets(engine: &Engine) -> Result<TargetList, String> {
     let (mut groups, mut after) = (TargetList::new(), None);
     loop {

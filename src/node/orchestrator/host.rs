@@ -1,8 +1,8 @@
 //! Host callbacks for the orchestrator: run preconditions and the target topology.
 //!
 //! A *precondition* decides whether a run may start on this node now. The *topology* callback lists
-//! a schedule's *targets*: the things, such as shards, for which the schedule starts one run each
-//! at every *tick* (scheduled fire time).
+//! a schedule's *targets*: the things, such as shards, to which its tasks apply. At every *tick*
+//! (scheduled fire time), the schedule starts one run per target.
 //!
 //! Callbacks run on separate threads with no lock held. If a precondition times out, the run is
 //! postponed. If the topology callback times out, the last known targets stay in use.
@@ -20,7 +20,8 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::ledger::schedules::{AttemptOutcome, NAME_MAX, Schedule};
 
-/// Maximum number of concurrent precondition checks. A hung check keeps its slot.
+/// Maximum number of concurrent precondition checks. A hung check keeps counting against this
+/// limit.
 const MAX_CONCURRENT_CHECKS: u32 = 64;
 /// Cache TTL of a target list, in ns. All targets of a tick are planned from the same list.
 const CACHE_TTL_NS: u64 = 1_000 * NS_PER_MS;
@@ -115,7 +116,8 @@ impl TargetDirectory {
     }
 }
 
-/// The number of targets that the topology has reported, and its last error.
+/// The number of targets that the topology callback last returned for a schedule, and the error if
+/// its latest call failed.
 #[derive(serde::Serialize)]
 pub(super) struct TopologyStatus {
     count: Option<usize>,
@@ -208,7 +210,8 @@ impl OrchestratorCore {
     }
 
     /// Starts the target lookups requested by the last planning round. Returns true if they ran
-    /// synchronously (manual mode), in which case the caller should plan again.
+    /// synchronously because the orchestrator has no threads (manual mode), in which case the
+    /// caller should plan again.
     pub(super) fn start_target_lookups(self: &Arc<Self>) -> bool {
         let (topology, requested) = {
             let mut targets = lock(&self.targets);
@@ -274,11 +277,11 @@ impl Orchestrator {
 
     /// Sets or removes the callback that lists the targets for `each_target` schedules.
     ///
-    /// The driver (the node elected to dispatch runs) calls it on a separate thread before each
-    /// tick of such a schedule, so set it on every node that can become the driver. If the callback
-    /// fails, panics, or takes longer than 5 s, the last known targets stay in use, and the status
-    /// and health reports show the error. The schedule has no targets until the first successful
-    /// call.
+    /// The driver (the node elected to dispatch runs) invokes the callback on a separate thread
+    /// before each tick of such a schedule. Set the callback on every node that can become the
+    /// driver. If the callback fails, panics, or takes longer than 5 s, the last known targets stay
+    /// in use, and the status and health reports show the error. The schedule has no targets until
+    /// the first successful call.
     ///
     /// Without a callback, the targets are the groups in the [routing table](crate::node::shards),
     /// and each run executes on an in-sync replica.

@@ -1,8 +1,8 @@
 //! JSON forms of options, queries, status and health, shared by all language bindings.
 //!
 //! A *tick* is a scheduled fire time, a *worker* is a node that executes runs, and the *driver* is
-//! the node elected to dispatch them. ThemisDB is a database with its own maintenance orchestrator,
-//! which Tenure's orchestrator can replace.
+//! the node elected to assign runs to workers. ThemisDB is a database with its own maintenance
+//! orchestrator, which Tenure's orchestrator can replace.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -105,9 +105,11 @@ impl Orchestrator {
     /// - `node`, `is_driver`, `closed` and `running` (the number of attempts on this node).
     /// - `metrics`: this node's metrics.
     /// - `start_lag`, `claim_latency` and `run_duration`, each with the suffixes `_p50_ms` and
-    ///   `_p99_ms`: this node's quantiles, rounded up to a histogram bucket boundary.
+    ///   `_p99_ms`: quantiles of this node's delay from tick to start, of the ledger's latency in
+    ///   starting a run, and of the run time. Each is rounded up to a histogram bucket boundary.
     /// - `waiting` (driver only): the number of runs waiting to start, by the resource that they
-    ///   wait for (`worker`, `start`, `budget NAME`).
+    ///   wait for: `worker` (a free worker), `start` (the start rate limit) or `budget NAME` (units
+    ///   of that cluster-wide semaphore).
     /// - `targets` (driver only): for each schedule, the result of the last call of the topology
     ///   callback, which lists the schedule's targets.
     /// - `warnings`: the schedules whose run lock (the optional lock around a run) may expire
@@ -177,15 +179,16 @@ impl Orchestrator {
         for (node, ahead_ms) in status.clocks.into_iter().filter(|(_, ms)| ms.abs() > MAX_SKEW_MS) {
             let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
             reasons.push(format!(
-                "the clock of {node} is {} s {direction} cluster time; synchronize it",
+                "the clock of {node} is {} s {direction} cluster time; synchronize that clock",
                 ahead_ms.abs() / 1_000
             ));
         }
         for (id, upto_ms) in status.future_watermarks {
             let ahead_s = upto_ms.saturating_sub(core.cluster_time_ms()) / 1_000;
             reasons.push(format!(
-                "schedule {id} is idle for {ahead_s} s: a fast clock already started or \
-                 skipped its ticks until then; reset the schedule to run them on time"
+                "schedule {id} is idle for {ahead_s} s: a wall clock ran ahead, so the ticks in \
+                 that period were already started or skipped; reset the schedule to run them on \
+                 time"
             ));
         }
         reasons.extend(core.unsafe_options());

@@ -67,8 +67,8 @@ use crate::ledger::schedules::{OrchOp, OrchOutcome, check_labels};
 /// Maximum sleep of the orchestrator's threads. Bounds the delay in noticing a wall clock step.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
 
-/// Host callback that returns a schedule's targets, each with the names of the nodes that hold it,
-/// or an error message.
+/// Host callback that returns a schedule's targets, or an error message. Each target comes with the
+/// names of the nodes that hold the target.
 pub type HostTopology = dyn Fn(&Schedule) -> std::result::Result<TargetList, String> + Send + Sync;
 /// Host precondition for starting a run. Receives the schedule and the target. Returns `None` to
 /// allow the start, or the reason to postpone it.
@@ -141,7 +141,7 @@ impl Default for OrchestratorOptions {
 }
 
 /// Worker registration state. A registration is identified by (session, number of task kinds).
-/// Handlers are never removed, so the number changes whenever the set of kinds does.
+/// Handlers are never removed, so the number changes whenever the set of task kinds changes.
 #[derive(Default)]
 struct WorkerRegistration {
     confirmed: (SessionId, usize),
@@ -185,7 +185,8 @@ pub(super) struct OrchestratorCore {
     /// Results of precondition checks and lock calls, queued for the main thread.
     host_results: Mutex<Vec<((u64, u64), HostResult)>>,
     change_limiter: Mutex<ChangeRateLimiter>,
-    /// Session and state version at which the assigned runs were last read.
+    /// This node's session ID, and the version of the ledger's schedule state, when this node last
+    /// read its assigned runs.
     seen: Mutex<(SessionId, u64)>,
     metrics: Mutex<OrchestratorMetrics>,
     wake: Arc<WakeSignal>,
@@ -195,8 +196,8 @@ pub(super) struct OrchestratorCore {
 
 /// A session's orchestrator handle. Thread-safe; clones refer to the same orchestrator.
 ///
-/// Dropping the last clone closes the orchestrator without waiting. Its runs are signaled to stop,
-/// and the leases of any that keep running expire.
+/// Dropping the last clone closes the orchestrator without waiting. Its runs are signaled to stop.
+/// If a run continues regardless, its lease is left to expire.
 #[derive(Clone)]
 pub struct Orchestrator(Arc<OpenOrchestrator>);
 
@@ -216,7 +217,8 @@ impl std::fmt::Debug for Orchestrator {
 }
 
 impl OrchestratorCore {
-    /// Releases the session so that another orchestrator can be opened on it.
+    /// Clears the session's `has_orchestrator` flag, so that another orchestrator can be opened on
+    /// the session.
     fn release_session(&self) {
         if self.claims_session.swap(false, SeqCst) {
             self.session.state.has_orchestrator.store(false, SeqCst);
@@ -278,8 +280,8 @@ impl Session {
         Ok(orchestrator)
     }
 
-    /// Opens a `lock_only` orchestrator. It stores its schedules in a private in-memory ledger, and
-    /// holds one of this session's locks during each run.
+    /// Opens a `lock_only` orchestrator. It stores its schedules in a private in-memory ledger.
+    /// During each run, it holds a lock under this session.
     fn open_lock_only(&self, options: OrchestratorOptions, manual: bool) -> Result<Orchestrator> {
         if manual {
             return Err(Error::invalid(
@@ -450,8 +452,8 @@ impl OrchestratorCore {
     }
 
     /// Submits an operation on behalf of `session` (0 for none). `done` receives the response once,
-    /// on any thread, possibly before this call returns. It is not called if the orchestrator has
-    /// been dropped by then.
+    /// on any thread, possibly before this call returns. `done` is not called if the orchestrator
+    /// has been dropped by then.
     fn submit_with_callback(
         self: &Arc<Self>,
         session: SessionId,
@@ -593,7 +595,7 @@ impl Orchestrator {
         let core = &self.0.core;
         super::delivery::check_may_block()?;
         if runner::is_in_handler(core) {
-            let message = "cannot close the orchestrator from one of its handlers: it would \
+            let message = "cannot close the orchestrator from one of its handlers: the call would \
                  deadlock; close it from another thread";
             return Err(Error::new(Status::WouldDeadlock, message));
         }

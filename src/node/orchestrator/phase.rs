@@ -23,7 +23,7 @@ use crate::ledger::schedules::{AttemptOutcome, Schedule};
 pub(super) const RESEND_NS: u64 = 300 * NS_PER_MS;
 /// Timeout for host callbacks, in ns.
 pub(super) const CALLBACK_TIMEOUT_NS: u64 = 5_000 * NS_PER_MS;
-/// Retry delay after a failed precondition, in ms.
+/// Delay before retrying a run that a precondition has postponed, in ms.
 pub(super) const POSTPONE_MS: u32 = 5_000;
 
 /// Outcome of an attempt, as reported to the ledger.
@@ -35,7 +35,8 @@ pub(super) struct RunOutcome {
 
 #[derive(Default)]
 pub(super) enum RunPhase {
-    /// Waiting for the ledger to acknowledge the first renewal. No host code runs before that.
+    /// Waiting for the ledger to acknowledge the first lease renewal, which confirms that this node
+    /// still owns the attempt. No host code runs before the acknowledgement.
     Confirming,
     /// Waiting for the host's preconditions.
     CheckingPreconditions {
@@ -133,7 +134,7 @@ pub(super) enum RunAction {
         is_retry: bool,
     },
     /// Remove an attempt that never ran host code. If the ledger still assigns the attempt to this
-    /// node, the node retries it from `Confirming`.
+    /// node, the node restarts the attempt from `Confirming`.
     Discard,
     /// Remove the attempt and never start it again.
     Retire,
@@ -161,8 +162,8 @@ impl RunPhase {
         }
     }
 
-    /// Returns the next phase and the action to execute. A lock granted after the attempt has
-    /// finished is dropped, which releases it.
+    /// Returns the next phase and the action to execute. If a run lock is granted after the attempt
+    /// has finished, the lock's guard is dropped, which releases the lock.
     pub(super) fn next(self, mut inputs: PhaseInputs<'_>) -> (RunPhase, RunAction) {
         let (now_ns, stop, result) = (inputs.now_ns, inputs.stop, inputs.result.take());
         match self {
@@ -250,8 +251,8 @@ fn after_preconditions(inputs: PhaseInputs<'_>) -> (RunPhase, RunAction) {
     }
 }
 
-/// Transition for an attempt whose handlers were signaled to stop. The attempt finishes when they
-/// have stopped or the grace period expires.
+/// Transition for an attempt whose handlers were signaled to stop. The attempt finishes when the
+/// handlers have stopped or the grace period expires.
 fn stopping(
     lock: Option<RunLockGuard>,
     since_ns: u64,

@@ -39,7 +39,8 @@ pub(super) struct RunLockService {
 
 pub(super) enum RunLockOutcome {
     Acquired(RunLockGuard),
-    /// Held by the named node; `<unknown>` if the service does not report the holder.
+    /// The named node holds the lock. The name is `<unknown>` if the service does not report the
+    /// holder.
     HeldBy(String),
     Unknown(Error),
 }
@@ -69,8 +70,8 @@ impl RunLockService {
         u64::try_from(self.caps.ttl_max.as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// Acquires a lock for `duration`, starting at `now_ns`. If that exceeds the
-    /// service's maximum TTL, `RunLockGuard::renew_if_due` renews the lock during the run.
+    /// Acquires a lock for `duration`, starting at `now_ns`. If `duration` exceeds the service's
+    /// maximum TTL, `RunLockGuard::renew_if_due` renews the lock during the run.
     pub(super) fn acquire(
         self: &Arc<Self>,
         key: &str,
@@ -289,8 +290,8 @@ impl OrchestratorCore {
 }
 
 impl Orchestrator {
-    /// Rejects a schedule whose run lock TTL exceeds the maximum of this node's lock service,
-    /// unless the service supports renewal.
+    /// Rejects a schedule if its run lock needs a longer TTL than this node's lock service allows
+    /// and the service cannot renew locks.
     pub(super) fn check_lock(&self, schedule: &Schedule) -> Result<()> {
         let Some(locks) = lock(&self.0.core.locks).clone() else { return Ok(()) };
         let (ttl, max_ttl) = (ttl_of(schedule), locks.caps.ttl_max);

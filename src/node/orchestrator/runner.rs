@@ -8,15 +8,15 @@
 //! # Run leases
 //!
 //! A worker must stop relying on its lease before the ledger can reassign the run. The worker does
-//! not know when the ledger granted the lease, and its copy of the ledger may be stale. It
-//! therefore sends a renewal and waits for the acknowledgement before it runs any host code. It
-//! then renews every TTL / 3.
+//! not know when the ledger granted the lease, and its copy of the ledger may be stale. The worker
+//! therefore sends a renewal, which gives the lease a known start time, and waits for the
+//! acknowledgement before running any host code. The worker then renews every TTL / 3.
 //!
 //! The worker measures the lease from the time it *sent* the last acknowledged renewal, and
 //! shortens the TTL by a margin for clock drift. The ledger measures the full TTL from that
 //! renewal's log entry. The entry is written after the renewal was sent, so the local lease expires
-//! first. Handlers then see `Stop::Lost`. A handler that keeps running is fenced by its stale
-//! token.
+//! first. Handlers then see `Stop::Lost`. If a handler keeps running, a fence can reject its
+//! writes, because its token is stale.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -161,7 +161,7 @@ pub(super) struct AssignedRun {
 type AttemptTable = BTreeMap<(u64, u64), AttemptState>;
 
 impl OrchestratorCore {
-    /// Advances all attempts. Returns the time until the next round, in ns.
+    /// Advances all attempts. Returns the time until the next call is due, in ns.
     pub(super) fn run_step(self: &Arc<Self>) -> u64 {
         self.reconcile_runs();
         self.process_task_results();
@@ -324,7 +324,8 @@ impl OrchestratorCore {
                 RunAction::Wait(next_ns) => return next_ns,
                 RunAction::Confirm => {
                     self.confirm(&attempt, now);
-                    // An in-memory ledger responds synchronously.
+                    // An in-memory ledger has already responded, so the loop can continue. With any
+                    // other ledger, wait for the response.
                     if !attempt.is_confirmed() {
                         return RESEND_NS;
                     }
@@ -534,7 +535,8 @@ impl OrchestratorCore {
         let weak = Arc::downgrade(self);
         let done = Box::new(move |result: crate::base::Result<Outcome>| {
             let Some(core) = weak.upgrade() else { return };
-            // Any response is final: either the outcome was recorded or the token is stale.
+            // Any response from the ledger ends the attempt: either the outcome was recorded, or
+            // the attempt's token is stale and a retry would fail too.
             if let Ok(Outcome::Component(ComponentOutcome::Schedules(_))) = result {
                 core.retire(&mut lock(&core.runs), key);
             }

@@ -14,7 +14,8 @@ use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{OrchQuery, OrchQueryResult, Schedule, ScheduleInfo};
 use crate::orchestrator::themis::{self, ThemisSchedule};
 
-/// The interval of `max_schedule_changes_per_interval`, in ms.
+/// Length of the window in which ThemisDB's limit `max_schedule_changes_per_interval` counts
+/// changes, in ms.
 const INTERVAL_MS: u64 = 60_000;
 /// Maximum number of schedules, runs or history records read per list.
 const LIST_MAX: u32 = 100_000;
@@ -91,7 +92,7 @@ impl Orchestrator {
         Ok(ThemisSchedule::export(info, next))
     }
 
-    /// Returns the schedules of a tenant, or all for an empty name, sorted by ID.
+    /// Returns the schedules of a tenant, sorted by ID. Returns all schedules if `tenant` is empty.
     pub(super) fn list_themis(&self, tenant: &str) -> Result<Vec<ThemisSchedule>> {
         let all = self.core()?.engine().list_schedules("", LIST_MAX)?;
         let mut all = all.iter().map(|s| self.export_themis(s)).collect::<Result<Vec<_>>>()?;
@@ -110,7 +111,8 @@ impl Orchestrator {
         })
     }
 
-    /// Returns the active runs as ThemisDB jobs, then the finished ones unless `active_only`.
+    /// Returns the active runs as ThemisDB jobs. Unless `active_only` is set, the finished runs
+    /// follow.
     pub(super) fn themis_jobs(&self, active_only: bool) -> Result<Vec<Value>> {
         let ledger = self.core()?.engine();
         let mut jobs: Vec<_> =

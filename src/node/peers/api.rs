@@ -28,8 +28,9 @@ pub struct NodePeer {
     pub address: String,
     /// State: `alive`, `suspect`, `dead` or `left`.
     pub state: &'static str,
-    /// Incarnation number. It increases whenever the peer restarts or refutes a suspicion that it
-    /// has failed, so that newer reports override older ones.
+    /// Number that orders the gossip reports about the peer: a report with a higher incarnation
+    /// wins. The peer increases the number when it restarts, and when it refutes a report that it
+    /// has failed.
     pub incarnation: u64,
     /// Time since this node learned of the current state, in ms.
     pub since_ms: u64,
@@ -106,7 +107,8 @@ impl WatchSource<PeerChange> for PeerFeed {
 pub(in crate::node) struct NodePeers {
     service: PeerService,
     directory: Arc<DirectoryFollower>,
-    /// Shard group primaries, to which this process sends requests.
+    /// Node names of the primaries of the replica groups. This process sends requests to these
+    /// nodes.
     primaries: Mutex<HashSet<String>>,
 }
 
@@ -167,7 +169,8 @@ impl NodePeers {
         lock(&self.primaries).contains(peer) || self.directory.uses_member(peer)
     }
 
-    /// Updates the set of shard group primaries, and probes new ones that are already suspect.
+    /// Updates the set of replica group primaries. Probes each new primary that is already
+    /// suspected of having failed.
     pub(in crate::node) fn set_primaries(&self, primaries: HashSet<String>) {
         let previous = std::mem::replace(&mut *lock(&self.primaries), primaries.clone());
         let suspects = self.service.peers().into_iter().filter(|p| p.state == PeerState::Suspect);
@@ -234,8 +237,9 @@ fn gossip_disabled() -> Error {
     Error::new(Status::Misuse, "gossip is disabled; set gossip_listen to enable it")
 }
 
-/// Gossip: the cluster's other participating processes and their health. Health is only a hint. A
-/// peer reported dead may still hold locks, and a peer reported alive may have lost them.
+/// These methods list the other processes that take part in gossip, and report their health. Health
+/// is only a hint. A peer reported dead may still hold locks, and a peer reported alive may have
+/// lost its locks.
 ///
 /// The *common gossip errors* are the common errors of `Node`, and [`Status::Misuse`] if gossip is
 /// disabled. See the `gossip_listen` setting.

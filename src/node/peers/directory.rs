@@ -1,12 +1,12 @@
 //! Keeps a local copy of the ledger's directory of gossip participants, and registers this process
-//! in it. The *directory* lists each participant's name, address and session, and holds the keys
-//! that encrypt gossip datagrams. `DirectoryFollower` keeps the local copy current; it is unrelated
-//! to Raft followers.
+//! in the ledger's directory. The *directory* lists each participant's name, address and session,
+//! and holds the keys that encrypt gossip datagrams. `DirectoryFollower` keeps the local copy
+//! current; it is unrelated to Raft followers.
 //!
 //! Datagrams carry the sender's directory revision, so a process that missed a notification learns
-//! from its peers that it is behind. That revision is the sum of the revisions of the participant
-//! list and of the shard routing table. Both only increase, so a higher sum means that the sender
-//! has a newer version of at least one of the two.
+//! from its peers that its copy is stale. The directory revision is the sum of the revisions of the
+//! participant list and of the shard routing table. Both only increase, so a higher sum means that
+//! the sender has a newer version of at least one of the two.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -33,9 +33,9 @@ use crate::node::convert::unexpected;
 use crate::node::session::Session;
 use crate::node::table_feed::{LockFeed, query_table};
 
-/// Minimum interval between directory reads, which batches changes.
+/// Minimum interval between directory reads, so that one read covers a burst of changes.
 const READ_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// Interval at which the task checks whether this process has a new session.
+/// Interval at which the background task checks whether this process has a new session.
 const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Backoff after a registration is rejected because of a limit or a missing permission. Neither
 /// cause is likely to clear soon.
@@ -108,8 +108,8 @@ impl HostList {
             ParticipantStatus::Closed => Departure::Closed,
             ParticipantStatus::Expired => Departure::Expired,
         };
-        // A reload also returns departures of a participant's earlier sessions. Ignore those,
-        // because the participant has registered again since.
+        // A full reload of the list also returns the departures of a participant's earlier
+        // sessions. Ignore those departures, because the participant has registered again since.
         self.hosts.get(&name).filter(|host| host.session <= session)?;
         let host = self.hosts.remove(&name)?;
         let departure = if host.session == session { departure } else { Departure::Expired };
@@ -303,7 +303,8 @@ impl DirectoryFollower {
         }));
     }
 
-    /// Registers the current session, and offers a new key in case a rotation is due.
+    /// Registers the current session. The request also carries a new gossip encryption key, which
+    /// the ledger adopts if a key rotation is due.
     fn register(&self, state: &mut FollowerState) -> Result<()> {
         let session = self.session.id();
         let (address, secret) = (self.address.clone(), self.session.context.gossip_secret());
@@ -344,7 +345,8 @@ fn record_departures(state: &mut FollowerState, hosts: Vec<(ListedHost, Departur
     }
 }
 
-/// Body of the task. It holds a strong reference to the follower only during a round.
+/// Body of the task. It holds a strong reference to the follower only during a call of `round`, so
+/// dropping the follower stops the task.
 async fn follow(follower: Weak<DirectoryFollower>, wakeup: Arc<Notify>) {
     let mut notified = true;
     loop {
@@ -353,7 +355,8 @@ async fn follow(follower: Weak<DirectoryFollower>, wakeup: Arc<Notify>) {
             return;
         }
         if notified || strong.is_due() {
-            // Engine calls block and may depend on this runtime, so run them off its threads.
+            // Engine calls block and may depend on this runtime, so they must not run on the
+            // runtime's worker threads.
             let _ = tokio::task::spawn_blocking(move || strong.round()).await;
             tokio::time::sleep(READ_INTERVAL_MIN).await;
         } else {

@@ -2,8 +2,9 @@
 //! learns its peers and encryption keys from the *directory*, which the ledger stores (see
 //! `directory`).
 //!
-//! The task runs on the engine's runtime. It reads the socket before checking deadlines, so a
-//! response that has already arrived still counts if the task is scheduled late.
+//! The task runs on the engine's runtime. The task reads the socket before checking probe
+//! deadlines. So even if the task is scheduled late, a probe whose response has already arrived
+//! does not time out.
 
 use std::sync::{Arc, Mutex, mpsc as channel};
 use std::time::Duration;
@@ -44,8 +45,8 @@ pub struct PeerSettings {
     pub detector: DetectorOptions,
     /// Clock used for deadlines.
     pub clock: Arc<dyn Clock>,
-    /// Called at most once per second when a peer has a newer directory, or uses a key that this
-    /// process does not know. Must not block.
+    /// Requests a reread of the directory. Called at most once per second, when a peer has a newer
+    /// directory or uses a key that this process does not know. Must not block.
     pub refresh_directory: Box<dyn Fn() + Send + Sync>,
     /// Called with the name of a peer that has become unreachable. Must not block.
     pub on_unreachable: Box<dyn Fn(&str) + Send + Sync>,
@@ -76,8 +77,8 @@ struct PeerSubscribers {
 /// State that the service shares with its task.
 struct PeerServiceCore {
     state: Mutex<PeerServiceState>,
-    /// Locked before `state`, and held while calling subscribers so that all subscribers see the
-    /// changes in the same order.
+    /// This mutex is locked before `state`. It is held while calling subscribers so that all
+    /// subscribers see the changes in the same order.
     subscribers: Mutex<PeerSubscribers>,
     clock: Arc<dyn Clock>,
     refresh_directory: Box<dyn Fn() + Send + Sync>,
@@ -174,8 +175,8 @@ impl PeerService {
         self.core.now_ms()
     }
 
-    /// Probes a peer that may have failed, for example because its connection closed, or because
-    /// others suspect it and this process depends on it.
+    /// Probes a peer that may have failed. Call this, for example, when the connection to the peer
+    /// closes, or when other nodes suspect a peer that this process depends on.
     pub fn probe(&self, name: &str) {
         if let Some(probes) = &*lock(&self.probes) {
             // If the queue is full, the task is so far behind that one more probe would not help.
@@ -260,11 +261,13 @@ impl PeerServiceState {
     }
 }
 
-/// The service's task. Dropping it, directly or with its runtime, closes the socket.
+/// The service's task. The socket closes when the task is dropped, which also happens when its
+/// runtime shuts down.
 struct PeerTask {
     core: Arc<PeerServiceCore>,
     datagrams: Arc<dyn Datagrams>,
-    /// Dropped last, after the socket.
+    /// Dropping this sender signals that the task has exited. The field is last, so the socket is
+    /// closed by then.
     _exit: channel::Sender<()>,
 }
 
@@ -316,7 +319,7 @@ impl PeerTask {
         RECEIVE_BATCH_MAX
     }
 
-    /// Fires any expired deadline and returns the time until the next one.
+    /// Notifies the detector if its deadline has passed. Returns the time until its next deadline.
     fn fire_deadline(&self) -> Duration {
         self.step(|state, now_ms| match state.detector.next_deadline_ms() {
             Some(due_ms) if due_ms <= now_ms => {

@@ -1,8 +1,8 @@
 //! Tests gossip between services that each have their own thread and UDP socket.
 //!
-//! Session IDs are written `n << 24`, because the upper 40 bits of an ID are a counter. A peer's
-//! *incarnation* is the number that orders gossip reports about it. The incarnations of session
-//! `n << 24` start at `n << 20`.
+//! Session IDs are written `n << 24`, because the upper 40 bits of a session ID hold the session's
+//! sequence number, `n`. A peer's *incarnation* is the number that orders gossip reports about it.
+//! The incarnations of session `n << 24` start at `n << 20`.
 
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
@@ -26,7 +26,7 @@ use crate::waiting::{LIMIT, scaled_ms, wait_until};
 
 const KEY: [u8; 32] = [5; 32];
 
-/// Returns timeouts that tolerate a brief stall.
+/// Returns detector options whose timeouts tolerate a brief stall of the test machine.
 fn detector_options() -> DetectorOptions {
     DetectorOptions {
         interval_ms: scaled_ms(700),
@@ -191,7 +191,7 @@ fn peers_detect_crash_departure_and_restart() {
     peers[2].service.close();
     wait_until("c has left", || [0, 3].iter().all(|i| sees(&peers[*i], "c", PeerState::Left)));
 
-    // The port is free again.
+    // Killing `b` freed its port, so restart `b` on the same address.
     let address = peers[1].address.clone();
     peers[1] = TestPeer::start("b", &address, 9 << 24);
     list.register("b", &address, 9 << 24);
@@ -230,7 +230,7 @@ fn invalid_datagrams_are_counted_and_ignored() {
 
     let expect = |reason: &str, datagram: &[u8]| {
         let count = b.dropped(reason);
-        // Even loopback can drop a datagram.
+        // Resend until the datagram is counted, because even loopback can lose a datagram.
         wait_until(reason, || {
             send(datagram);
             std::thread::sleep(Duration::from_millis(10));

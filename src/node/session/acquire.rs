@@ -39,7 +39,8 @@ type AcquireCallback = Box<dyn FnOnce(Result<Token>) + Send>;
 /// so the attempts must be limited.
 const REFRESH_ATTEMPTS_MAX: u32 = 5;
 
-/// Lower bound of [`Session::min_response_wait`], which covers scheduling delays on a fast network.
+/// Lower bound of [`Session::min_response_wait`]. On a fast network, a wait derived from the
+/// latency alone would be too short to cover thread scheduling delays.
 const RESPONSE_WAIT_MIN: Duration = Duration::from_secs(1);
 
 /// A lock request in progress.
@@ -47,8 +48,9 @@ pub(super) struct AcquireRequest {
     pub(super) session: SessionId,
     /// Request ID known to the caller.
     pub(super) caller_id: u64,
-    /// Request ID known to the ledger. Differs from `caller_id` during the preliminary request that
-    /// checks for locks inherited from a previous process (see `takeover`).
+    /// Request ID known to the ledger. This is normally `caller_id`. A session that has inherited
+    /// locks from a previous process first sends a preliminary request to check for those locks,
+    /// and that request has a different ID (see `takeover`).
     pub(super) ledger_id: u64,
     pub(super) options: LockOptions,
     /// The request is for the lease of a gate.
@@ -120,8 +122,9 @@ impl Session {
             return self.try_acquire_slow(session, key.to_key(), &(*terms).into());
         };
         let tracked = needs_tracking(terms)?;
-        // Avoid reading the clock if possible. An automatically renewed grant whose TTL is at least
-        // the session's can count from the last session renewal instead of from this request.
+        // Avoid reading the clock if possible. If a grant is renewed automatically and its TTL is
+        // at least the session's TTL, its lease can start at the last session renewal. The send
+        // time of this request is then not needed.
         let shorter = terms.ttl_ms < u64::from(self.state.ttl_ms());
         let sent = if tracked && (shorter || terms.renew == Renew::Manual) {
             self.context.now()
@@ -167,7 +170,7 @@ impl Session {
         granted_token(outcome)
     }
 
-    /// Acquire path for durable, cluster and lock service engines.
+    /// Acquires the lock, without queueing, on a durable node, a cluster or a lock service.
     fn try_acquire_slow(
         &self,
         session: SessionId,
@@ -292,7 +295,7 @@ impl Session {
     }
 
     /// Returns whether a new grant has enough time left to be returned to the caller. Always true
-    /// on a lock service, whose grants the engine renews.
+    /// on a lock service, because the engine itself renews those grants.
     fn is_fresh(&self, key: &Key, token: Token, options: &LockOptions, sent: Moment) -> bool {
         let start = self.lease_start(key, token, options.renew, sent);
         self.context.engine.has_per_grant_deadlines()
@@ -346,8 +349,8 @@ impl Session {
         let ledger_id = self.request_locks(keys.clone(), options, timeout, done)?;
         let result = match slot.wait(timeout.map(|timeout| timeout.max(self.min_response_wait()))) {
             Some(result) => result,
-            // The ledger also times the wait out, but this local timeout applies even if the ledger
-            // is unreachable.
+            // The ledger enforces the timeout too, but only this local timeout works when the
+            // ledger is unreachable.
             None if self.cancel(ledger_id) => Err(Status::Timeout.into()),
             // Too late to cancel: the request has just completed and its result is imminent.
             None => interrupt::uninterruptible(|| slot.wait(None))
@@ -376,8 +379,8 @@ impl Session {
         (self.state.latency() * 4).max(RESPONSE_WAIT_MIN).min(self.request_timeout())
     }
 
-    /// Sends a lock request. `done` receives the first token, on whichever thread completes the
-    /// request.
+    /// Sends a lock request. `done` receives the token of the first key, on whichever thread
+    /// completes the request.
     pub(in crate::node) fn request_locks(
         &self,
         keys: Vec<Key>,
@@ -483,7 +486,7 @@ impl Session {
         let ttl_ms = acquire.options.ttl.as_millis() as u32;
         if acquire.refresh_attempts == REFRESH_ATTEMPTS_MAX {
             let message = format!(
-                "cannot acquire the lock: too little of its {ttl_ms} ms TTL remained when the \
+                "cannot acquire the lock: too little of the {ttl_ms} ms TTL remained when the \
                  response arrived; use a longer TTL"
             );
             return self.complete(acquire, Err(Error::new(Status::Unavailable, message)));
@@ -583,8 +586,8 @@ impl Session {
             let latency_ns = acquire.started.elapsed_ns(self.context.now());
             self.context.acquire_latency.record(latency_ns / 1_000);
         }
-        // The caller gets an error, but the ledger may have granted the lock. Release it by
-        // cancelling the request ID, because the grant's token may be unknown.
+        // The caller gets an error, but the ledger may have granted the lock. Release the lock by
+        // cancelling the request, because the grant's token may be unknown.
         if may_hold && result.is_err() {
             self.state.cancel_in_doubt(keys, acquire.ledger_id);
         }
@@ -641,8 +644,8 @@ impl Session {
     }
 
     /// Cancels a request. Returns true if the request was still pending: its callback receives
-    /// [`Status::Cancelled`], and any lock granted meanwhile is released. Returns false if it has
-    /// already completed: its callback has received the result or soon will.
+    /// [`Status::Cancelled`], and any lock granted meanwhile is released. Returns false if the
+    /// request has already completed: its callback has received the result or soon will.
     pub fn cancel(&self, request_id: AcquireId) -> bool {
         let keys = match self.state.pending().get_mut(&request_id.0) {
             Some(pending) => {

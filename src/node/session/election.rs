@@ -12,8 +12,9 @@ use crate::ledger::KeyPattern;
 use crate::node::options::{LockOptions, METADATA_MAX, ttl_ms};
 use crate::node::watch::Watch;
 
-/// A session's handle to an election. An election is a lock of the same name, so `holder`,
-/// `contenders` and `watch` work on it. The leader's epoch is the grant's fencing token.
+/// A session's handle to an election. An election is a lock of the same name, so the session's
+/// `holder`, `contenders` and `watch` methods accept the election's name. The leader's epoch is the
+/// grant's fencing token.
 #[derive(Clone)]
 pub struct Election {
     session: Session,
@@ -34,7 +35,8 @@ pub struct Leader {
     pub value: Vec<u8>,
 }
 
-/// A local, possibly stale view of an election. Reading it involves no other node.
+/// Tracks an election's leader locally. Reading the leader contacts no other node, so the result
+/// may be stale.
 pub(in crate::node) struct LeaderView {
     key: Key,
     /// Watch on the election's lock. `None` if this process reads its own ledger replica instead.
@@ -100,7 +102,7 @@ impl Election {
         Ok(Leadership { grant })
     }
 
-    /// Returns the current leader, if any. Linearizable.
+    /// Returns the current leader, if any. The read is linearizable.
     ///
     /// # Errors
     /// The common errors; see [`crate::node::Node`].
@@ -124,7 +126,7 @@ impl Election {
     }
 }
 
-/// Guard held by the elected leader. Dropping it resigns without blocking.
+/// Guard held by the elected leader. Dropping the guard gives up the leadership without blocking.
 #[must_use = "dropping a Leadership resigns"]
 pub struct Leadership {
     grant: Grant,

@@ -78,9 +78,10 @@ pub(super) enum LeaseStart {
     Own(Moment),
 }
 
-/// Percentage of its TTL that a new grant must have left when it is returned. I-37 guarantees half,
-/// and the extra 5% covers delivery to the caller. This margin is small so that a lock with a 10 s
-/// TTL can still be acquired when an fsync takes 4 s.
+/// Percentage of its TTL that a new grant must have left when it is returned. The caller is
+/// guaranteed half the TTL (I-37), and the extra 5% covers the time to deliver the grant to the
+/// caller. This margin is small so that a lock with a 10 s TTL can still be acquired when an fsync
+/// takes 4 s.
 const FRESH_PERCENT: u64 = 55;
 
 impl LeaseStart {
@@ -120,21 +121,24 @@ struct GrantTable {
     grants: HashMap<Token, TrackedGrant>,
     /// Losses reported to the host before the ledger reported them. Prevents duplicate events.
     reported: HashSet<Token>,
-    /// Recent losses that the ledger reported for untracked grants. The response that announces
-    /// such a grant may still be in flight, and must not add the lost grant when it arrives.
+    /// Recent losses that the ledger reported for untracked grants. The response to the lock
+    /// request may still be in flight. When that response arrives, `Grants::add` finds the token
+    /// here and rejects the lost grant.
     early_losses: VecDeque<Token>,
     /// Lets scans skip this table while none of its grants can be at risk. `None` forces a scan.
     quiet: Option<QuietPeriod>,
 }
 
-/// A period in which no grant of a table falls below a third of its TTL. Renewals of the session
-/// only lengthen leases, so the period remains valid after a renewal.
+/// A period in which every grant of a table keeps at least a third of its TTL. Renewals of the
+/// session only lengthen leases, so the period remains valid after a renewal.
 #[derive(Clone, Copy)]
 struct QuietPeriod {
     since: Moment,
-    /// Length of the period for grants with their own deadline, in ns.
+    /// Time from `since` until the first individually renewed grant (`LeaseStart::Own`) is at risk,
+    /// in ns.
     own_ns: u64,
-    /// The shortest TTL among the session itself and the grants that its renewals extend, in ns.
+    /// The session's TTL or the shortest TTL of a grant that session renewals extend, whichever is
+    /// less, in ns.
     min_ttl_ns: u64,
 }
 
@@ -166,8 +170,9 @@ pub(in crate::node) struct Grants {
     renewed: Mutex<Moment>,
     /// Copy of `renewed` (BOOTTIME, MONOTONIC_RAW) for lock-free readers.
     last_renewal: [AtomicU64; 2],
-    /// If this is false, there are no grants, and callers can skip locking. It may be true without
-    /// grants. Set with the grant's stripe locked, and cleared with all stripes locked.
+    /// If this is false, there are no grants, and callers can skip locking. The flag may stay true
+    /// after the last grant is gone. It is set with the grant's stripe locked, and cleared with all
+    /// stripes locked.
     has_grants: AtomicBool,
     /// Shortest TTL of the automatically renewed grants, or 0 if there are none. Only decreases
     /// until all grants are gone. Same locking rules as `has_grants`.
@@ -212,8 +217,9 @@ impl Grants {
         }
     }
 
-    /// Starts tracking a grant. If `auto_renewed`, the node renews it and warns the host when it is
-    /// at risk. Returns false and changes nothing if the grant is already lost.
+    /// Starts tracking a grant. If `auto_renewed` is set, the node renews the grant and warns the
+    /// host when the grant is at risk. Returns false and changes nothing if the grant is already
+    /// lost.
     pub(super) fn add(
         &self,
         key: Key,
@@ -305,8 +311,8 @@ impl Grants {
         Some(token)
     }
 
-    /// Undoes a nested acquisition. Returns false if there is none, in which case the caller must
-    /// release the lock in the ledger.
+    /// Undoes a nested acquisition. Returns false if no nested acquisition remains, in which case
+    /// the caller must release the lock in the ledger.
     #[inline]
     pub(super) fn release_nested(&self, key: &[u8], token: Token) -> bool {
         self.has_owners.load(SeqCst) && self.decrement_nested(key, token)
@@ -372,9 +378,9 @@ impl Grants {
         }
     }
 
-    /// Returns the send time of the last acknowledged session renewal. A torn read may return the
-    /// previous value for one clock, which is safe because an older value only makes the session
-    /// expire earlier.
+    /// Returns the send time of the last acknowledged session renewal. The two clock values are
+    /// read separately, so one of them may belong to the previous renewal. That is safe, because an
+    /// older value only makes the session expire earlier.
     #[inline]
     pub(super) fn last_renewal(&self) -> Moment {
         let [boottime_ns, raw_ns] = [0, 1].map(|at: usize| self.last_renewal[at].load(SeqCst));
@@ -399,8 +405,9 @@ impl Grants {
     pub(super) fn is_fresh(&self, ttl_ns: u64, start: LeaseStart, now: Moment) -> bool {
         let renewed = *lock(&self.renewed);
         // A lagging replica can deliver a grant late. If the grant's TTL is shorter than the
-        // session's, the grant may have expired in the ledger before the session's last renewal,
-        // which then did not extend it. So count from the request, not from that renewal.
+        // session's, the grant may have expired in the ledger before the session's last renewal.
+        // That renewal then did not extend the grant, so measure the lease from the request
+        // instead.
         let start = match start {
             LeaseStart::Session { requested_at }
                 if ttl_ns < self.session_ttl_ns && !mutant!("late-grant-counts-from-renewal") =>
@@ -453,7 +460,7 @@ impl Grants {
         self.stripe(token).grants.get(&token).map(|g| g.ttl_ns)
     }
 
-    /// Returns the TTL of a grant if session renewals extend it.
+    /// Returns the TTL of a grant that session renewals extend, or `None` for any other grant.
     pub(super) fn ttl_ns(&self, token: Token) -> Option<u64> {
         self.stripe(token)
             .grants
@@ -488,7 +495,7 @@ impl Grants {
         })
     }
 
-    /// Returns the shortest TTL that session renewals must keep alive, or 0 if there is none.
+    /// Returns the shortest TTL of the automatically renewed grants, or 0 if there are none.
     pub(super) fn min_ttl_ns(&self) -> u64 {
         self.min_ttl_ns.load(SeqCst)
     }
@@ -766,7 +773,7 @@ mod tests {
         let g = Grants::new(u64::MAX);
         g.renewed(at(0), at(0));
         g.add(key(), Token(7), 9 * S, EARLIEST_START, true);
-        // Simulates a suspend.
+        // Simulate a suspend, during which BOOTTIME advances and MONOTONIC_RAW does not.
         let now = Moment { boottime_ns: 30 * S, raw_ns: S };
         assert_eq!(
             g.take_alerts(now),

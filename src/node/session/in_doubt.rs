@@ -1,4 +1,5 @@
-//! Retries of requests whose outcome is unknown. Engines never retry a release themselves.
+//! Retries of requests whose outcome is unknown. The *engine*, which executes the node's operations
+//! on the ledger, never retries a release itself.
 //!
 //! A request is in doubt if its response was lost to a leader failure, quorum loss or disconnect.
 //! The caller sees an error and assumes that it holds nothing. However, the ledger may still record
@@ -20,7 +21,8 @@ use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 use crate::engine::{Completion, GRANTS_PER_QUERY};
 use crate::ledger::{GrantId, GrantStatus, Op, Outcome, Rejection};
 
-/// Time within which every replica applies a release, unless the leader fails.
+/// Delay before an acknowledged release is verified. Unless the leader fails, every ledger replica
+/// applies the release within this delay.
 const CONFIRM_AFTER_NS: u64 = 400 * NS_PER_MS;
 
 /// Acknowledged releases that are not known to have committed. A release is added to `recent`. Each
@@ -135,8 +137,8 @@ impl SessionState {
                     match status {
                         GrantStatus::Ended => {}
                         GrantStatus::Unknown if mutant!("unapplied-release-dropped") => {}
-                        // This replica lags and has not applied the grant yet, so it cannot tell
-                        // whether the release committed. Check again later.
+                        // This replica lags and has not applied the grant yet, so the replica
+                        // cannot tell whether the release committed. Check again later.
                         GrantStatus::Unknown => state.confirm_later(grant),
                         GrantStatus::Held | GrantStatus::Revoked => {
                             state.release_lost(grant.key, grant.token);
@@ -149,7 +151,7 @@ impl SessionState {
         CONFIRM_AFTER_NS
     }
 
-    /// Cancels request `req`, which releases any locks that it was granted.
+    /// Cancels request `req`. The cancellation releases any locks that were granted to the request.
     pub(super) fn cancel_in_doubt(self: &Arc<SessionState>, keys: Vec<Key>, req: u64) {
         if mutant!("in-doubt-acquire-not-cancelled") {
             return;

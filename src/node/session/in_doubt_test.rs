@@ -13,9 +13,9 @@ use crate::node::{Env, LockOptions, Node};
 
 #[derive(Debug, Default)]
 struct Faults {
-    /// Number of releases that are acknowledged and dropped.
+    /// Number of upcoming releases that the backend acknowledges but does not execute.
     lost_releases: u32,
-    /// Number of queries that find the grant not applied yet.
+    /// Number of upcoming queries that return `GrantStatus::Unknown`, as a lagging replica would.
     lagging_queries: u32,
     releases_seen: u32,
 }

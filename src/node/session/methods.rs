@@ -86,7 +86,8 @@ impl Session {
     ///
     /// # Errors
     /// [`Status::NotHolder`] (with the current holder's token) if `token` is not this session's
-    /// current grant; [`Status::InvalidArgument`] above [`crate::node::METADATA_MAX`] bytes.
+    /// current grant; [`Status::InvalidArgument`] if `metadata` exceeds
+    /// [`crate::node::METADATA_MAX`] bytes.
     pub fn annotate(&self, key: &[u8], token: Token, metadata: &[u8]) -> Result<()> {
         let session = self.ready()?;
         let op = Op::Annotate { key: Key::new(key)?, token, metadata: metadata.to_vec() };
@@ -129,9 +130,9 @@ impl Session {
         Ok(self.state.secret())
     }
 
-    /// Returns the locks that this session inherited when it replaced an earlier session (see
-    /// [`crate::node::Node::take_over`]), with their new tokens. Ownership passes to the caller,
-    /// and later calls return an empty list.
+    /// Returns the keys and new tokens of the locks that this session inherited when it replaced an
+    /// earlier session (see [`crate::node::Node::take_over`]). Ownership passes to the caller, and
+    /// later calls return an empty list.
     ///
     /// # Errors
     /// The common errors; see [`crate::node::Node`].
@@ -140,9 +141,9 @@ impl Session {
         self.state.take_inherited()
     }
 
-    /// Fails unless the grant has at least `min_ttl` remaining in the holder's view, and returns
-    /// the remaining time (see [`Session::remaining`]). Call it before starting work that may take
-    /// up to `min_ttl`.
+    /// Checks that the grant has at least `min_ttl` remaining in the holder's view, and returns the
+    /// remaining time (see [`Session::remaining`]). Call this method before starting work that may
+    /// take up to `min_ttl`.
     ///
     /// # Errors
     /// [`Status::Expired`] if the grant is lost or has too little time left;

@@ -1,7 +1,8 @@
 //! Sessions: the identities under which a host holds locks.
 //!
 //! The *holder's view* of a grant is the deadline that this process computes from its local clocks.
-//! That deadline is never later than the grant's expiry in the ledger (see `grants`).
+//! That deadline is never later than the grant's expiry in the ledger (see `grants`). The "common
+//! errors" are listed on `Node`.
 
 mod acquire;
 mod election;
@@ -116,7 +117,8 @@ impl Session {
     /// Releases a lock asynchronously. `done` is called as in [`Session::submit_acquire`].
     ///
     /// # Errors
-    /// Invalid arguments, and a session that is not open. Later errors are passed to `done`.
+    /// Fails immediately if an argument is invalid or the session is not open. Later errors are
+    /// passed to `done`.
     pub fn submit_release(
         &self,
         key: &[u8],
@@ -203,9 +205,9 @@ impl Session {
         result
     }
 
-    /// Transfers an exclusive lock, regardless of its reentrancy count, to the waiting session
-    /// named `to`, bypassing earlier waiters. Returns false and changes nothing if no such session
-    /// is waiting.
+    /// Transfers an exclusive lock to the waiting session named `to`, bypassing earlier waiters. A
+    /// reentrant lock is transferred even if it was acquired several times. Returns false and
+    /// changes nothing if no such session is waiting.
     ///
     /// # Errors
     /// See [`Session::release`]. [`Status::InvalidArgument`] if the lock is not exclusive;
@@ -371,9 +373,9 @@ impl Session {
     /// its state cannot be determined.
     ///
     /// The session keeps a local deadline for every automatically renewed grant, and in a cluster
-    /// also for every manually renewed grant. For those grants, even after a loss, the call reads
-    /// only the local clocks. For other grants, the call queries the ledger, then subtracts the
-    /// clock drift margin and the query's latency.
+    /// also for every manually renewed grant. For those grants, the call never queries the ledger,
+    /// even after the grant is lost. For other grants, the call queries the ledger, then subtracts
+    /// the clock drift margin and the query's latency.
     pub fn remaining(&self, key: &[u8], token: Token) -> Duration {
         if self.check().is_err() || self.state.grants.is_for_another_key(key, token) {
             return Duration::ZERO;

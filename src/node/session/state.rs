@@ -3,8 +3,9 @@
 //! The host's session is backed by one *ledger session* (a session record in the ledger) at a time.
 //! The *keeper*, the node's background thread, renews the ledger session at intervals of a third of
 //! the shortest TTL in use. If the ledger session expires, all its grants are reported lost and the
-//! keeper opens a new one under a new ID. See `grants` for the holder's view of a lease, and
-//! `takeover` for how a new process replaces its predecessor's session.
+//! keeper opens a new one under a new ID. The *holder's view* of a lease is the deadline that this
+//! process computes from its local clocks (see `grants`). See `takeover` for how a new process
+//! replaces its predecessor's session.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering::SeqCst};
@@ -46,7 +47,7 @@ const OPEN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(in crate::node) struct Takeover {
     /// Secret of the old session.
     pub(in crate::node) secret: u128,
-    /// Inherit the old session's locks.
+    /// Whether the new session inherits the old session's locks.
     pub(in crate::node) keep_locks: bool,
     /// The old session's process is known to have exited, so its gates are closed.
     pub(in crate::node) predecessor_exited: bool,
@@ -86,8 +87,8 @@ pub(in crate::node) trait SessionObserver: Send + Sync {
     fn release_gate_lease(&self, token: Token);
     /// Returns the tokens of the session's gate leases, or `None` if it has no gate.
     fn gate_lease_tokens(&self, id: SessionId) -> Option<HashSet<Token>>;
-    /// Returns whether any of the session's gates has not received its watchdog ping (the host's
-    /// periodic sign of life) in time. If so, the session is not renewed.
+    /// Returns whether the watchdog ping (the host's periodic sign of life) is overdue at any of
+    /// the session's gates. If so, the session is not renewed.
     fn is_watchdog_expired(&self, id: SessionId) -> bool;
     /// Poisons the node because the host can no longer trust its own state.
     fn poison_node(&self, reason: &str);
@@ -135,7 +136,7 @@ pub(in crate::node) struct SessionState {
     pub(in crate::node) has_catalog: AtomicBool,
     /// Set while the session cannot be opened.
     open_failure: Mutex<Option<OpenFailure>>,
-    /// Recent losses and their reasons.
+    /// The tokens of recently lost grants, each with the reason for the loss.
     losses: Mutex<VecDeque<(Token, LossReason)>>,
 }
 
@@ -276,7 +277,8 @@ impl SessionState {
         self.ttl_ms
     }
 
-    /// Returns the renewal interval: a third of the shortest TTL that session renewals extend.
+    /// Returns the renewal interval: a third of the shortest TTL among the session and its
+    /// automatically renewed grants.
     pub(super) fn period_ns(&self) -> u64 {
         let session = u64::from(self.ttl_ms) * NS_PER_MS;
         match self.grants.min_ttl_ns() {
@@ -443,7 +445,8 @@ impl SessionState {
         losses.iter().rev().find(|(t, _)| *t == token).map(|(_, reason)| *reason)
     }
 
-    /// Non-blocking form of [`SessionState::open`]. The keeper retries until it succeeds.
+    /// Like [`SessionState::open`], but does not block. The keeper retries until the session is
+    /// open.
     fn open_later(self: &Arc<SessionState>) {
         if self.is_opening.swap(true, SeqCst) {
             return;
@@ -586,7 +589,7 @@ impl SessionState {
         self.id().0 != 0 && !self.renewals_failing.load(SeqCst)
     }
 
-    /// Handles the termination of ledger session `id`, which loses all its grants.
+    /// Handles the termination of ledger session `id`, and reports all its grants as lost.
     pub(in crate::node) fn handle_termination(&self, id: SessionId, reason: LossReason) {
         // Both a ledger event and a rejected renewal can report the termination. Handle it only
         // once.

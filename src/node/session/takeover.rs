@@ -1,9 +1,10 @@
 //! Session takeover, and the acquisition of inherited locks.
 //!
 //! Without takeover, a restarted process must wait for its predecessor's session to expire. In a
-//! *takeover*, it instead presents that session's *secret*, a random value that proves ownership
-//! (see `node::stores`). In one operation, the ledger then terminates the old session, opens a new
-//! one and optionally transfers the locks to the new session. These are its *inherited* locks.
+//! *takeover*, the new process instead presents the old session's *secret*, a random value that
+//! proves ownership (see `node::stores`). In one operation, the ledger then terminates the old
+//! session, opens a new one and optionally transfers the locks to the new session. The transferred
+//! locks are called *inherited* locks.
 //!
 //! The old process may still be running, so transferred locks get new, higher fencing tokens. Gate
 //! leases normally remain unavailable for one TTL, because the old gates may still be open. This
@@ -28,7 +29,8 @@ use crate::node::convert::granted_token;
 use crate::node::delivery::in_callback;
 use crate::node::options::LockOptions;
 
-/// Timeout for obtaining an inherited lock when the caller made a non-waiting request.
+/// Timeout for acquiring an inherited lock if the caller did not want to wait. Even then, the
+/// request must be queued briefly, so that the lock can be handed over to it.
 const INHERITED_LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Session {
@@ -59,8 +61,9 @@ impl Session {
         self.receive_token(request, &key, &receiver)
     }
 
-    /// Sends a request that may include inherited locks. The first attempt does not wait, so that
-    /// its response shows whether an inherited grant blocks the request.
+    /// Sends a request that may include inherited locks. The first attempt does not wait, so a
+    /// blocked attempt returns the current holder at once. That holder shows whether an inherited
+    /// grant blocks the request.
     pub(super) fn send_with_inherited_locks(
         &self,
         keys: Vec<Key>,

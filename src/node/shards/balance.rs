@@ -7,8 +7,7 @@
 //! for the rebalancer lock. Its holder reads the loads, makes a plan, and submits the plan's
 //! commands to the ledger. Each command carries the token of the rebalancer lock, and the revision
 //! of the routing table that the plan was based on. The ledger can therefore reject a command if
-//! its sender has lost the lock, or if the table rows that it affects have changed since that
-//! revision.
+//! its sender has lost the lock, or if the affected table rows have changed since that revision.
 //!
 //! The work runs as tasks on the shard worker pool, because calls to the ledger may block.
 
@@ -32,8 +31,8 @@ use crate::node::session::Session;
 use crate::node::wake::WakeSignal;
 use crate::shards::{BalancePlan, Balancer, GroupPrimary, LoadReport, NodeLoad};
 
-/// Debounce delay between a change to the nodes, groups or settings and the next plan. Also the
-/// interval at which the other nodes try to become the rebalancer.
+/// Debounce delay: the next plan is made this long after a change to the nodes, groups or settings.
+/// The other nodes also try to become the rebalancer at this interval.
 const DEBOUNCE_US: u64 = 2_000_000;
 /// Minimum delay between the end of a task and the next plan.
 const MIN_PLAN_INTERVAL_US: u64 = 200_000;
@@ -48,13 +47,14 @@ pub(super) struct ShardsSnapshot {
     pub(super) clock_ms: u64,
 }
 
-/// A node's load reporting and rebalancer election.
+/// Publishes a node's load, and campaigns for the rebalancer lock.
 pub(super) struct BalanceRunner {
     election: Mutex<PlannerElection<ElectedBalancer>>,
     schedule: Mutex<BalanceSchedule>,
-    /// Token of this node's load lock, and the last report published in it.
+    /// Token of the lock whose metadata holds this node's load report, and the last published
+    /// report.
     report: Mutex<Option<(Token, Vec<u8>)>>,
-    /// The host's last measurement, until it has been published.
+    /// The host's last load measurement. `None` once the measurement has been published.
     load: Mutex<Option<NodeLoad>>,
 }
 
@@ -347,7 +347,8 @@ impl ElectedPlanner for ElectedBalancer {
     }
 }
 
-/// Logs a command that failed or was rejected. It is not retried: the next plan reconsiders it.
+/// Logs a command that failed or was rejected. The command is not retried here, because the next
+/// plan proposes it again if it is still needed.
 fn log_rejection(op: &RouteOp, response: &Result<RouteOutcome>) {
     match response {
         Ok(RouteOutcome::Done { .. } | RouteOutcome::Migrating { .. }) => {}
@@ -359,8 +360,8 @@ fn log_rejection(op: &RouteOp, response: &Result<RouteOutcome>) {
 }
 
 impl ShardsCore {
-    /// Returns the plan that the rebalancer would make now, or after `command` if one is given, and
-    /// the table revision that the plan is based on.
+    /// Returns the plan that the rebalancer would make, and the table revision that the plan is
+    /// based on. If `command` is given, the plan assumes that the command has been executed.
     ///
     /// # Errors
     /// The inner error is the reason for rejecting `command`. The outer error is one of the common

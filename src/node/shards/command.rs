@@ -65,8 +65,8 @@ const COMMANDS: [(&str, &[&str]); 16] = [
 ];
 
 impl ShardCommand {
-    /// Parses a command such as `{"migrate":"0-4095","to":"g4"}`. `docs/guides/shards.md` lists
-    /// them.
+    /// Parses a command such as `{"migrate":"0-4095","to":"g4"}`. `docs/guides/shards.md` lists the
+    /// commands.
     ///
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`] naming the field that is missing, mistyped,
@@ -133,8 +133,8 @@ impl ShardCommand {
     }
 }
 
-/// Returns the command that an object selects, after checking that the command accepts every field
-/// of the object.
+/// Returns the name of the command in a JSON object. Fails if the object has a field that the
+/// command does not accept.
 fn command_name(object: &JsonObject) -> Result<&'static str> {
     let mut fields = object.keys().map(String::as_str);
     let Some((name, arguments)) = COMMANDS.into_iter().find(|(name, _)| object.contains_key(*name))
@@ -168,7 +168,8 @@ impl ShardPlan {
     }
 }
 
-/// Returns a change that the rebalancer makes, in the form that [`ShardCommand::from_json`] reads.
+/// Converts a change that the rebalancer has planned to the JSON form that
+/// [`ShardCommand::from_json`] reads.
 fn change_to_json(change: &RouteCommand) -> Value {
     match change {
         RouteCommand::Migrate { ranges, to, .. } => {

@@ -9,7 +9,8 @@
 //!
 //! A *group lock* is the lock that a replica group's primary holds as its lease. A *feed* is a
 //! ledger watch that is reopened when it fails. *Hints* are gossip reports of unreachable primaries
-//! and of newer table revisions.
+//! and of newer table revisions. A node *registers* by adding its row to the routing table. The
+//! "common errors" are listed on `Node`.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -117,11 +118,11 @@ pub(super) struct ShardsCore {
     table_feed: Mutex<LockFeed>,
     /// Watch on the group locks.
     lease_feed: Mutex<LockFeed>,
-    /// Unbounded, so that slow callbacks delay nothing else. The driver limits the number of jobs
-    /// to a few per group and migration.
+    /// The pool has no thread limit, so that slow callbacks delay nothing else. The driver limits
+    /// the number of jobs to a few per group and migration.
     pub(super) pool: Arc<WorkerPool>,
     pub(super) wake: Arc<WakeSignal>,
-    /// True once the host may be called.
+    /// True once `Shards::start` has allowed calls to the host's callbacks.
     pub(super) started: AtomicBool,
     pub(super) closed: AtomicBool,
 }
@@ -206,8 +207,8 @@ impl ShardsCore {
     /// Waits for the first read of the table, then calls `read` with the state.
     ///
     /// # Errors
-    /// If the table has not been read within the request timeout: the last read error, or else
-    /// [`Status::Unavailable`].
+    /// Fails if the table has not been read within the request timeout. The error is that of the
+    /// last read, or [`Status::Unavailable`] if no read has failed.
     pub(super) fn with_state<R>(&self, read: impl FnOnce(&ShardsState) -> R) -> Result<R> {
         self.session.context.check()?;
         let deadline = Deadline::after(self.session.request_timeout());
@@ -387,7 +388,8 @@ impl ShardsCore {
             state.stale |= changes.is_none_or(|changes| !changes.is_empty())
                 || state.hints.has_newer_table(rev)
                 || now_us.saturating_sub(state.last_read_us) > TABLE_POLL_INTERVAL_US;
-            // Do not wait for the notification of this node's own change.
+            // If this node has changed the table itself, reread the table without waiting for a
+            // notification.
             state.stale |= lock(&self.inputs).iter().any(|input| {
                 matches!(input, DriverInput::Completed(_, CallResult::Submitted(outcome))
                     if matches!(outcome, RouteOutcome::Done { rev: new } if *new > rev))
@@ -526,7 +528,8 @@ impl ShardsCore {
         state.logged_rejection = rejection;
     }
 
-    /// Transfers the node's primary roles and clears its registration, as far as `timeout` allows.
+    /// Transfers the node's primary roles and clears its registration. Stops waiting after
+    /// `timeout`.
     pub(super) fn hand_over_and_deregister(&self, timeout: Duration) {
         if !self.started.load(SeqCst) || timeout.is_zero() {
             return;

@@ -17,7 +17,8 @@ use crate::node::gate::{Gate, GateRegistry};
 use crate::node::table_feed::read_progress;
 use crate::shards::{CallId, CallResult, DriverCommand, HostCall, MigrationEvent, MigrationNotice};
 
-/// Number of threads that are started at a time for queued calls of the host's `position` callback.
+/// Maximum number of threads that are started at once to run the queued calls of the host's
+/// `position` callback.
 const POSITION_THREADS: usize = 4;
 /// More threads are started if the queue has not moved for this long.
 const POSITION_STALL_US: u64 = 5_000;
@@ -29,8 +30,8 @@ pub(super) struct PositionQueue {
     calls: VecDeque<(CallId, HostCall)>,
     /// Number of calls added since threads were last started.
     added: usize,
-    /// The call that was at the head of the queue at the last check, and the time in microseconds
-    /// since which that call has been waiting there.
+    /// The call that was at the head of the queue at the last check, and the time at which the call
+    /// was first seen there, in monotonic microseconds.
     head: Option<(CallId, u64)>,
 }
 

@@ -21,7 +21,7 @@ struct GroupGate {
 }
 
 pub(super) struct GroupGates {
-    /// `None` unless the host stores shards.
+    /// `None` if the host stores no shards.
     publisher: Option<RoutePublisher>,
     gates: BTreeMap<String, GroupGate>,
     /// Gate indexes that became free when this node's replica of a group was removed. No routing
@@ -77,7 +77,8 @@ impl GroupGates {
         Ok(())
     }
 
-    /// Records that the driver has been notified of a lease.
+    /// Records the epoch of a lease that is being reported to the driver, so that
+    /// `take_lost_leases` can later detect the loss of that lease.
     pub(super) fn record_grant(&mut self, group: &str, epoch: Token) {
         if let Some(entry) = self.gates.get_mut(group) {
             entry.epoch = Some(epoch);

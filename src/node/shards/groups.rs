@@ -26,8 +26,9 @@ pub struct ReplicaStatus {
     pub node: String,
     /// Address at which the host's clients reach the node.
     pub address: String,
-    /// `primary`, `in sync`, `syncing` (has not completed its first synchronization), `unproven`,
-    /// `learner`, `down`, or `unknown` if its position is not known.
+    /// One of `primary`, `in sync`, `syncing`, `unproven`, `learner`, `down` and `unknown`. A
+    /// `syncing` replica has not completed its first synchronization. An `unknown` replica has no
+    /// known position.
     pub state: &'static str,
     /// True if the node has a session.
     pub alive: bool,
@@ -47,8 +48,8 @@ pub struct ReplicaStatus {
     /// The primary's offset minus the replica's; `None` if either is unknown or their epochs
     /// differ.
     pub lag_offset: Option<u64>,
-    /// The last error of each of the node's callbacks, if the error concerns this group or the node
-    /// as a whole.
+    /// The last error of each host callback on the node. Errors that concern other groups are
+    /// omitted.
     pub errors: Vec<CallbackError>,
 }
 
@@ -67,7 +68,7 @@ pub struct GroupStatus {
     pub epoch: Option<u64>,
     /// No replica behind this position is elected automatically.
     pub floor: Option<LogPosition>,
-    /// Upper bound on the time span of the writes that are lost if the primary fails, in ms.
+    /// If the primary fails, at most the writes of its last `max_loss_ms` milliseconds are lost.
     pub max_loss_ms: u64,
     /// Target of the pending switchover.
     pub successor: Option<String>,
@@ -351,7 +352,8 @@ impl Shards {
         }
     }
 
-    /// Waits for the result of a switchover whose request is in the table as of revision `rev`.
+    /// Waits for the result of a switchover. The local routing table includes the switchover
+    /// request once the table has reached revision `rev`.
     fn wait_for_successor(
         &self,
         group: &str,
@@ -372,7 +374,7 @@ impl Shards {
                 return view.primaries.contains_key(group).then_some(Ok(()));
             }
             let reason = match row.switchover_error.as_str() {
-                "" => "another switchover has replaced it",
+                "" => "the request was superseded by another switchover",
                 reason => reason,
             };
             let message = || format!("cannot switch group {group} over to {node}: {reason}");

@@ -11,7 +11,8 @@ use crate::shards::GroupPrimary;
 /// The highest epoch that a node is known to hold in any group.
 struct LatestEpoch {
     epoch: Token,
-    /// When this process learned of the epoch; 0 if the election may have been long ago.
+    /// When this process learned of the epoch. The value is 0 if the epoch may be old, because an
+    /// old election does not show that the node is still alive.
     since_ms: u64,
 }
 
@@ -31,7 +32,7 @@ impl PrimaryHints {
         PrimaryHints { peers, limit_ms: lease_ms.saturating_mul(2), epochs: BTreeMap::new() }
     }
 
-    /// Records the current primaries, given by group name.
+    /// Records the current primaries. The keys of `primaries` are group names.
     pub(super) fn update(&mut self, primaries: &BTreeMap<String, GroupPrimary>) {
         let Some(peers) = &self.peers else { return };
         let newest = self.epochs.values().map(|latest| latest.epoch).max();

@@ -1,7 +1,7 @@
 //! The callbacks that a host database implements, and validation of `ShardOptions`.
 //!
 //! A *group* is a primary and its replicas. A *migration* copies shards from a source group to a
-//! target group, and its *cutover* transfers their ownership.
+//! target group, and its *cutover* makes the target the owner of the shards.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use crate::shards::{
 ///
 /// Any callback may return [`Status::Again`] to mean "not ready yet". The callback is then called
 /// again after 0.5 to 50 ms. The call fails if the host is still not ready after
-/// `callback_timeout_ms`. Any other error is logged and shown in the status. The call is then
+/// `callback_timeout_ms`. Any other error is logged and shown in the status. A failed call is
 /// retried after a backoff, unless the callback's documentation says otherwise.
 ///
 /// A callback that has not returned within `callback_timeout_ms` is also logged and shown as an
@@ -59,13 +59,14 @@ pub trait ReplicaHost: Send + Sync {
     /// record.
     ///
     /// # Errors
-    /// Any error. The replica takes no part in an election until it has detached.
+    /// The host may return any error. The replica takes no part in an election until it has
+    /// detached.
     fn follow(&self, group: &str, primary: Option<&Upstream>, epoch: u64) -> Result<()>;
 
     /// Makes the host the primary: it stops following, applies all received records, writes a
-    /// record in `epoch` and starts serving replicas. That write bypasses the gate, which opens
-    /// afterwards. From then on, `position` must return a position in `epoch`. Do not wait for
-    /// replicas: they start following only after this callback has succeeded.
+    /// record in `epoch` and starts serving replicas. That write needs no permit: the gate opens
+    /// only after this callback has succeeded. From then on, `position` must return a position in
+    /// `epoch`. Do not wait for replicas: they start following only after the promotion.
     ///
     /// # Errors
     /// After any error but [`Status::Again`], this node steps down and another replica can be

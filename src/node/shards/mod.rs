@@ -4,7 +4,7 @@
 //! A *group* is a primary and its replicas. [`Replica`] gives a database automatic failover within
 //! one group. [`Shards`] also divides the data into *shards*, numbered partitions that migrate
 //! between groups. The *routing table* in the ledger records the groups and the shards that they
-//! own.
+//! own. The "common errors" are listed on `Node`.
 
 mod balance;
 mod command;
@@ -64,14 +64,15 @@ use crate::ledger::routes::{
 };
 use crate::shards::BalancePlan;
 
-/// A *round* is one iteration of the `tenure-shards` thread. The thread pauses only after a round
-/// that took longer than this.
+/// A *round* is one iteration of the `tenure-shards` thread. If a round takes longer than this
+/// duration, the thread pauses before the next round.
 const SHORT_ROUND: Duration = Duration::from_millis(5);
-/// Maximum pause after a longer round.
+/// Maximum pause after a round that took longer than `SHORT_ROUND`.
 const MAX_ROUND_PAUSE: Duration = Duration::from_millis(20);
 
 /// A handle to the node's shards. Clones share the same state and may be used from any thread.
-/// Dropping the last clone closes the handle without waiting, which the groups treat like a crash.
+/// Dropping the last clone closes the handle without a switchover. The node's groups then behave as
+/// if the node had crashed.
 #[derive(Clone)]
 pub struct Shards(Arc<OpenShards>);
 
@@ -88,8 +89,9 @@ impl std::fmt::Debug for Shards {
 }
 
 impl Node {
-    /// Opens the node's shards. With a host, the node stores replicas once [`Shards::start`] has
-    /// been called. Without a host, the node can only read the routing table and execute commands.
+    /// Opens the node's shards. If `host` is given, the node stores replicas once [`Shards::start`]
+    /// has been called. If `host` is `None`, the node can only read the routing table and execute
+    /// commands.
     ///
     /// # Errors
     /// [`Status::Misuse`] if the node already has a host or runs on a lock service;
@@ -162,7 +164,8 @@ fn run_loop(core: &Weak<ShardsCore>, wake: &WakeSignal) {
 }
 
 impl Shards {
-    /// Registers the node and starts calling the host. No callback runs before this. Idempotent.
+    /// Registers the node and starts calling the host. No callback runs before this call.
+    /// Idempotent.
     ///
     /// # Errors
     /// [`Status::Misuse`] if the shards were opened without a host; the common errors.
@@ -194,9 +197,9 @@ impl Shards {
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] for an invalid command; [`Status::Unsafe`] if the command would
-    /// endanger a group, with the reasons; [`Status::Busy`], naming a conflicting migration;
-    /// [`Status::Conflict`] if an affected row of the routing table has changed since the command's
-    /// `revision`.
+    /// endanger a group (the message gives the reasons); [`Status::Busy`] if the command conflicts
+    /// with a migration (the message names the migration); [`Status::Conflict`] if an affected row
+    /// of the routing table has changed since the command's `revision`.
     pub fn execute(&self, command: ShardCommand) -> Result<u64> {
         check_may_block()?;
         let core = &self.0.core;
@@ -280,8 +283,8 @@ impl Shards {
     ///
     /// # Errors
     /// [`Status::Cancelled`] with the reason if the migration was aborted; [`Status::Timeout`] with
-    /// its current step; [`Status::InvalidArgument`] if the migration is neither in progress nor in
-    /// the recent history.
+    /// the migration's current step if `timeout` expires; [`Status::InvalidArgument`] if the
+    /// migration is neither in progress nor in the recent history.
     pub fn wait(&self, id: u64, timeout: Duration) -> Result<()> {
         check_may_block()?;
         if id == 0 {
@@ -363,8 +366,8 @@ impl Shards {
         Ok(result.to_string())
     }
 
-    /// Returns a group's gate, for internal writes outside the shards that the group owns, such as
-    /// deleting the data of a migrated shard.
+    /// Returns a group's gate. Use the gate for the host's internal writes that belong to none of
+    /// the group's shards, such as deleting the data of a shard that has migrated away.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if this node has no replica of the group; [`Status::Forked`].

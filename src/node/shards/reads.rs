@@ -20,7 +20,8 @@ use crate::shards::{ReadDecision, ReadIndexCache, ReadLevel};
 
 /// Maximum size of a request or response, in bytes.
 const MESSAGE_MAX: usize = 4 << 20;
-/// Maximum time that a primary waits for writes in flight to establish a closed timestamp.
+/// To establish a closed timestamp, a primary waits for its writes in flight. It waits at most this
+/// long.
 const CLOSED_TIMESTAMP_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Read-index request from a replica to a primary.
@@ -83,11 +84,11 @@ impl Shards {
     }
 
     /// Decides whether this replica may serve a read of a shard. `applied` is the position up to
-    /// which the replica has applied the primary's log. A replica that is not in sync forwards
-    /// every read.
+    /// which the replica has applied the primary's log. A replica that is not in sync must forward
+    /// every read to the primary.
     ///
     /// Take the read's snapshot before this call, or repeat this call after the read. Otherwise the
-    /// shard could migrate away and be deleted in between.
+    /// shard could migrate away and be deleted between this call and the read.
     ///
     /// # Errors
     /// The common errors.
@@ -164,7 +165,8 @@ impl Shards {
             let now_ms = core.session.context.clock.realtime_ns() / NS_PER_MS;
             let closed_ms = gate.grace(CLOSED_TIMESTAMP_TIMEOUT).map_or(0, |()| now_ms);
             let Some(position) = host.position(&name)?.log() else { continue };
-            // The lease was held throughout, so no other primary has acknowledged a write.
+            // Check the gate again. If it is still open, this node held the lease while it read the
+            // position, so no other primary has acknowledged a write.
             if gate.check().is_ok() {
                 states.push(GroupReadIndex { group, position, closed_ms });
             }

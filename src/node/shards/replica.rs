@@ -13,8 +13,8 @@ use crate::node::Node;
 use crate::shards::ShardOptions;
 
 /// This node's replica of one group. Clones share the same state and may be used from any thread.
-/// Dropping the last clone closes the replica without waiting, and the group treats that as a
-/// crash.
+/// Dropping the last clone closes the replica without a switchover. The group then behaves as if
+/// the node had crashed.
 #[derive(Clone, Debug)]
 pub struct Replica {
     shards: Shards,
@@ -25,7 +25,8 @@ pub struct Replica {
 impl Node {
     /// Opens this node's replica of `group`. After [`Replica::start`], the node registers under its
     /// node ID, and an operator can create the group or add the node to it. Tenure then elects the
-    /// primary, and calls `host` either to follow that primary or to promote this node.
+    /// primary, and calls the host's `promote` callback on that primary and its `follow` callback
+    /// on the other replicas.
     ///
     /// # Errors
     /// See [`Node::shards`].

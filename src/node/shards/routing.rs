@@ -1,5 +1,5 @@
-//! Routing queries. They read the node's local copy of the routing table, and never wait for the
-//! ledger once that copy has been loaded.
+//! Routing queries, which find the primary that serves a shard or a group. They read the node's
+//! local copy of the routing table, and never wait for the ledger once that copy has been loaded.
 
 use std::collections::BTreeMap;
 
@@ -25,10 +25,10 @@ pub struct ShardLocation {
 /// What to do with a request that this node has rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Redirect {
-    /// Hold the request, and retry it once [`Shards::routing_version`] has changed. A cutover, an
-    /// election or a switchover is in progress, the primary is unreachable, or the routing table
-    /// has not been loaded yet. Give the request a timeout: the version may never change again,
-    /// for example if the node is closed.
+    /// Hold the request, and retry it once [`Shards::routing_version`] has changed. This result is
+    /// returned during a cutover, an election or a switchover. It is also returned if the primary
+    /// is unreachable or the routing table has not been loaded yet. Give the request a timeout: the
+    /// version may never change again, for example if the node is closed.
     Wait,
     /// Send the client to this primary.
     Moved(ShardLocation),
@@ -61,7 +61,8 @@ pub struct RouteGroup {
     pub replicas: Vec<RouteReplica>,
 }
 
-/// A maximal range of shards with one owner, in a [`Routing`].
+/// A range of consecutive shards that one group owns, in a [`Routing`]. Adjacent ranges have
+/// different owners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RouteRange {
     /// The shards.
@@ -165,8 +166,9 @@ impl Shards {
         let is_local =
             |group: u32| view.table.groups.get(&group).is_some_and(|g| g.replica(name).is_some());
         // In the `Fence` step, a migration pauses writes just before its cutover. This node's table
-        // may lag: the source group may already have seen the cutover, and would then redirect the
-        // client back here. So hold the request instead.
+        // may lag, so the cutover may already have happened. If this node redirected the client to
+        // the source group, the source could send the client back here. So hold the request
+        // instead.
         let migration = view.table.shard_migration(&[ShardRange { first: shard, last: shard }]);
         let is_cutting_over = migration.is_some_and(|row| {
             row.step == MigrationStep::Fence && (is_local(row.group()) || is_local(row.target()))

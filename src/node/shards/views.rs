@@ -271,7 +271,8 @@ impl TableView<'_> {
 
 /// Returns whether a node's evacuation or decommission is complete.
 pub(super) fn has_converged(view: &TableView<'_>, node: &str) -> bool {
-    // Until its successor has been promoted, the former primary may be needed again.
+    // A former primary still counts as a primary until its successor has been promoted, because the
+    // group may need the former primary again if the promotion fails.
     let is_primary = view.table.groups_of(node).any(|group| match &group.phase {
         GroupPhase::Elected(elect) => group.primary == node || elect.node == node,
         _ => view.primaries.get(&group.name).is_some_and(|primary| primary.node == node),

@@ -1,4 +1,5 @@
-//! Writes that wait for replicas, and the permits for writes that are not routed by shard.
+//! Makes writes wait for confirmations from replicas. Also issues the permits for writes that are
+//! not routed by shard: writes to a whole group, and the data that a migration copies.
 //!
 //! Each group has a *tracker*, which holds writes until enough replicas have confirmed them. The
 //! *driver* is the state machine that decides what this node does for failover and migration. A
@@ -134,8 +135,8 @@ impl ShardsCore {
         let is_usable = !self.session.context.is_forked();
         let tracker = is_usable.then(|| self.writes.tracker(|index| index.by_gate.get(&gate)));
         let completed = match tracker.flatten() {
-            // A permit without an epoch does not wait for replicas. It belongs to an empty write
-            // batch, or to a write that an unsafe gate mode has admitted without a lease.
+            // A permit without an epoch does not wait for replicas. Either the permit covers no
+            // writes at all, or an unsafe gate mode has admitted the write without a lease.
             _ if epoch.0 == 0 => Some((write, true)),
             Some(tracker) => {
                 let timeout_us = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
@@ -169,7 +170,8 @@ pub struct CopyPermit {
     exclusion: ImportExclusion,
 }
 
-/// While this guard exists, it blocks other batches and deletions for one batch's shards.
+/// A guard for the shards of one batch. While the guard exists, no other batch writes to those
+/// shards, and their data is not deleted.
 struct ImportExclusion {
     core: Arc<ShardsCore>,
     ticket: Option<ImportTicket>,
@@ -217,10 +219,10 @@ impl Shards {
     /// Records, on the primary of a `sync` group, that a replica holds the log up to `position`.
     /// `replica_id` is the ID that the replica received in [`super::Upstream`].
     ///
-    /// Call this for every confirmation from a replica. Also call it once when a replica has
-    /// connected and its log has been verified to be a prefix of the primary's log. The call runs
-    /// the callbacks of the writes that it completes. A position in another epoch completes no
-    /// writes.
+    /// Call this for every confirmation from a replica. Also call it once for each newly connected
+    /// replica, after verifying that the replica's log is a prefix of the primary's log. The call
+    /// runs the callbacks of the writes that it completes. A position whose epoch differs from the
+    /// primary's completes no writes.
     pub fn confirmed(&self, group: &str, replica_id: u64, position: LogPosition) {
         let core = &self.0.core;
         if !core.session.context.is_forked()
@@ -243,8 +245,8 @@ impl Shards {
     }
 
     /// Like [`Shards::finish_at`], but returns immediately and passes the verdict to `done`. A
-    /// timeout is normally detected within one reporting interval (250 ms by default), and later
-    /// while the cluster has no quorum.
+    /// timeout is normally detected within one reporting interval (250 ms by default). Detection
+    /// can take longer while the cluster has no quorum.
     pub fn finish_at_async(
         &self,
         permit: Permit,
@@ -285,8 +287,9 @@ impl Shards {
         }
     }
 
-    /// Requests a permit, on the target of migration `id`, for a batch of data that the source's
-    /// primary has sent with `epoch`. Waits up to `timeout` if the batch cannot be written yet.
+    /// Requests a permit to write a batch of copied data. Call this on the target of migration
+    /// `id`. `epoch` is the epoch that the source's primary has sent with the batch. Waits up to
+    /// `timeout` if the batch cannot be written yet.
     ///
     /// # Errors
     /// [`Status::Fenced`] if the sender has been deposed, this node is not the target's primary, or

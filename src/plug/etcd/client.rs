@@ -39,9 +39,9 @@ pub(super) struct EtcdClient {
     preferred: Arc<AtomicUsize>,
 }
 
-/// If a request fails or is cancelled, this guard makes the client prefer the member after `index`.
-/// A caller whose timeout is shorter than [`HEDGE_DELAY`] never reaches a second attempt. Without
-/// the guard, that caller would send every retry to the same unreachable member.
+/// If a request fails or is cancelled, this guard makes the client prefer the member that follows
+/// member `index`. A caller whose timeout is shorter than [`HEDGE_DELAY`] never reaches a second
+/// attempt. Without the guard, that caller would send every retry to the same unreachable member.
 struct RotateOnDrop<'a> {
     client: &'a EtcdClient,
     index: usize,
@@ -75,7 +75,8 @@ impl EtcdClient {
     }
 
     /// Runs `attempt` on one member after another, and returns the first successful result. Fails
-    /// when every member has been tried and none can still succeed. The caller sets the timeout.
+    /// when every member has been tried and no attempt can still succeed. The caller sets the
+    /// timeout.
     pub(super) async fn hedge<T, F>(&self, attempt: impl Fn(Channel) -> F) -> Result<T>
     where
         F: Future<Output = std::result::Result<T, tonic::Status>>,

@@ -34,8 +34,8 @@ use super::rpc::{
 use crate::base::{Error, Result, Status};
 use crate::plug::{AcquireOutcome, ReportedHolder};
 
-/// Bytes that are percent-encoded in a lock's name. They include `/` and `@`, so the keys of one
-/// lock are never inside the queue of another.
+/// Bytes that are percent-encoded in a lock's name. They include `/` and `@`, so no key of one lock
+/// starts with the queue prefix of another lock.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b':');
 /// Suffix of a preempted holder's value. A node ID cannot contain a space.
 const PREEMPTED: &[u8] = b" (preempted)";
@@ -50,9 +50,9 @@ pub(super) struct EtcdLock {
     record_key: String,
 }
 
-/// The etcd lease of a queued key, until the caller receives the key as a grant. Dropping this
-/// value revokes the lease, so that a call that fails or times out does not block the queue for a
-/// whole TTL.
+/// Owns the etcd lease of a queued key until the caller has acquired the lock. Dropping this value
+/// revokes the lease, so that a call that fails or times out does not block the queue for a whole
+/// TTL.
 struct QueueLease {
     /// `None` once the lease must not be revoked on drop.
     client: Option<EtcdClient>,
@@ -118,7 +118,8 @@ impl EtcdLock {
         }
     }
 
-    /// Returns a request for the first key of the queue in `sort_order` of create revisions.
+    /// Returns a request that sorts the queue by create revision in `sort_order`, and reads the
+    /// first key.
     fn first_key(&self, sort_order: i32) -> RangeRequest {
         RangeRequest {
             limit: 1,
@@ -132,19 +133,20 @@ impl EtcdLock {
         Ok(self.client.send(self.first_key(rpc::SORT_ASCEND)).await?.kvs.pop())
     }
 
-    /// Returns whether `key` is this node's grant `token`. The token alone is not sufficient,
-    /// because an etcd cluster that was restored from a backup reuses revisions.
+    /// Returns whether `key` belongs to this node and has the fencing token `token`. The token
+    /// alone is not sufficient, because an etcd cluster that was restored from a backup reuses
+    /// revisions.
     fn is_own(&self, key: &KeyValue, token: u64) -> bool {
         token_of(key) == token && node_of(key) == self.node.as_bytes()
     }
 
-    /// Returns the holder's key if this node's grant `token` is current.
+    /// Returns the holder's key if this node holds the lock with the fencing token `token`.
     async fn own_grant(&self, token: u64) -> Result<Option<KeyValue>> {
         Ok(self.holder_key().await?.filter(|key| self.is_own(key, token)))
     }
 
-    /// Appends a key with a new lease to the queue. Returns the lease, the key, and the holder's
-    /// key, which may be the same key.
+    /// Appends a key with a new lease to the queue. Returns the lease, the new key and the holder's
+    /// key. The two keys are the same if the lock was free.
     async fn enqueue(&self, ttl: Duration) -> Result<(QueueLease, KeyValue, KeyValue)> {
         let granted = self.client.send(LeaseGrantRequest { ttl: seconds(ttl) }).await?;
         let lease = QueueLease {
@@ -251,9 +253,9 @@ impl EtcdLock {
             if lease_ttl >= seconds(ttl) {
                 return Ok(true);
             }
-            // The TTL of an etcd lease is fixed, so the key moves to a new lease. Neither lease is
-            // revoked: if the outcome is unknown, the key may be attached to either lease. The
-            // unused lease expires.
+            // The TTL of an etcd lease is fixed, so a longer TTL requires moving the key to a new
+            // lease. Neither lease is revoked: if the outcome is unknown, the key may be attached
+            // to either lease. The unused lease expires.
             let lease = self.client.send(LeaseGrantRequest { ttl: seconds(ttl) }).await?.id;
             let put = PutRequest { lease, ..PutRequest::new(key.key.clone(), key.value.clone()) };
             let txn = TxnRequest::when(Compare::unmodified(&key), [RequestOp::set(put)]);

@@ -27,7 +27,7 @@ pub struct Etcd {
     runtime: Handle,
     node: String,
     prefix: String,
-    /// Dropping this stops the runtime thread.
+    /// Dropping this sender stops the runtime thread.
     _stop: oneshot::Sender<()>,
 }
 
@@ -82,7 +82,8 @@ fn run<T: Send + 'static>(
     work: impl Future<Output = Result<T>> + Send + 'static,
 ) -> Result<T> {
     let (tx, rx) = sync_channel(1);
-    // Boxing keeps the large future off the stack of the host's thread while it is spawned.
+    // Boxing keeps the large future off the stack of the host's thread while the future is being
+    // spawned.
     let work = Box::pin(work);
     runtime.spawn(async move {
         let timed_out = || {

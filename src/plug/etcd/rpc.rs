@@ -2,7 +2,8 @@
 //!
 //! Field numbers come from `api/etcdserverpb/rpc.proto` and `api/mvccpb/kv.proto` in the etcd
 //! repository. The messages are declared here so that the build needs no protobuf compiler. Unused
-//! fields are omitted, and a `oneof` is declared as optional fields, which has the same encoding.
+//! fields are omitted, and each `oneof` is declared as a set of optional fields. Both forms have
+//! the same encoding.
 
 use http::uri::PathAndQuery;
 use prost::Message;
@@ -193,7 +194,8 @@ pub struct Compare {
 }
 
 impl Compare {
-    /// True if `key` was created at `revision`. Revision 0 means that the key does not exist.
+    /// Creates a condition that is true if `key` was created at `revision`. Revision 0 means that
+    /// the key does not exist.
     pub fn created_at(key: impl Into<Vec<u8>>, revision: i64) -> Compare {
         Compare {
             target: COMPARE_CREATE_REVISION,
@@ -203,7 +205,8 @@ impl Compare {
         }
     }
 
-    /// True if the key has been neither written nor deleted since `read` was read.
+    /// Creates a condition that is true if the key has been neither written nor deleted since etcd
+    /// returned `read`.
     pub fn unmodified(read: &KeyValue) -> Compare {
         Compare {
             target: COMPARE_MOD_REVISION,
@@ -265,7 +268,7 @@ pub struct LeaseGrantRequest {
 pub struct LeaseResponse {
     #[prost(int64, tag = "2")]
     pub id: i64,
-    /// In seconds. It is not positive if the lease has expired.
+    /// Lease TTL in seconds; zero or negative if the lease has expired.
     #[prost(int64, tag = "3")]
     pub ttl: i64,
 }

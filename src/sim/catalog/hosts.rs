@@ -2,7 +2,8 @@
 //! to the ledger and runs transactions.
 //!
 //! A *batch* is a list of schema changes that commit together. A *family* is a root object with its
-//! children, which share one version.
+//! children, which share one version. A transaction holds a *catalog lease* on the family version
+//! that it uses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -147,8 +148,8 @@ impl CatalogSim {
         self.count("reset");
     }
 
-    /// Applies a random prefix of the batches. Each batch updates the host's definitions and its
-    /// schema version atomically.
+    /// Applies the first few batches of `records`, up to a random limit of 0 to 3. Each batch
+    /// updates the host's definitions and its schema version atomically.
     fn apply_batches(&mut self, pid: HostPid, records: &[Arc<CatalogRecord>]) {
         let max_batches = self.random_between(0, 4) as usize;
         for record in records.iter().take(max_batches) {
@@ -164,7 +165,7 @@ impl CatalogSim {
         self.report(pid);
     }
 
-    /// Reports the host's progress to the ledger, if it has changed.
+    /// Reports the host's progress to the ledger, if the progress has changed.
     fn report(&mut self, pid: HostPid) {
         let number = self.next_id();
         let host = &self.hosts[pid.0];

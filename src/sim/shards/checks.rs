@@ -5,14 +5,14 @@
 //! too.
 //!
 //! For every promotion, the ledger records a history event that states the maximum loss. The new
-//! primary may lack only the writes that this event and the group's mode allow it to lose.
+//! primary may lack a write only if both this event and the group's mode allow that loss.
 //!
 //! A write is *required* if the shard's primary must have it. A shard is *fenced* while a migration
 //! pauses writes to it. A *clone* is a copy of a machine that runs under the same node name.
 //!
 //! The guarantees assume that a replica keeps every write that it has confirmed. The checker
 //! therefore accepts the loss of a write if a fault destroyed a copy of the write and no replica
-//! still has the write. In `sync` mode, only in-sync replicas count.
+//! still has the write. In `sync` mode, a copy on a replica outside the in-sync set is ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -71,11 +71,11 @@ pub struct Checks {
     pub events: Vec<HistoryKind>,
     /// Initial replicas of each group.
     initial_replicas: BTreeMap<u32, BTreeSet<String>>,
-    /// Groups in which a fault has destroyed or hidden data.
+    /// Groups in which a fault has destroyed data, or has made a replica's position unknown.
     pub damaged_groups: BTreeSet<String>,
     /// Groups that have had an unsafe option or an accepted loss.
     unsafe_groups: BTreeSet<u32>,
-    /// Each group's last epoch that started without a bound on the loss.
+    /// For each group, the last epoch that started with a failover whose data loss was unbounded.
     unbounded_epochs: BTreeMap<String, Token>,
     /// Nodes that are allowed to keep the data of their former groups. Either a clone received the
     /// node's deletion commands, or an operator removed the node from the table while it was down.
@@ -141,16 +141,16 @@ impl Checks {
         assert!(!is_fenced, "admitted a write to fenced shard {shard}: {row:?}");
     }
 
-    /// Checks that `session`, which has just acquired a group's lock, was elected. The operation
-    /// that granted the lock may also have voided the election.
+    /// Checks that `session`, which has just acquired a group's lock, was elected. An elected
+    /// session of 0 also passes: the operation that granted the lock may have voided the election.
     pub fn check_holder(&self, group: &GroupRow, session: SessionId) {
         let is_elected = matches!(&group.phase, GroupPhase::Elected(elect)
             if [session, SessionId(0)].contains(&elect.session));
-        assert!(is_elected, "{session} holds the lock of {group:?}");
+        assert!(is_elected, "{session} was not elected, but holds the lock of {group:?}");
     }
 
-    /// Checks that a cutover happens only while the target primary that received the copy still
-    /// holds its lease.
+    /// Checks that, at each cutover, the destination group's lease is still held by the primary
+    /// that received the copied shards.
     pub fn check_cutovers(&mut self, before: &RouteTable, now: &RouteTable, primaries: &Primaries) {
         for row in now.migrations.values().filter(|row| row.step == MigrationStep::Cleanup) {
             let MigrationKind::Shards { to, .. } = row.kind else { continue };
@@ -159,7 +159,7 @@ impl Checks {
                 before.migrations.get(&row.id).is_some_and(|row| row.step == MigrationStep::Fence);
             assert!(
                 !is_new || primary == Some(row.target_epoch),
-                "cutover while the target's epoch is {primary:?}: {row:?}"
+                "cutover after the target's epoch changed to {primary:?}: {row:?}"
             );
             for shard in row.ranges().iter().flat_map(|range| range.shards()).filter(|_| is_new) {
                 self.writes[self.required[shard as usize]].is_guaranteed = true;
@@ -182,7 +182,7 @@ impl Checks {
         }
         let orphan =
             table.ranges(0).find(|(_, owner)| *owner != 0 && !table.groups.contains_key(owner));
-        assert!(orphan.is_none(), "{orphan:?} has no group");
+        assert!(orphan.is_none(), "the owner of shard range {orphan:?} does not exist");
         let open: Vec<_> = table.migrations.values().filter(|row| row.is_abortable()).collect();
         for (i, row) in open.iter().enumerate() {
             assert_eq!(table.inconsistency(row), None, "{row:?}");
@@ -256,7 +256,7 @@ impl Cluster {
         let write = &self.checks.writes[self.checks.required[shard as usize]];
         assert!(
             self.checks.has_required(data, shard),
-            "{node} lacks {write:?}\n{}",
+            "{node} lacks the required write {write:?}\n{}",
             self.describe()
         );
     }
@@ -269,7 +269,7 @@ impl Cluster {
         for shard in self.shards_of(row.number) {
             let is_lost = self.checks.has_required(old, shard)
                 && !self.checks.has_required(new.shards, shard);
-            assert!(!is_lost, "the good copy of shard {shard} is overwritten\n{}", self.describe());
+            assert!(!is_lost, "shard {shard}: overwrote a required write\n{}", self.describe());
         }
     }
 
@@ -282,7 +282,8 @@ impl Cluster {
             if self.table.nodes.get(name).is_none_or(|node| node.spec.address == old.spec.address) {
                 continue;
             }
-            // To the group, a clone that takes over a name is a replica with another disk.
+            // A clone has taken over the node's name. For the node's groups, the effect is the same
+            // as if the node's disk had been replaced.
             self.checks.forgotten_nodes.insert(name.clone());
             let (old, new) = (old.spec.address.parse().unwrap(), self.machine_of(name));
             for group in before.groups_of(name) {
@@ -294,7 +295,10 @@ impl Cluster {
         for old in before.groups.values() {
             let Some(group) = self.table.groups.get(&old.number).cloned() else { continue };
             let has_shrunk = group.in_sync() < old.in_sync().min(group.min_in_sync as usize);
-            assert!(!has_shrunk || old.basis != ElectionBasis::Positions, "too few in {group:?}");
+            assert!(
+                !has_shrunk || old.basis != ElectionBasis::Positions,
+                "the in-sync set shrank below min_in_sync: {group:?}"
+            );
             if group.epoch != old.epoch {
                 self.checks.promotions.insert(group.epoch);
                 if old.epoch.0 != 0 {
@@ -350,7 +354,11 @@ impl Cluster {
         }
         let lost_ms =
             spans.values().map(|(first_us, last_us)| last_us - first_us).sum::<u64>() / 1_000;
-        assert!(lost_ms <= bound_ms.unwrap_or(0), "{event:?} lost {spans:?}\n{}", self.describe());
+        assert!(
+            lost_ms <= bound_ms.unwrap_or(0),
+            "{event:?} understates the loss; time spans of the lost writes: {spans:?}\n{}",
+            self.describe()
+        );
     }
 
     /// Describes something that has not converged yet, or returns `None` if everything has.
@@ -395,11 +403,11 @@ impl Cluster {
                     continue;
                 }
                 let Some(group) = group else {
-                    return Some(format!("{} has data of {name}", machine.name));
+                    return Some(format!("{} has leftover data of {name}", machine.name));
                 };
                 for (shard, data) in (0..).zip(self.records[disk.head].shards) {
                     if data != 0 && self.table.owner(shard) != Some(group.number) {
-                        return Some(format!("{} has data of {shard} in {name}", machine.name));
+                        return Some(format!("{} still has shard {shard} in {name}", machine.name));
                     }
                 }
             }

@@ -1,7 +1,8 @@
 //! [`Cluster`]: a discrete-event simulation of one real ledger and the machines that use it.
 //!
 //! Events run in time order. A process's events are dropped if the process has exited, and deferred
-//! while it is paused. Requests in flight to the ledger arrive even if their sender dies.
+//! while it is paused. Requests in flight to the ledger arrive even if their sender dies. A *group*
+//! is a replica group, and the *table* is the ledger's routing table.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::OccupiedEntry;
@@ -427,7 +428,7 @@ impl Cluster {
         })
     }
 
-    /// Returns the machine that registered last under a node's name. The simulation uses a
+    /// Returns the machine that most recently registered as `node`. The simulation uses a
     /// machine's index as its network address.
     pub fn machine_of(&self, node: &str) -> usize {
         self.table.address(node).parse().unwrap()

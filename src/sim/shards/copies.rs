@@ -2,7 +2,8 @@
 //! to the primary of the target (destination) group.
 //!
 //! A copy is incremental: the target writes only the shards that have changed since the previous
-//! batch. If the target loses data during the copy, later batches therefore do not restore it.
+//! batch. If the target loses data during the copy, later batches therefore do not restore that
+//! data.
 
 use super::cluster::Cluster;
 use super::host::{HostParams, HostRole, ShardData, failure};
@@ -41,7 +42,8 @@ pub struct ImportedBatch {
     data: ShardData,
 }
 
-/// Tells the source that a batch would survive a failover of the target.
+/// The target's confirmation that a batch is replicated, and would survive a failover of the target
+/// group.
 #[derive(Clone, Copy, Debug)]
 pub struct BatchReceipt {
     id: u64,
@@ -101,7 +103,7 @@ impl Cluster {
         }
     }
 
-    /// Sends the shards' current data to the target's primary.
+    /// Sends the current data of the migrating shards to the target's primary.
     fn send_batch(&mut self, pid: Pid, id: u64) {
         let (now_us, number) = (self.now_us, self.process_mut(pid).unwrap().next_id());
         let Some(job) = self.copy_job(pid, id) else { return };

@@ -21,7 +21,8 @@ const CONVERGENCE_TIMEOUT_US: u64 = 90_000_000;
 /// Delay before the operator accepts data loss for a group whose election is blocked.
 const ACCEPT_LOSS_AFTER_US: u64 = 2_000_000;
 
-/// Number of process kills, by the step of the migration that the process was involved in.
+/// Number of process kills per migration step. A kill counts only if the process was involved in
+/// the migration.
 pub type CrashPoints = BTreeMap<&'static str, u64>;
 
 pub const STEPS: [&str; 6] = ["copy", "fence", "cleanup", "catch_up", "replace", "rollback"];
@@ -76,12 +77,13 @@ impl Cluster {
             self.run_for(100_000);
         }
         let converged_us = self.now_us;
-        // A late callback or a late close can still cause one more failover.
+        // A slow callback, or a process that is still closing, can cause one more failover. Keep
+        // writing until every shard has acknowledged a write.
         while let Some(shard) = self.checks.last_ack_us.iter().position(|us| *us <= converged_us) {
             let elapsed_us = self.now_us - converged_us;
             assert!(
                 elapsed_us < CONVERGENCE_TIMEOUT_US,
-                "shard {shard} is down\n{}",
+                "shard {shard} acknowledges no write after the faults were healed\n{}",
                 self.describe()
             );
             self.write(shard as u32);
@@ -94,8 +96,8 @@ impl Cluster {
     }
 
     /// Accepts data loss for each group whose election is blocked although every replica has
-    /// reported. Only a fault that destroys or hides data is allowed to block an election in this
-    /// way.
+    /// reported. Panics if no fault has destroyed or hidden data in that group, because nothing
+    /// else may block an election in this way.
     fn accept_losses(&mut self) {
         for group in self.table.groups.values().cloned().collect::<Vec<_>>() {
             let progress = self.progress(&group);
@@ -403,7 +405,7 @@ impl Cluster {
             let (group, node, replaces) = (change.group, change.node, change.replaces);
             let has_data =
                 !node.is_empty() && self.disk(self.machine_of(&node), OWN_DATA).head != 0;
-            assert!(!has_data, "{node} has data of its own, and is assigned to {group}");
+            assert!(!has_data, "{node} has unrelated data, so it must not be assigned to {group}");
             _ = self.execute(RouteCommand::ChangeReplica { group, node, replaces });
         }
     }

@@ -62,11 +62,11 @@ pub struct HostGroup {
     pub role: HostRole,
     /// On the primary, the offset that each replica has confirmed.
     confirmed: BTreeMap<SessionId, u64>,
-    /// On the primary, the client writes that are waiting for a majority, as with Redis's `WAIT`,
-    /// each with its offset. They keep waiting after the lease has expired.
+    /// On the primary, the offset and ID of each client write that a majority of the replicas has
+    /// yet to confirm, as with Redis's `WAIT`. The writes keep waiting after the lease has expired.
     pub waiting: VecDeque<(u64, EntryId)>,
-    /// A full resynchronization completes when the first message from the primary arrives after
-    /// this time.
+    /// Earliest end of a full resynchronization. The first later message from the primary completes
+    /// the resynchronization.
     resynced_us: u64,
     /// If set, the next `position` call finds that the running host has lost records.
     pub rolls_back: bool,
@@ -77,7 +77,7 @@ pub struct HostGroup {
 pub enum CallbackFault {
     Fail,
     Again,
-    /// The callback takes effect and returns after this many microseconds.
+    /// The callback waits for this many microseconds, and then takes effect and returns.
     Slow(u64),
     /// The callback takes effect at once, and returns after this many microseconds.
     LateReturn(u64),
@@ -94,7 +94,7 @@ pub struct HostParams {
     pub copy_us: u64,
     /// Interval between copy batches.
     pub batch_us: u64,
-    /// Permanent lag of a copy, to model writes that outpace it.
+    /// Constant extra delay of each copy batch. It models writes that outpace the shard copy.
     pub copy_lag_us: u64,
 }
 
@@ -328,7 +328,7 @@ impl Cluster {
         self.records.depth(head)
     }
 
-    /// Sends a primary's log to each of its replicas that has not confirmed all of it.
+    /// Sends a primary's log to each replica that has not confirmed the whole log.
     fn replicate(&mut self, pid: Pid, group: &str) {
         let HostRole::Primary(epoch) = self.role(pid, group) else { return };
         let head = self.disk(pid.machine, group).head;
@@ -371,7 +371,8 @@ impl Cluster {
             return;
         }
         if !is_overtaken {
-            // Sometimes only a part arrives, for example the tail of an earlier epoch.
+            // Sometimes only some of the missing records arrive, for example only those of an
+            // earlier epoch.
             let is_partial = self.is_injecting_faults && !disk.is_resyncing && self.chance(15);
             let missing =
                 if is_partial { self.records.difference(sent, disk.head) } else { vec![] };
@@ -393,8 +394,8 @@ impl Cluster {
         });
     }
 
-    /// Confirms the writes that a majority of the group's replicas hold. The list of replicas comes
-    /// from the primary's copy of the routing table.
+    /// Tells the checker which waiting writes a majority of the group's replicas have confirmed.
+    /// The list of replicas comes from the primary's copy of the routing table.
     pub fn confirm_majority(&mut self, pid: Pid, group: &str) {
         let process = self.process_mut(pid).unwrap();
         let row = process.driver.table().group(group);

@@ -25,7 +25,7 @@ const RENEWAL_INTERVAL_US: u64 = 500_000;
 const PROPOSAL_TIMEOUT_US: u64 = 400_000;
 /// Time limit of a graceful close.
 const CLOSE_TIMEOUT_US: u64 = 4_000_000;
-/// In a group that is not durable, a crash loses at most the records written within this interval.
+/// Maximum age of the records that a crash can lose in a group that is not durable.
 const SYNC_INTERVAL_US: u64 = 200_000;
 
 /// Identifies a process by machine and start count.
@@ -125,7 +125,8 @@ pub struct Process {
     pub batches: BTreeMap<u64, ImportedBatch>,
     /// The shard of each write that is waiting because its shard is fenced.
     pub held: Vec<u32>,
-    /// False after a reboot, when the process cannot prove that its predecessor has exited.
+    /// Whether the process can prove that the machine's previous process has exited. False models a
+    /// start after a reboot.
     sees_predecessor: bool,
     is_closing: bool,
     /// Arrival time of the last session or lease request. Those requests arrive in order.
@@ -177,7 +178,8 @@ fn proposal_result(outcome: Outcome) -> CallResult {
     }
 }
 
-/// A condition polled by a pending call. Returns the call's result once the condition holds.
+/// A condition for which a call of the shard driver waits. Returns the call's result once the
+/// condition holds.
 type Check = Box<dyn FnMut(&mut Cluster) -> Option<CallResult>>;
 
 impl Cluster {
@@ -274,7 +276,7 @@ impl Cluster {
         });
     }
 
-    /// Starts or ends the drain of a node.
+    /// Starts or ends the drain of a node. A draining node hands its primary roles to other nodes.
     pub fn set_draining(&mut self, machine: usize, is_draining: bool) {
         let Some(pid) = self.pid(machine) else { return };
         self.schedule_on(pid, 0, move |c| {

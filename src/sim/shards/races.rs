@@ -125,7 +125,7 @@ fn slow_deletions_stall_no_other_group() {
     c.run_until("the cutovers", 5_000_000, |c| {
         ids.iter().all(|id| step_of(c, *id) == Some(MigrationStep::Cleanup))
     });
-    // The node that is deleting can still hand over one group and take over another.
+    // While n1 is deleting shards, it can still become primary of g3 and hand over g1.
     for (group, node) in [("g3", "n1"), ("g1", "n2")] {
         c.execute(RouteCommand::Switchover { group: group.into(), node: node.into() }).unwrap();
         c.run_until("the switchover", 200_000, |c| c.primary_of(group) == Some(c.machine_of(node)));

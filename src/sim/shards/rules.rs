@@ -66,8 +66,8 @@ impl Cluster {
         self.primary_of("g1").unwrap()
     }
 
-    /// Asserts that the election stays blocked, for longer than `UNSAFE_WAIT_MS`, the delay after
-    /// which an unsafe option would unblock it.
+    /// Asserts that the election stays blocked for longer than `UNSAFE_WAIT_MS`. After that delay,
+    /// an unsafe option would unblock the election.
     fn assert_blocked(&mut self) {
         self.run_until("an election", 5 * SECOND, |c| c.group().phase == GroupPhase::Electing);
         let round = self.group().round;
@@ -101,7 +101,7 @@ fn deposed_primary_cannot_confirm_a_write_after_the_election() {
     let mut c = one_group(3, Async);
     c.machines[0].ledger_partition_until_us = c.now_us + 5 * SECOND;
     c.machines[1].callback_faults.insert("promote", CallbackFault::Slow(2 * SECOND));
-    // These writes reach n3 between its report and the promotion of n2.
+    // The writes below reach n3 after n3 has reported its position, and before n2 is promoted.
     c.cut_replication(1);
     c.machines[2].replication_lag_us = 3 * SECOND;
     c.write_to(0, 5);
@@ -218,8 +218,8 @@ fn replica_that_lost_records_is_unproven_until_it_catches_up() {
 #[test]
 fn successor_that_lost_records_is_not_promoted() {
     let mut c = one_group(2, Sync);
-    // n2 loses five records before it has reported them, so its reported position does not go
-    // backwards.
+    // n2 loses five records before it has reported them. Its reported position therefore does not
+    // go backwards, and the ledger cannot see the loss.
     let reported_us = c.now_us;
     c.machines[1].callback_faults.insert("position", CallbackFault::Slow(SECOND / 2));
     c.write_to(0, 5);
@@ -320,7 +320,8 @@ fn async_failover_loses_no_more_than_it_reports() {
     c.await_promotion();
     assert_eq!(c.checks.events, [HistoryKind::Failover { max_loss_ms: Some(7_000) }]);
     assert!(c.checks.lost_count > 200);
-    // Beyond the lag limit, the replicas are no longer in sync, and cannot replace the primary.
+    // This time the replicas exceed the 5 s lag limit. They leave the in-sync set, and so cannot
+    // replace the primary.
     let mut c = one_group(3, Async);
     c.start_writers(50_000);
     c.cut_replication(0);
@@ -583,7 +584,7 @@ fn primary_that_lost_records_steps_down() {
 #[test]
 fn election_during_a_membership_change_needs_the_old_members_too() {
     let mut c = one_group(3, Async);
-    // Only n1 and n2 have these writes. Those two are a majority of the old replicas.
+    // Only n1 and n2 have these writes. They are a majority of the replicas before the change.
     c.cut_replication(2);
     c.write_to(0, 5);
     let change = |node: &str, replaces: &str| RouteCommand::ChangeReplica {

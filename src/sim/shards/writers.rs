@@ -103,7 +103,8 @@ impl Cluster {
         is_admitted
     }
 
-    /// Returns the migrations that are copying shards from or to a group, as a process sees them.
+    /// Returns the migrations that are copying shards from or to a group, according to the routing
+    /// table of process `pid`.
     fn copying(&self, pid: Pid, group: &str) -> impl Iterator<Item = &Migration> {
         let table = self.process(pid).unwrap().driver.table();
         let number = table.group(group).map_or(0, |row| row.number);
@@ -112,7 +113,7 @@ impl Cluster {
             .filter(move |row| row.is_abortable() && [row.group(), row.target()].contains(&number))
     }
 
-    /// Executes an admitted write to one shard, or to all.
+    /// Executes an admitted write to `shard`, or to all of the group's shards if `shard` is `None`.
     pub fn execute_write(&mut self, pid: Pid, group: String, shard: Option<u32>, work_us: u64) {
         let process = self.process(pid).unwrap();
         let (epoch, table) =
@@ -145,8 +146,9 @@ impl Cluster {
         });
     }
 
-    /// Asserts that no shard copy from or to the group has started. On the source, a write to all
-    /// shards would not be copied to the target. On the target, it would erase imported data.
+    /// Asserts that no shard copy from or to the group has started. A write to all shards must not
+    /// overlap a copy. On the source group, the copy would miss the write. On the target group, the
+    /// write would erase imported data.
     fn assert_no_copy(&self, pid: Pid, group: &str, epoch: Token) {
         let process = self.process(pid).unwrap();
         for row in self.copying(pid, group) {

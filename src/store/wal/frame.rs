@@ -16,9 +16,9 @@
 //! frames. But a round starts only after the previous round is synced, so a valid frame proves that
 //! everything before its `round_start` offset was synced.
 //!
-//! Each sync is followed by a sync marker ([`WalFrameKind::Synced`]), which provides that proof for
-//! the last round. The marker is not synced itself, so it survives a process crash but may be lost
-//! in a power failure.
+//! Each sync is followed by a sync marker ([`WalFrameKind::Synced`]). The marker starts a new
+//! round, and so proves that the preceding round was synced. The marker is not synced itself, so it
+//! survives a process crash but may be lost in a power failure.
 
 use crate::base::mutant::mutant;
 use crate::base::{Error, Result, Status};
@@ -44,7 +44,8 @@ pub(super) enum WalFrameKind {
     Next = 5,
     /// Clean shutdown after entry `index`.
     Close = 6,
-    /// Sync marker, which starts a new round. All earlier frames, up to entry `index`, are durable.
+    /// Sync marker, which starts a new round. All earlier frames are durable, and `index` is the
+    /// last entry.
     Synced = 7,
 }
 

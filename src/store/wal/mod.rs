@@ -86,7 +86,7 @@ pub struct Wal {
     sync_times: Arc<SyncTimes>,
 }
 
-/// RNG for segment salts.
+/// RNG for segment salts. A salt is a random value that a segment's frame checksums include.
 struct SaltRng(Box<dyn Rng>);
 
 impl std::fmt::Debug for SaltRng {
@@ -345,7 +345,7 @@ impl Wal {
                 format!("cannot append a record of {longest} bytes: the limit is {RECORD_MAX}"),
             ));
         }
-        // Reserve the next segment up front, so that a full disk fails before anything is written.
+        // Reserve the next segment up front, so that a full disk is detected before any write.
         let total_size: usize = bodies.iter().map(|b| frame_size(b.len())).sum();
         if !self.fits(kind, total_size)?
             && let Err(e) = self.reserve(longest)
@@ -384,7 +384,7 @@ impl Wal {
             return Err(Error::new(
                 Status::Internal,
                 format!(
-                    "cannot truncate after {index}: the log has {}..={}",
+                    "cannot truncate after entry {index}: the log has entries {}..={}",
                     self.first,
                     self.last_index()
                 ),
@@ -402,7 +402,7 @@ impl LogStore for Wal {
         if first_index != self.last_index() + 1 {
             return Err(Error::new(
                 Status::Internal,
-                format!("cannot append at {first_index}: the log ends at {}", self.last_index()),
+                format!("cannot append entry {first_index}: the log ends at {}", self.last_index()),
             ));
         }
         let before = self.locations.len();
@@ -456,7 +456,7 @@ impl LogStore for Wal {
             let available = self.first..=self.last_index();
             return Err(Error::new(
                 Status::Internal,
-                format!("cannot read {range:?}: the log has {available:?}"),
+                format!("cannot read entries {range:?}: the log has only {available:?}"),
             ));
         }
         let mut bytes = Vec::new();
@@ -492,7 +492,8 @@ impl LogStore for Wal {
     }
 
     fn max_batch(&self) -> usize {
-        // Whatever overflows the active segment must fit in the one segment that `write` reserves.
+        // `write` reserves only one new segment. The part of a batch that does not fit in the
+        // active segment must therefore fit in that new segment.
         (self.factory.size as usize).saturating_sub(OVERHEAD) / 2
     }
 

@@ -6,16 +6,17 @@
 //!
 //! A *round* is the set of frames written between two syncs. Each frame records its round's number
 //! and starting offset. A *sync marker* is a frame written right after a sync, so it starts the
-//! next round (see `frame`). Recovery works as follows:
+//! next round (see `frame`). A `Next` frame ends a full segment. Recovery works as follows:
 //!
 //! 1. Check that the segment numbers are consecutive, and that each segment's header matches its
 //!    file name, its size and the data directory's ID.
 //! 2. Replay the frames in order, following `Next` frames across segments, up to the first frame
 //!    that is invalid or left over from an earlier torn write.
-//! 3. Scan the rest of that segment. A round starts only after the previous round is synced. So if
-//!    a valid frame belongs to a round that starts beyond the offset at which step 2 stopped, the
-//!    invalid bytes had been synced, and the log is corrupt. The log is also corrupt if the next
-//!    segment begins with a valid frame. Otherwise the tail is a torn write and is discarded.
+//! 3. Scan the rest of that segment. Look for a valid frame whose round starts beyond the offset at
+//!    which step 2 stopped. A round starts only after the previous round is synced, so such a frame
+//!    proves that the invalid bytes had been synced: the log is corrupt. The log is also corrupt if
+//!    the next segment begins with a valid frame. Otherwise the tail is a torn write and is
+//!    discarded.
 //! 4. Check that no unpurged entry is missing from the start of the log.
 //! 5. Rewrite and sync the last round, which may exist only in the page cache, and then write a
 //!    sync marker.
@@ -161,7 +162,7 @@ fn scan(
             return Err(Error::new(
                 Status::DataCorrupt,
                 format!(
-                    "unexpected {kind:?} frame {index} at byte {at}; the next entry is {expected}"
+                    "unexpected {kind:?} frame at byte {at}: index {index}, next entry {expected}"
                 ),
             ));
         }

@@ -29,7 +29,8 @@ pub(super) fn file_number(name: &str) -> Option<u64> {
 #[derive(Debug)]
 pub(super) struct Segment {
     pub number: u64,
-    /// Included in every frame checksum, which invalidates frames from the file's previous use.
+    /// A random value that every frame checksum includes. The salt changes when the file is
+    /// recycled, which invalidates the file's old frames.
     pub salt: u64,
     pub size: u64,
     pub file: Arc<dyn DiskFile>,
@@ -154,7 +155,7 @@ impl SegmentFactory {
     }
 
     /// Creates a zero-filled segment file. Without zero-filling, the first write to each block
-    /// would require a file system journal commit.
+    /// would change file metadata, and its sync would require a file system journal commit.
     fn create_zero_filled(&self, header: &SegmentHeader) -> std::io::Result<Arc<dyn DiskFile>> {
         match self.disk.remove(TEMPORARY_FILE) {
             Err(e) if e.kind() != ErrorKind::NotFound => return Err(e),

@@ -50,8 +50,9 @@ impl WalModel {
     }
 }
 
-/// Runs up to `steps` random operations, stopping at the first disk failure. Returns every model
-/// state from the last sync onward, and whether all steps completed.
+/// Runs up to `steps` random operations, stopping at the first disk failure. Returns the states
+/// that recovery may produce (every model state since the last sync), and whether all operations
+/// succeeded.
 fn run(wal: &mut Wal, rng: &mut SeededRng, steps: u32, start: WalModel) -> (Vec<WalModel>, bool) {
     let mut model = start;
     // The first state is durable. Later states may or may not be.
@@ -267,7 +268,8 @@ fn corruption_of_the_last_synced_record_is_not_a_torn_write() {
     }
 }
 
-/// The sync marker is not synced itself. A power failure may lose the marker, but no records.
+/// After each sync, the log writes a *sync marker*, which tells recovery that the preceding records
+/// were synced. The marker is not synced itself. A power failure may lose it, but loses no record.
 #[test]
 fn sync_flushes_once_and_a_lost_marker_loses_no_record() {
     let disk = CrashDisk::new(11);

@@ -53,8 +53,8 @@ fn show(context: &Context) -> Result<()> {
 
 fn set(file: &Path, context: &Context) -> Result<()> {
     let acl = read_text(file)?;
-    // An empty ACL permits everything. Reject an empty file, which more likely comes from a failed
-    // shell pipeline than from that intent.
+    // An empty ACL permits everything. An empty file is usually the output of a failed shell
+    // pipeline, so reject it.
     if acl.trim().is_empty() {
         return Err(Error::usage(format!(
             "cannot replace the ACL: {} is empty; run `tenure acl remove` to give every client \

@@ -44,7 +44,7 @@ pub fn run(args: Args, context: &Context) -> Result<Exit> {
     Ok(Exit::success_if(passed))
 }
 
-/// Prints the result of a check, and returns whether it passed.
+/// Prints the result of a check, and returns whether the check passed.
 fn report(check: &str, result: Result<String>, context: &Context) -> Result<bool> {
     signals::check()?;
     let (ok, verdict) = if result.is_ok() { (true, "ok") } else { (false, "FAILED") };

@@ -56,7 +56,7 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
     }
 }
 
-/// Escapes the node IDs in an event. Its text and its lock key are already escaped.
+/// Escapes the node IDs in an event. The event's text and lock key are already escaped.
 fn escape_names(mut event: ClusterEvent) -> ClusterEvent {
     let names = match &mut event {
         ClusterEvent::Ledger { event, .. } => vec![&mut event.holder, &mut event.successor],

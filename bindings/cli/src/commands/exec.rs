@@ -16,7 +16,7 @@ use crate::name::Name;
 use crate::output::{Output, notice};
 use crate::{signals, time};
 
-/// Interval between checks for the catalog hosts that a slow statement is waiting for.
+/// How often to check which catalog hosts a slow statement is waiting for.
 const LAG_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The statements that consist of one word.
 const SINGLE_WORDS: [&str; 3] = ["BEGIN", "COMMIT", "ROLLBACK"];
@@ -70,7 +70,8 @@ pub fn run(args: Args, context: &Context) -> Result<Exit> {
     }
 }
 
-/// Treats `tenure exec SHOW LOCKS` as one statement.
+/// Joins the arguments into one statement if the user omitted the quotes, as in `tenure exec SHOW
+/// LOCKS`.
 fn join_unquoted(arguments: Vec<String>) -> Vec<String> {
     let is_keyword = |word: &String| {
         word.chars().all(char::is_alphabetic)

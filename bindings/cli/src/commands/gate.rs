@@ -91,9 +91,9 @@ fn switch_over(args: &SwitchoverArgs, context: &Context) -> Result<Exit> {
     Ok(Exit::SUCCESS)
 }
 
-/// Returns the replica group with this name, gate name or lease key, if there is one. Returns
-/// `None` if the name also matches a gate that belongs to no group, because that gate takes
-/// precedence.
+/// Returns the replica group that `name` identifies, if any. `name` may be the group's name, its
+/// gate's name or its lease key. If `name` also matches a gate outside any group, that gate takes
+/// precedence and the result is `None`.
 fn group_named(name: &Name, node: &Node) -> Result<Option<String>> {
     let name = name.as_bytes();
     if let Ok(key) = Key::new(name)

@@ -13,8 +13,8 @@ use crate::error::{Error, Exit, Result};
 use crate::name::Name;
 use crate::{signals, time};
 
-/// How long `peers` waits for its session to open. A client needs a session to join the gossip
-/// protocol.
+/// How long `tenure gossip peers` waits for its session to open. A client needs a session to join
+/// the gossip protocol.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 const COLUMNS: [&str; 6] = ["node", "address", "state", "since", "incarnation", "breaker"];

@@ -138,12 +138,12 @@ fn run_locked(
     let lost = |message| Error::Failed { code: "lost", message, exit: Exit::LOCK_LOST };
     if !grant.is_held() {
         let reason = grant.loss_reason().unwrap_or(LossReason::Expired).as_str();
-        return Err(lost(format!("{key} was lost while the command was running ({reason})")));
+        return Err(lost(format!("lock {key} was lost while the command was running ({reason})")));
     }
     match grant.release() {
         Ok(()) => Ok(exit),
         Err(error) if error.status() == Status::NotHolder => {
-            Err(lost(format!("{key} was lost before the command exited")))
+            Err(lost(format!("lock {key} was lost before the command exited")))
         }
         Err(error) => Err(error.into()),
     }

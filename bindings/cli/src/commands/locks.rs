@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::error::{Exit, Result};
 use crate::name::Name;
 
-/// Number of locks per request. A shorter page is the last one.
+/// Number of locks per request. A page with fewer locks is the last page.
 const PAGE_SIZE: usize = tenure::ledger::PAGE_MAX as usize;
 
 const COLUMNS: [&str; 8] =

@@ -10,7 +10,7 @@ use crate::error::{Error, Exit, Result};
 use crate::parser;
 
 pub fn completions(shell: Shell, context: &Context) -> Result<Exit> {
-    // The generator panics if a write fails, so it must not write to standard output itself.
+    // The generator panics if a write fails, so it writes to a buffer instead of standard output.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut parser::definition(), "tenure", &mut script);
     context.out.raw(script)?;

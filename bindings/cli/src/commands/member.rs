@@ -81,7 +81,8 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
     Ok(Exit::SUCCESS)
 }
 
-/// Runs `request` on another thread, and shows the elapsed time every second until it returns.
+/// Runs `request` on another thread, and shows the elapsed time every second until the request
+/// returns.
 fn with_progress(
     node: &Node,
     out: &Output,
@@ -104,8 +105,9 @@ pub fn print_table(view: &StatusView, out: &Output) -> Result<()> {
     out.table(&view.members, &COLUMNS, "no members")
 }
 
-/// Counts the healthy members, or the reachable ones if their health is unknown. Only the leader
-/// knows the members' health, and reports it only to clients that may read all keys.
+/// Returns a line that counts the healthy members. If their health is unknown, the line counts the
+/// reachable members instead. Only the leader knows the members' health, and the leader reports it
+/// only to clients that may read all keys.
 pub fn summary(view: &StatusView) -> String {
     let (members, total) = (view.members.iter(), view.members.len());
     if view.leader.is_some() && view.members.iter().all(|member| member.state != "unknown") {
@@ -132,7 +134,7 @@ pub fn report_problems(view: &StatusView, out: &Output) -> Exit {
     Exit::success_if(!view.members.iter().any(|m| m.is_unreachable() || m.state == "lagging"))
 }
 
-/// Returns the problem of a cluster without a known leader, and its remedy.
+/// Returns the cause and a remedy when the cluster has no known leader.
 fn diagnose(view: &StatusView) -> (&'static str, &'static str) {
     let voters = voter_counts(view);
     let is_stopped =

@@ -181,7 +181,7 @@ fn check_executable(program: &OsStr) -> io::Result<()> {
     }
 }
 
-/// Returns the fencing token, or `None` if another machine has claimed the tick.
+/// Claims the tick. Returns the fencing token, or `None` if another machine has claimed the tick.
 fn claim(args: &Args, tick_ms: i64, context: &Context) -> Result<Option<Token>> {
     let mut settings = context.client_settings()?;
     settings.set_default("request_timeout_ms", &args.timeout.as_millis().to_string())?;

@@ -109,9 +109,10 @@ fn save(path: &Path, context: &Context) -> Result<()> {
     print_status(&status, context)
 }
 
-/// Durably replaces the file at `path` with one of mode 0600.
+/// Durably replaces the file at `path` with a new file that has mode 0600.
 fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    // The rename would replace a device such as /dev/null, or a link such as /dev/stdout.
+    // Reject special files. Otherwise the rename below would replace a device such as /dev/null, or
+    // a link such as /dev/stdout.
     if fs::symlink_metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
         return Err(io::Error::other("it is not a regular file"));
     }

@@ -1,8 +1,8 @@
 //! `tenure status`: shows the cluster's leader, members, gates and alerts.
 //!
 //! Health, alerts and gates come from the function that also serves the HTTP endpoints `/status`
-//! and `/metrics`, so that all three agree. That function queries each member directly, and
-//! therefore works without a quorum.
+//! and `/metrics`, so that this command and both endpoints agree. That function queries each member
+//! directly, and therefore works without a quorum.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ pub struct Query {
 }
 
 impl Query {
-    /// Returns the status of the cluster. See [`escape_names`].
+    /// Returns the status of the cluster, with names escaped by [`escape_names`].
     pub fn execute(&self, node: &Node) -> StatusView {
         escape_names(view_with_timeout(node, self.timeout))
     }
@@ -85,7 +85,8 @@ struct Report<'a> {
     /// The unsafe options of this command's connection. The members' unsafe options are reported as
     /// alerts instead.
     unsafe_options: Vec<String>,
-    /// Omitted without `--clients`, and null without a quorum.
+    /// Session and lock counts per client. The field is omitted unless `--clients` is given, and is
+    /// null if the cluster has no quorum.
     #[serde(skip_serializing_if = "Option::is_none")]
     clients: Option<Option<Vec<Value>>>,
 }

@@ -40,11 +40,13 @@ pub fn run(supervisor: Pid, mut socket: UnixStream, policy: StopPolicy) -> io::R
 
 /// Returns whether the supervisor left a job behind. The guard's children need not belong to a job:
 /// as PID 1 the guard adopts unrelated orphans, and a shell may have started children before it
-/// executed this command. The supervisor's last report therefore decides.
+/// executed this command. The answer therefore comes from the supervisor's last report on the
+/// socket, either `JOB_STARTING` or `JOB_FINISHED`.
 fn job_was_running(mut socket: UnixStream) -> bool {
     let mut reports = Vec::new();
-    // The read ends with an error if the supervisor left a relayed signal unread. The reports that
-    // were read before the error are still valid.
+    // If the supervisor exited without reading a signal that the guard had relayed, the socket is
+    // reset and this read ends with an error. The reports that were read before the error are still
+    // valid.
     let _ = socket.read_to_end(&mut reports);
     reports.last() == Some(&JOB_STARTING)
 }

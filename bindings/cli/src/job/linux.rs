@@ -65,8 +65,8 @@ pub fn descendants() -> Vec<Descendant> {
 struct Process {
     id: i32,
     parent: i32,
-    /// The process's ID in each nested PID namespace, from the outermost. Some sandboxes omit the
-    /// list.
+    /// The process's ID in each nested PID namespace, outermost first. The list is empty in
+    /// sandboxes whose /proc lacks the `NSpid` field.
     namespace_ids: Vec<i32>,
 }
 

@@ -22,13 +22,13 @@
 //! | both are killed | the kernel signals the program, but not its descendants |
 //!
 //! The program stays in the guard's process group, so it can use the terminal and receives Ctrl-C.
-//! The supervisor moves to a POSIX session of its own, so a signal to that group cannot kill both
-//! the guard and the supervisor.
+//! The supervisor moves to a POSIX session of its own, so a signal to the guard's process group
+//! cannot kill both the guard and the supervisor.
 //!
 //! No signal can be lost or kill a process by accident. The supervisor does nothing until the
-//! guard's handlers are installed. A mutex then orders each signal relative to the start of the
-//! program: an earlier signal interrupts the `tenure` command, and a later signal goes to the
-//! program.
+//! guard's handlers are installed. A mutex then ensures that each signal is handled either before
+//! or after the program starts. A signal before the start interrupts the `tenure` command. A signal
+//! after the start goes to the program.
 
 mod guard;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
@@ -54,7 +54,8 @@ pub use self::supervisor::Supervisor;
 use crate::error::{Error, Exit, Result};
 use crate::{os, signals};
 
-/// Maximum interval between checks of the lock, and of a job that is being stopped.
+/// Maximum interval between checks that the lock is still held. A job that is being stopped is
+/// polled at the same interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What to do with a job that has lost its lock or one of its supervising processes.
@@ -105,7 +106,7 @@ pub fn supervise(
     }
 }
 
-/// Returns the program that the first of `words` names, with the others as its arguments.
+/// Builds a command from `words`: the first word is the program, and the rest are its arguments.
 pub fn command(words: &[OsString]) -> Result<Command> {
     let (program, arguments) =
         words.split_first().ok_or_else(|| Error::usage("no command to run"))?;

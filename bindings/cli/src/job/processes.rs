@@ -13,7 +13,7 @@ use super::{OnLoss, StopPolicy, platform};
 /// A descendant of this process.
 pub struct Descendant {
     pub pid: Pid,
-    /// Whether this process is its parent.
+    /// Whether the descendant is a direct child of this process.
     pub is_child: bool,
 }
 

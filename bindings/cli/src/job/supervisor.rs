@@ -45,7 +45,7 @@ impl Supervisor {
     /// Starts `program`, and returns its exit status once all of its descendants have exited too.
     ///
     /// `time_left` returns how long the job may still run, such as the remaining time of its lock.
-    /// Once that is zero, the job is stopped.
+    /// Once it returns zero, the job is stopped.
     pub fn run(mut self, mut program: Command, time_left: impl Fn() -> Duration) -> Result<Exit> {
         let events = self.take_events()?;
         platform::signal_on_parent_death(&mut program, self.policy.loss_signal());
@@ -90,8 +90,9 @@ impl Supervisor {
             if lost && (stop.is_none() || self.policy.on_loss == OnLoss::Kill) {
                 stop = Stop::after_loss(self.policy);
             }
-            // A signal goes to the program alone, which may want to shut its workers down in order.
-            // Once the program has exited, its remaining descendants are stopped.
+            // A signal is forwarded only to the program, so that the program can shut its own
+            // workers down gracefully. Once the program has exited, its remaining descendants are
+            // stopped.
             if stop.is_none() && signalled && children.status().is_some() {
                 stop = Some(Stop::within(self.policy.grace));
             }
@@ -113,7 +114,8 @@ impl Supervisor {
     }
 }
 
-/// Starts a thread that delivers `events`.
+/// Starts a thread that sends `events` to the channel in `route`. While `route` has no channel, the
+/// thread interrupts the command instead.
 fn dispatch(
     events: impl Iterator<Item = Event> + Send + 'static,
     route: &Arc<EventSenderSlot>,

@@ -15,7 +15,7 @@ use tenure::admin::{RowFilter, SqlValue, Table};
 use super::{Context, Interrupt, Plan, Row, Scan, catalog, types};
 use crate::error::{Result, SqlError, UNSUPPORTED, unsupported};
 
-/// SQLite instructions between interrupt checks.
+/// Number of SQLite instructions between interrupt checks.
 const PROGRESS_INTERVAL: i32 = 1_000;
 /// SQLite's memory limit, which is shared by all queries of the process.
 const MAX_HEAP_BYTES: i64 = 1 << 30;
@@ -25,12 +25,12 @@ const MAX_MATCH_COST: usize = 1 << 24;
 /// Limit on the pattern length, because the conversion to a regular expression cannot be
 /// interrupted.
 const MAX_PATTERN_BYTES: usize = 64 << 10;
-/// Maximum length of the name prefix that narrows the read of a cluster table. A longer prefix
-/// could exceed the limit on name length. Truncation is safe, because a shorter prefix only selects
-/// more rows.
+/// Maximum length of the prefix by which a read of a cluster table is filtered, such as `orders/`
+/// for `key LIKE 'orders/%'`. A longer prefix could exceed the cluster's limit on name length.
+/// Truncation is safe, because a shorter prefix only selects more rows.
 const MAX_PREFIX_CHARS: usize = 60;
 
-/// The regular expressions that mean the same in PostgreSQL and regex-lite.
+/// Matches the regular expressions that mean the same in PostgreSQL and regex-lite.
 static PORTABLE_REGEX: LazyLock<Option<Regex>> =
     LazyLock::new(|| Regex::new(r"^(?:[\^$()|]|(?:[\w ./:-]|\\[$.])\*?)*$").ok());
 
@@ -54,7 +54,8 @@ impl From<rusqlite::Error> for SqlError {
 }
 
 impl Plan {
-    /// Returns the query's rows, or fails with `53200` if they exceed `max_bytes`.
+    /// Returns the query's rows, or fails with SQLSTATE `53200` (out of memory) if they exceed
+    /// `max_bytes`.
     pub fn execute(
         &self,
         parameters: &[Value],
@@ -69,7 +70,8 @@ impl Plan {
             interrupt.check()?;
             collect(db.prepare(&self.sql, &values)?, max_bytes)
         });
-        // SQLite's own error hides the cause if a function or the progress handler failed.
+        // If an interrupt or one of the functions defined here stopped the query, SQLite returns
+        // only a generic error. Report the original cause instead.
         rows.or_else(|error| interrupt.check().and(Err(db.failure.get().cloned().unwrap_or(error))))
     }
 
@@ -116,7 +118,8 @@ fn collect(mut statement: Statement<'_>, max_bytes: usize) -> Result<Vec<Row>> {
     while let Some(row) = cursor.next()? {
         let values = (0..width).map(|index| {
             let value: Value = row.get(index)?;
-            // The fixed part covers the value and its share of the row's allocation.
+            // Count the size of `Value` twice: once for the value, and once as an estimate of the
+            // allocation overhead of its row.
             bytes += 2 * size_of::<Value>() + if let Value::Text(t) = &value { t.len() } else { 0 };
             if bytes > max_bytes {
                 let message =
@@ -157,7 +160,8 @@ impl Database {
             settings(&name)
                 .map_or_else(|| unsupported(format!("the setting {name}")), |s| Ok(s.into()))
         })?;
-        // The debug format of these fixed names is a JSON array.
+        // The schema names are fixed and need no escaping, so the `Debug` format of their list is a
+        // valid JSON array.
         let paths = [false, true].map(|all| format!("{:?}", catalog::search_path(context, all)));
         db.define("current_schemas", move |arguments| {
             Ok(paths[usize::from(arguments.get::<bool>(0)?)].clone().into())
@@ -219,7 +223,8 @@ fn posix_regex(arguments: &Arguments<'_>) -> Result<Value> {
     }
 }
 
-/// Converts a `LIKE` pattern. regex-lite folds only ASCII case, as the `C` collation does.
+/// Converts a `LIKE` pattern to a regular expression. regex-lite folds only ASCII case, as the `C`
+/// collation does.
 fn like_regex(arguments: &Arguments<'_>) -> Result<Value> {
     let (pattern, escape) = (pattern(arguments)?, arguments.get::<String>(1)?);
     let folds_case: bool = arguments.get(2)?;
@@ -259,7 +264,7 @@ fn replace_all(arguments: &Arguments<'_>) -> Result<Value> {
 fn matches(arguments: &Arguments<'_>) -> Result<Value> {
     let (text, pattern) = (arguments.get::<String>(0)?, arguments.get::<String>(1)?);
     if pattern.len().saturating_mul(text.len().max(256)) > MAX_MATCH_COST {
-        return Err(SqlError::new("54000", "cannot match pattern: it or the text is too long"));
+        return Err(SqlError::new("54000", "cannot match pattern: text or pattern is too long"));
     }
     let regex = arguments.get_or_create_aux(1, |_| Regex::new(&pattern))?;
     Ok(regex.is_match(&text).into())

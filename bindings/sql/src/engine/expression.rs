@@ -23,7 +23,8 @@ const MAX_DEPTH: usize = 256;
 /// SQL of nested calls grows exponentially.
 const MAX_SQL_BYTES: usize = 128 << 10;
 
-/// A translated expression. As in PostgreSQL, the context determines the type of all but `Typed`.
+/// A translated expression. Only `Typed` has a fixed type. As in PostgreSQL, the other variants
+/// take their type from the context in which they are used.
 #[derive(Clone)]
 pub(super) enum Operand {
     Typed(String, Type),
@@ -264,7 +265,8 @@ impl Translator<'_> {
         let operands = exprs.into_iter().map(|expr| self.expression(expr, scope));
         let operands = operands.collect::<Result<Vec<_>>>()?;
         let types: Vec<Type> = operands.iter().filter_map(Operand::ty).collect();
-        // The first of these types that occurs wins. `coerce` rejects incompatible operands.
+        // The common type is the first type in `preferred` that any operand has. `coerce` rejects
+        // incompatible operands.
         let preferred = [Type::FLOAT8, Type::INT8, Type::INT4, Type::INT2, Type::BOOL];
         let ty = match &types[..] {
             _ if types.iter().any(is_oid) => Type::OID,
@@ -428,8 +430,8 @@ impl Translator<'_> {
     }
 }
 
-/// Rejects a predicate as an operand unless it is in parentheses: sqlparser accepts chains such as
-/// `a < b = c` that PostgreSQL rejects or groups differently.
+/// Requires parentheses around a predicate that is used as an operand. Without them, sqlparser
+/// accepts chains such as `a < b = c` that PostgreSQL rejects or groups differently.
 fn unambiguous(expr: &Expr) -> Result<&Expr> {
     match expr {
         Expr::BinaryOp { op: BinaryOperator::StringConcat, .. } => Ok(expr),

@@ -64,8 +64,8 @@ pub struct Plan {
     scan: Option<Scan>,
 }
 
-/// The table of cluster state, such as `locks`, that a query reads, with SQLite expressions that
-/// narrow the read.
+/// A query's read of one table of cluster state, such as `locks`. `pattern` and `limit` are SQLite
+/// expressions whose values reduce the number of rows that are read.
 #[derive(Debug)]
 struct Scan {
     table: Table,
@@ -103,7 +103,8 @@ pub struct Interrupt {
 }
 
 impl Interrupt {
-    /// Fails with `57014` after a cancellation or the deadline.
+    /// Fails with SQLSTATE `57014` (query canceled) if the statement was cancelled or its deadline
+    /// has passed.
     pub fn check(&self) -> Result<()> {
         let cause = if self.cancel.0.load(Ordering::Acquire) {
             "user request"

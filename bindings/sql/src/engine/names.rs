@@ -16,7 +16,8 @@ pub(super) fn named_expression(item: &SelectItem) -> Result<(&Expr, String)> {
     }
 }
 
-/// Together with [`fallback_name`], names a column as PostgreSQL's `FigureColname` does.
+/// Returns the column name that an expression without an alias implies, if any. This function and
+/// [`fallback_name`] together follow PostgreSQL's `FigureColname`.
 pub(super) fn implied_name(expr: &Expr) -> Option<String> {
     match expr {
         Expr::Identifier(name) => identifier(name).ok(),

@@ -25,7 +25,7 @@ use super::syntax::{self, identifier, is_keyword, path};
 use super::{Column, Context, Interrupt, Plan, Scan, catalog};
 use crate::error::{Result, SqlError, UNSUPPORTED, unsupported};
 
-/// PostgreSQL's limit.
+/// PostgreSQL's limit on the number of result columns.
 const MAX_COLUMNS: usize = 1_664;
 
 impl Plan {
@@ -75,9 +75,9 @@ pub(super) struct Rows {
     pub is_empty: bool,
 }
 
-/// Rejects a syntax node unless it prints as `form`. The caller builds `form` from the clauses that
-/// it translates, so any other clause causes a mismatch. That includes clauses that later versions
-/// of sqlparser add.
+/// Checks that a syntax node has no unsupported clause. The caller builds the SQL text `form` from
+/// only the clauses that the caller translates. If the node has any other clause, it does not print
+/// as `form` and is rejected. That includes clauses that later versions of sqlparser add.
 pub(super) fn expect_form(node: &impl Display, form: String) -> Result<()> {
     if node.to_string() == form { Ok(()) } else { unsupported(node) }
 }
@@ -221,8 +221,8 @@ impl Translator<'_> {
         })
     }
 
-    /// Translates a `SELECT` that cannot have rows. Its expressions only determine the types of
-    /// columns and parameters, which default to text where an expression is unsupported.
+    /// Translates a `SELECT` that cannot have rows. Its expressions serve only to determine the
+    /// types of columns and parameters. If an expression is unsupported, the type defaults to text.
     fn empty_select(&mut self, select: &Select, scope: Scope<'_>) -> Result<Rows> {
         let mut fields = Vec::new();
         for item in &select.projection {
@@ -401,7 +401,8 @@ fn aggregates_all_rows(
     scope: Scope<'_>,
 ) -> bool {
     if !groups.is_empty() {
-        // Anything but a column may be a grouping set.
+        // A `GROUP BY` item other than a column may be an empty grouping set, which aggregates the
+        // whole input.
         return !groups.iter().all(is_column);
     }
     let has_attname = !scope.column(&["attname".to_owned()]).is_err_and(|e| e.code == "42703");
@@ -410,9 +411,10 @@ fn aggregates_all_rows(
         || order.iter().any(|key| key.visit(&mut finder).is_break())
 }
 
-/// Stops the traversal at an aggregate call. A call in a subquery counts too, because it belongs to
-/// the outer query if it uses only outer columns. The exception is `string_agg(attname, ', ')`,
-/// which psql uses in a subquery of its query for publications.
+/// Searches for a call of an aggregate function. A call in a subquery counts too, because
+/// PostgreSQL assigns the call to the outer query if its arguments use only outer columns. The
+/// exception is `string_agg(attname, ', ')`, which psql uses in a subquery of its query for
+/// publications.
 struct AggregateFinder {
     subqueries: usize,
     /// Whether `attname` could be a column of the outer query. If so, the exception does not apply.

@@ -1,4 +1,5 @@
-//! Splits and parses SQL with sqlparser, within limits that hold against hostile input.
+//! Splits and parses SQL with sqlparser, with limits on size, depth and time that protect against
+//! hostile input.
 
 use std::any::TypeId;
 
@@ -19,7 +20,8 @@ const MAX_TOKENS: usize = 20_000;
 /// Limit on tokens other than commas and literals. It bounds the depth of the tree. sqlparser's
 /// recursion limit does not bound that depth, because `1 + 1 + ...` is parsed in a loop.
 const MAX_STRUCTURAL_TOKENS: usize = 2_000;
-/// PostgreSQL truncates longer names.
+/// Maximum length of an identifier. PostgreSQL truncates longer identifiers; this engine rejects
+/// them.
 pub(super) const MAX_NAME_BYTES: usize = 63;
 
 const POSTGRESQL: PostgreSqlDialect = PostgreSqlDialect {};
@@ -67,7 +69,7 @@ pub fn split(text: &str) -> Result<Vec<&str>> {
         let message = format!("cannot parse statement: it exceeds {MAX_TEXT_BYTES} bytes");
         return Err(SqlError::new("54000", message));
     }
-    // pgwire substitutes this character for invalid UTF-8.
+    // pgwire replaces invalid UTF-8 with U+FFFD before the text arrives here.
     if text.contains(char::REPLACEMENT_CHARACTER) {
         return Err(SqlError::new("22021", "cannot parse statement: invalid UTF-8"));
     }
@@ -111,7 +113,8 @@ pub(super) fn parse(text: &str, interrupt: &Interrupt) -> Result<(Box<Query>, us
     let (mut structural, mut parameters, mut follows_number) = (0, 0, false);
     for TokenWithSpan { token, .. } in &tokens {
         match token {
-            // sqlparser would misread these words as an alias, and `==` as `=`.
+            // sqlparser would misread `ISNULL`, `NOTNULL` or a word attached to a number as an
+            // alias. It would also misread `==` as `=`.
             Token::Word(word) if follows_number || is_null_test(&word.value) => {
                 return unsupported(format!("{token} in this position"));
             }

@@ -19,7 +19,8 @@ use crate::error::{Result, SqlError, unsupported};
 /// OID of the function `array_in`, by which JDBC recognizes array types.
 const ARRAY_IN: i64 = 750;
 
-/// The timestamps that jiff and PostgreSQL read identically: date, time and zone.
+/// Matches the timestamps that the `jiff` crate and PostgreSQL parse identically: a date with an
+/// optional time and zone.
 static TIMESTAMP: LazyLock<Option<Regex>> = LazyLock::new(|| {
     let time = r"\d\d:\d\d(?::[0-5]\d(?:\.\d{1,6})?)?";
     let zone = r"Z|[+-](?:0\d|1[0-5])(?::\d\d)?";

@@ -12,7 +12,7 @@ use tokio::runtime::Runtime;
 
 use crate::error::SqlError;
 
-/// Granularity of reads and writes.
+/// Size of the chunks in which the socket is read and written.
 const BUFFER_BYTES: usize = 64 << 10;
 /// How long a client may take to accept one buffer of output.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -120,7 +120,7 @@ impl Channel {
 }
 
 fn fields(severity: &str, code: &str, message: &str) -> ErrorInfo {
-    // A zero byte would end the field early.
+    // Escape zero bytes, because the protocol ends a field at the first zero byte.
     let message = format!("{:.2000}", message.replace('\0', "\\0"));
     let mut fields = ErrorInfo::new(severity.to_owned(), code.to_owned(), message);
     fields.severity_nonlocalized = Some(severity.to_owned());

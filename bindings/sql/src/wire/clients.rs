@@ -1,4 +1,7 @@
 //! Connection tracking, concurrency limits and query cancellation.
+//!
+//! Each running query holds a *query slot*: one unit of the server's limit on concurrent queries.
+//! The optional *user file* lists the users who may log in.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -46,7 +49,7 @@ struct ClientsState {
 }
 
 impl ClientsState {
-    /// Returns whether a slot is free, and within the quota of the connection's user.
+    /// Returns whether a query slot is free and the connection's user is below the per-user limit.
     fn may_start_query(&self, id: i32) -> bool {
         let user_of = |id: i32| self.clients.get(&id).and_then(|client| client.user.as_deref());
         let user = user_of(id);
@@ -98,7 +101,7 @@ impl Clients {
         lock(&self.state).is_stopping
     }
 
-    /// Shuts down all connections, and waits for them to close until the deadline.
+    /// Shuts down all connections, and waits until they have closed or the deadline passes.
     pub fn stop(&self, deadline: Instant) {
         let mut state = lock(&self.state);
         state.is_stopping = true;
@@ -139,7 +142,7 @@ impl ClientEntry {
     /// Marks the connection as authenticated. `user` is `None` if the server has no user file.
     ///
     /// # Errors
-    /// Fails at [`MAX_CONNECTIONS`] or [`MAX_CONNECTIONS_PER_USER`].
+    /// Fails if the login would exceed [`MAX_CONNECTIONS`] or [`MAX_CONNECTIONS_PER_USER`].
     pub fn log_in(&self, secret: Vec<u8>, user: Option<&str>) -> Result<(), SqlError> {
         let mut state = lock(&self.clients.state);
         let authenticated = || state.clients.values().filter(|client| client.secret.is_some());

@@ -64,8 +64,8 @@ impl Listener {
         }
         if users.is_none() && node.restricts_access() {
             return Err(format!(
-                "cannot listen on {address}: every local user would get this client's access to a \
-                 cluster that requires authentication; pass --users FILE"
+                "cannot listen on {address}: the cluster requires authentication, but any local \
+                 user could query it through this server; pass --users FILE"
             ));
         }
         if certificate.is_none() && !address.ip().is_loopback() {

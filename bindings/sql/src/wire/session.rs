@@ -41,8 +41,8 @@ const MAX_STATEMENTS: usize = 1_000;
 /// Limit on the memory of one session's prepared statements.
 const MAX_PREPARED_BYTES: usize = 32 << 20;
 const MAX_PORTALS: usize = 16;
-/// The longest query text that is tokenized without a query slot. Tokenizing a longer text takes so
-/// much memory that it counts against the limit on concurrent queries.
+/// The longest query text that is tokenized without a query slot. Tokenizing a longer text takes a
+/// lot of memory, so that work must hold a slot.
 const SHORT_TEXT_BYTES: usize = 16 << 10;
 
 /// Parameters that are reported to the client at startup and whenever they change.
@@ -211,7 +211,7 @@ impl<'s> Session<'s> {
 
     fn ready(&mut self) -> io::Result<()> {
         for (name, reported) in REPORTED.iter().zip(&mut self.reported) {
-            // A zero byte would end the field early.
+            // Escape zero bytes, because the protocol ends a field at the first zero byte.
             let value = (self.context.settings)(name).unwrap_or_default().replace('\0', "\\0");
             if reported.replace(value.clone()).is_none_or(|old| old != value) {
                 let status = ParameterStatus::new((*name).to_owned(), value);
@@ -326,7 +326,8 @@ impl<'s> Session<'s> {
     fn bind(&mut self, bind: Bind) -> Outcome {
         let name = bind.portal_name.unwrap_or_default();
         let statement = self.statement(&bind.statement_name.unwrap_or_default())?;
-        let rejected = |code, cause| SqlError::new(code, format!("cannot bind {name:?}: {cause}"));
+        let rejected =
+            |code, cause| SqlError::new(code, format!("cannot bind portal {name:?}: {cause}"));
         if bind.parameters.len() != statement.parameters().len() {
             return Err(rejected("08P01", "wrong number of parameters").into());
         }

@@ -28,8 +28,8 @@ pub enum Statement {
     /// Removes one prepared statement, or all.
     Deallocate(Option<String>),
     CloseAll,
-    /// Connection pools send this to reset a session. It does nothing, because `LISTEN` is not
-    /// supported.
+    /// Connection pools send `UNLISTEN` to reset a session. The statement does nothing, because
+    /// `LISTEN` is not supported.
     Unlisten,
 }
 
@@ -38,7 +38,8 @@ pub fn verb(text: &str) -> String {
     text.chars().take_while(char::is_ascii_alphabetic).collect::<String>().to_ascii_uppercase()
 }
 
-/// Returns whether a statement that Tenure's parser rejects may be valid in PostgreSQL.
+/// Returns whether a statement may be valid in PostgreSQL. If Tenure's parser rejects such a
+/// statement, the client gets a "not supported" error instead of a syntax error.
 fn may_be_postgresql(text: &str) -> bool {
     let is_in = |list: &str, word: &str| list.split(' ').any(|known| known == word);
     let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');

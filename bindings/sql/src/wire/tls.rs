@@ -14,14 +14,16 @@ use tenure::base::sync::lock;
 
 /// ALPN protocol name.
 const ALPN_PROTOCOL: &[u8] = b"postgresql";
-/// DER encoding of the Ed25519 algorithm identifier, and of the header of its 64-byte signature.
+/// The DER bytes that precede the 64-byte signature at the end of an Ed25519-signed certificate:
+/// the algorithm identifier and the signature's header.
 const ED25519: &[u8] = b"\x06\x03\x2b\x65\x70\x03\x41\x00";
 
 /// A loaded certificate.
 #[derive(Clone)]
 pub struct Certificate {
     pub acceptor: TlsAcceptor,
-    /// SCRAM with channel binding to this certificate, if its signature algorithm permits that.
+    /// The SCRAM configuration. It offers channel binding to this certificate if the certificate's
+    /// signature algorithm supports channel binding.
     pub scram: ScramServerAuth,
 }
 
@@ -42,7 +44,8 @@ impl CertificateFiles {
         Ok(CertificateFiles { certificate, key, current })
     }
 
-    /// Returns the certificate for a new connection. If a reload fails, the previous one is kept.
+    /// Returns the certificate for a new connection. If a reload fails, returns the previous
+    /// certificate.
     pub fn current(&self) -> Certificate {
         let mut current = lock(&self.current);
         let modified_times = modified_times(&self.certificate, &self.key);

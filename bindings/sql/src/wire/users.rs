@@ -77,7 +77,7 @@ impl Users {
     /// Validates the file and remembers its path.
     ///
     /// # Errors
-    /// Fails if the file is unreadable, malformed or accessible to other users.
+    /// Fails if the file is unreadable, malformed or accessible to other operating system users.
     pub fn open(path: PathBuf) -> Result<Users, String> {
         let users = Users { path };
         users.read().map(|_| users)
@@ -93,9 +93,9 @@ impl Users {
         if let Some((class, verifier)) = users.remove(name) {
             return Ok((Some(class), verifier));
         }
-        // A real user's salt is the same at every login, so the mock salt must be too. Derive it
-        // from the name and from the first user's verifier, which changes only with that user's
-        // password.
+        // A real user's salt is the same at every login, so the mock salt must be too. Derive the
+        // mock salt from the name and from the first user's verifier. That verifier changes only
+        // when the first user's password changes.
         let template = users.into_values().next().map(|(_, verifier)| verifier);
         let secret = template.as_ref().map_or(&[][..], |template| &template.server_key);
         let mut salt = sign(secret, name.as_bytes());

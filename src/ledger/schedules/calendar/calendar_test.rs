@@ -172,7 +172,8 @@ proptest! {
         };
         let calendar = Calendar::new(&schedule).unwrap();
         let zone = super::zone(name).unwrap();
-        // Half of the cases start near a DST transition.
+        // Half of the cases start near a daylight saving time (DST) transition. The times below are
+        // the dates of such transitions, in Unix seconds.
         let changes = [
             1_774_742_400, 1_792_886_400, 1_772_928_000,
             1_793_491_200, 1_775_347_200, 1_791_072_000,
@@ -208,7 +209,7 @@ proptest! {
                 let same = std::mem::discriminant(&before) == std::mem::discriminant(&status);
                 prop_assert_eq!(
                     same, at * 1000 < until_before,
-                    "the status predicted until {} changed at {}", until_before, at
+                    "the status must change exactly at {} ms; mismatch at {} s", until_before, at
                 );
                 prop_assert!(!same || until == until_before);
             }

@@ -89,9 +89,10 @@ impl ZonedCron {
     /// Returns the weekdays on which the expression can match. Sunday is 0.
     ///
     /// Every date falls on every weekday in some year. It therefore suffices to test each
-    /// combination of date and weekday, in a common year (2027) and in a leap year (2028). A search
-    /// for the next match would scan thousands of years for a date such as 30 February. That is too
-    /// slow, because this function runs on the Raft thread.
+    /// combination of date and weekday, in a common year (2027) and in a leap year (2028). The
+    /// alternative, a search for the next match, would scan thousands of years for an impossible
+    /// date such as 30 February. Such a search is too slow, because this function runs on the Raft
+    /// thread.
     fn weekdays(&self) -> impl Iterator<Item = u32> {
         let pattern = &self.pattern.pattern;
         (0..7).filter(move |weekday| {
@@ -133,12 +134,13 @@ impl ZonedCron {
             && (0..CALENDAR_CYCLE_YEARS).try_fold(REFERENCE_S, end_of_gap_at_next_match).is_some()
     }
 
-    /// Returns the first matching local time at or after `from`, in seconds as if it were UTC.
+    /// Returns the first matching local time at or after `from`. Both times are local times,
+    /// encoded as Unix seconds with no UTC offset applied.
     fn next_match(&self, from: i64) -> Option<i64> {
         self.pattern.find_next_occurrence(&civil(from)?, true).ok().and_then(seconds)
     }
 
-    /// Returns the last matching local time at or before `to`, in seconds as if it were UTC.
+    /// Returns the last matching local time at or before `to`. The encoding is as in `next_match`.
     fn previous_match(&self, to: i64) -> Option<i64> {
         self.pattern.find_previous_occurrence(&civil(to)?, true).ok().and_then(seconds)
     }

@@ -14,9 +14,9 @@ struct Field {
     /// Plural of the field's unit.
     units: &'static str,
     min: u32,
-    /// The last value of `*`.
+    /// The highest value that `*` matches.
     max: u32,
-    /// Names of the values from `min` on.
+    /// Names of the values, such as `JAN`. The first name stands for `min`.
     names: &'static [&'static str],
 }
 
@@ -145,8 +145,8 @@ impl Field {
         }
     }
 
-    /// Parses the part before a step. A single value means the range from that value to the field's
-    /// maximum.
+    /// Parses the part before the `/` of an item that has a step, such as `10-30` in `10-30/5`. A
+    /// single value means the range from that value to the field's maximum.
     fn stepped_range(self, text: &str) -> CronResult<String> {
         if text == "*" {
             return Ok(text.to_owned());
@@ -162,8 +162,8 @@ impl Field {
         }
     }
 
-    /// Rejects a step that exceeds the field's range: `*/90` would fire hourly, not every 90
-    /// minutes.
+    /// Parses the step, the number after the `/`. Rejects a step that exceeds the field's range:
+    /// `*/90` would fire hourly, not every 90 minutes.
     fn step(self, text: &str) -> CronResult<u32> {
         let (size, Field { name, units, .. }) = (self.max - self.min + 1, self);
         match number(text) {

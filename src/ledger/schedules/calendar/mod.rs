@@ -4,7 +4,7 @@
 //! schedule specifies, before jitter or any other delay. The `croner` crate matches cron
 //! expressions against local time, and the schedule's gap and fold policies handle the local times
 //! that a daylight saving transition skips (a gap) or repeats (a fold). The time zone database is
-//! bundled, so all builds of one library version agree; see [`zone_data`].
+//! bundled, so all builds of one library version compute the same ticks; see [`zone_data`].
 //!
 //! Calendars validate a schedule before it enters the log, and let the driver (the node that
 //! dispatches work) compute the schedule's ticks. The ledger must never use a calendar while it
@@ -38,9 +38,9 @@ const EARLIEST_MS: i64 = 0;
 const LATEST_MS: i64 = 221_845_392_000_000;
 
 /// How long before its nominal time [`Calendar::due`] treats a tick as due, in ms. Callers such as
-/// cron jobs call `due` on whole minutes. With 30 s, the due tick changes halfway between two
-/// minutes, as far as possible from those calls, so callers with slightly different clocks still
-/// get the same tick.
+/// cron jobs call `due` at the start of a minute. With 30 s, the result of `due` changes in the
+/// middle of a minute, as far as possible from those calls. Callers with slightly different clocks
+/// therefore still get the same tick.
 const EARLY_MS: i64 = 30_000;
 
 /// The time from which validation looks for ticks, in Unix seconds: Sunday, 6 January 2030, 00:00
@@ -87,7 +87,8 @@ fn interval_minutes_of_week(period_ms: i64, anchor_ms: i64, zone: &TimeZone) -> 
     }
     let spacing_ms = spacing_ms.max(MINUTE_MS);
     let reference = Timestamp::constant(REFERENCE_S, 0);
-    // Two transitions cover both standard and daylight saving time.
+    // The UTC offsets after the next two transitions include both standard and daylight saving
+    // time.
     let later_offsets = zone.following(reference).take(2).map(|transition| transition.offset());
     let mut minutes = Vec::new();
     for offset in later_offsets.chain([zone.to_offset(reference)]) {
@@ -135,7 +136,7 @@ impl Calendar {
             let Schedule { cron, zone, .. } = schedule;
             let cause = format_args!(
                 "{cron:?}: never fires, because daylight saving time skips that time in {zone}; \
-                 set gap to shift"
+                 set gap to \"shift\""
             );
             return Err(Error::invalid("cron", cause));
         }
@@ -161,7 +162,8 @@ impl Calendar {
             }
             TickRule::None => return Ok(()),
         };
-        // Jitter can delay a start until a window has opened.
+        // A tick shortly before a window can still run, because jitter can delay its start until
+        // the window has opened.
         let jitter_minutes = self.jitter_ms.div_ceil(MINUTE_MS.unsigned_abs());
         let can_start = |tick: &i64| {
             let next_open = open.get(open.partition_point(|minute| minute < tick)).copied();
@@ -224,7 +226,7 @@ impl Calendar {
         self.windows.status(at_ms)
     }
 
-    /// Returns the throttle in effect at `at_ms`.
+    /// Returns the throttle (the limit on a run's load) in effect at `at_ms`.
     pub fn throttle(&self, at_ms: i64, schedule: &Schedule) -> Throttle {
         self.windows.throttle(at_ms, schedule)
     }

@@ -11,8 +11,8 @@ use crate::ledger::schedules::{Schedule, Throttle, TimeWindow, WindowStatus};
 
 const MINUTE: i64 = 60;
 const DAY: i64 = 86_400;
-/// How far ahead to search for a status change, in days: one week plus a margin for DST
-/// transitions.
+/// How far ahead to search for a status change, in days: one week plus a margin for daylight saving
+/// time (DST) transitions.
 const HORIZON_DAYS: i64 = 9;
 
 #[derive(Debug)]
@@ -32,7 +32,8 @@ enum WindowKind {
 /// Returns whether a local time, in seconds, is within the window.
 fn contains(window: &TimeWindow, civil: i64) -> bool {
     let (day, minute) = (civil.div_euclid(DAY), civil.rem_euclid(DAY) / MINUTE);
-    // Day 0, 1 January 1970, was a Thursday. Adding 4 makes Sunday bit 0 of `days`.
+    // Day 0, 1 January 1970, was a Thursday. Adding 4 maps each Sunday to 0, which is Sunday's bit
+    // in `days`.
     let opens_on = |day: i64| window.days >> (day + 4).rem_euclid(7) & 1 == 1;
     let (from, to) = (i64::from(window.from_min), i64::from(window.to_min));
     if from < to {

@@ -18,7 +18,7 @@ use crate::error::{Error, Exit, Result};
 use crate::name::Name;
 use crate::output::Output;
 
-/// The name of the CA's files.
+/// The stem of the CA's file names, `ca.pem` and `ca.key`.
 const CA: &str = "ca";
 
 #[derive(clap::Subcommand)]
@@ -126,7 +126,7 @@ impl Subject {
         let id = name.to_str()?;
         let node = NodeId::new(id).map_err(|error| invalid(error.message()))?;
         if id == CA || id.starts_with('.') || id.contains('/') {
-            return Err(invalid("invalid or reserved file name"));
+            return Err(invalid("the name must not be `ca`, start with a dot or contain /"));
         }
         let (uri, files) = (format!("{uri_prefix}{id}"), Files::new(dir, id));
         if files.certificate.exists() {

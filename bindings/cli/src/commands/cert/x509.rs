@@ -77,7 +77,7 @@ impl CertificateAuthority {
         files.generate(|key| params.self_signed(key))
     }
 
-    /// Reads a CA. While a CA is being replaced, its file has several certificates, and this
+    /// Reads a CA. During a CA rotation, the certificate file contains several certificates. This
     /// function selects the certificate that matches the private key.
     pub fn read(files: &Files) -> Result<CertificateAuthority> {
         let (key_path, path) = (files.key.display(), files.certificate.display());

@@ -19,8 +19,8 @@ use crate::{signals, time};
 
 /// Interval between checks of the member's status.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The absence of a leader is reported only after this time, so that ordinary elections are not
-/// reported.
+/// How long the cluster must be without a leader before that is reported. The delay keeps ordinary
+/// elections out of the log.
 const ELECTION_GRACE: Duration = Duration::from_secs(2);
 const DEV_NAME: &str = "dev";
 const DEV_ADDRESS: &str = "127.0.0.1:7001";
@@ -153,7 +153,8 @@ fn serve(
             let message = format!("the member has stopped: {}", status.poisoned);
             return Err(Error::failed(status.state, message));
         };
-        // The count of clock checks increases as long as the node's background thread runs.
+        // The node's background thread checks the clock regularly, so a rising count of checks
+        // shows that the thread is alive.
         manager.ping_watchdog(status.clock.checks);
         if cluster.leader.is_some() {
             manager.ready();

@@ -25,7 +25,8 @@ impl ServiceManager {
         }
     }
 
-    /// Pings the watchdog if `progress`, a counter that a healthy member advances, has changed.
+    /// Pings the watchdog if a ping is due and `progress` has changed since the last ping.
+    /// `progress` is a counter that a healthy member keeps advancing.
     pub fn ping_watchdog(&mut self, progress: u64) {
         let Some(interval) = self.ping_interval else { return };
         if self.last_ping.is_none_or(|(at, last)| at.elapsed() >= interval && last != progress) {

@@ -10,7 +10,7 @@ use crate::error::Result;
 use crate::name::{Name, escaped_json};
 use crate::output::{Output, cell};
 
-/// The fields that hold Unix time in milliseconds, without their suffix `_ms`.
+/// Names of the fields that hold Unix time in milliseconds. The suffix `_ms` is omitted here.
 const TIME_FIELDS: &[&str] = &["created", "ended", "started", "tick", "until", "updated"];
 
 /// The precision of timestamps.
@@ -27,8 +27,8 @@ impl Precision {
     }
 }
 
-/// Formats Unix time in milliseconds as RFC 3339 in UTC. Returns `None` for 0 and `i64::MAX`, which
-/// mean "not yet" and "never".
+/// Formats Unix time in milliseconds as RFC 3339 in UTC. Returns `None` for 0, which means "not
+/// yet", and for `i64::MAX`, which means "never".
 pub fn timestamp(unix_ms: i64, precision: Precision) -> Option<String> {
     let time = Timestamp::from_millisecond(unix_ms).ok().filter(|_| unix_ms != 0)?;
     let has_fraction = precision == Precision::Milliseconds && unix_ms % 1000 != 0;
@@ -102,8 +102,8 @@ fn with_timestamps(value: Value, precision: Precision) -> Value {
     }
 }
 
-/// Formats a definition as `field: value` lines. A list gets one line per item, and an empty value
-/// gets none.
+/// Formats a definition as `field: value` lines. A list gets one line per item. Empty values are
+/// omitted.
 pub fn definition_lines(definition: &Value) -> Vec<String> {
     let mut lines = Vec::new();
     for (name, value) in definition.as_object().into_iter().flatten() {

@@ -88,7 +88,8 @@ fn evacuate(node: &Id, timeout: Duration, shards: &Shards, out: &Output) -> Resu
     out.value(&json!({ "evacuated": node }), format_args!("{node} is evacuated"))
 }
 
-/// Evacuates a node, and waits until it is no longer a primary and `blockers` returns nothing.
+/// Evacuates a node, and waits until the node is no longer a primary and `blockers` returns no
+/// reason to keep waiting.
 fn evacuate_until_clear(
     node: &str,
     timeout: Duration,
@@ -106,8 +107,8 @@ fn evacuate_until_clear(
 /// Returns `None` if a node other than `node` is the group's primary. Otherwise returns the reason
 /// why the group has no such primary.
 ///
-/// The node stops being primary before its successor is promoted. If that promotion fails, the node
-/// may be elected again.
+/// It is not enough that `node` has stepped down. Its successor is promoted only afterwards, and if
+/// that promotion fails, `node` may be elected again.
 fn missing_successor(node: &str, group: &GroupStatus) -> Option<String> {
     let reason = match group.primary.as_deref() {
         Some(primary) if primary != node => return None,

@@ -64,8 +64,8 @@ impl Roll {
         let has_placeholder = self.command.iter().any(|word| word.contains(PLACEHOLDER));
         let Some(program) = self.command.first().filter(|_| has_placeholder) else {
             return Err(Error::usage(
-                "the command must contain {node}, as in `tenure server roll -- ssh {node} \
-                 systemctl restart mydb`",
+                "cannot start the rolling restart: the command must contain {node}, as in `tenure \
+                 server roll -- ssh {node} systemctl restart mydb`",
             ));
         };
         if !program.contains(PLACEHOLDER) && !is_installed(program) {
@@ -155,9 +155,9 @@ fn is_installed(program: &str) -> bool {
         .is_none_or(|path| env::split_paths(&path).any(|dir| is_executable(&dir.join(program))))
 }
 
-/// Checks that a name can replace the placeholder. Servers choose their own names, and the command
-/// may pass the name to a shell, as `ssh` does. Quoting would not be safe, because the number of
-/// shells that read the name is unknown.
+/// Checks that a node's name is safe to substitute for `{node}` in the command. Servers choose
+/// their own names, and the command may pass the name to a shell, as `ssh` does. Quoting would not
+/// be safe, because the number of shells that read the name is unknown.
 fn check_substitutable(node: &str) -> Result<()> {
     let name = Name::new(node);
     if name.shell_word() == node {
@@ -186,7 +186,8 @@ fn check_in_service(node: &str, known: &[HostStatus]) -> Result<()> {
     }
 }
 
-/// Adds to an error that the node is out of service, and how to restore it.
+/// Extends an error message with a note that the node is still evacuated, and with the command that
+/// restores the node.
 fn left_evacuated(node: &Name, error: &Error, out: &Output) -> Error {
     let word = node.shell_word();
     let hint = format!("{node} remains evacuated: fix it, then run `tenure server restore {word}`");

@@ -14,12 +14,13 @@ use crate::error::Result;
 use crate::name::{Name, escaped_json};
 use crate::output::{Output, table_lines};
 
-/// Lists of shard ranges are truncated to keep lines within this width. Names are never truncated,
-/// so that they can be pasted into a command.
+/// Lists of shard ranges are truncated to keep lines within this many characters. Names are never
+/// truncated, so that they can be pasted into a command.
 const LINE_WIDTH: usize = 100;
-/// Minimum width of a group's ranges, however wide the other columns are.
+/// Minimum width of the RANGES column in characters. It applies even if the line then exceeds
+/// `LINE_WIDTH`.
 const GROUP_RANGES_MIN_WIDTH: usize = 12;
-/// Maximum width of a migration's ranges.
+/// Maximum width of a migration's list of shard ranges, in characters.
 const MIGRATION_RANGES_WIDTH: usize = 40;
 
 const GROUP_COLUMNS: &[&str] = &["group", "primary", "replicas", "shards", "ranges"];

@@ -200,7 +200,8 @@ fn queue(lock: &LockRow) -> Vec<String> {
     lines
 }
 
-/// Shortens a line to `width` columns. An ellipsis shows that a name or a command is incomplete.
+/// Shortens a line to `width` columns. A shortened line ends with an ellipsis, so that the user
+/// does not copy an incomplete name or command.
 fn clipped(line: String, width: usize) -> String {
     if line.width() <= width {
         return line;

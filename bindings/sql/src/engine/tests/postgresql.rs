@@ -1,8 +1,8 @@
 //! Compares the engine with PostgreSQL.
 //!
 //! `queries.sql` has one query per paragraph, and `results.txt` has the results of PostgreSQL 15.
-//! If PostgreSQL 15 is installed, the test queries it instead of reading `results.txt`, and
-//! `RECORD_RESULTS=1` rewrites that file.
+//! If PostgreSQL 15 is installed, the test queries that server instead of reading `results.txt`.
+//! Set `RECORD_RESULTS=1` to rewrite `results.txt`.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -18,7 +18,8 @@ use super::{execute, never, plan, rows};
 use crate::engine::types::output;
 use crate::error::{Result, UNSUPPORTED};
 
-/// The queries before this line must succeed. Those after it may be rejected.
+/// A marker line in `queries.sql`. The queries before the marker must be supported. Those after it
+/// may be rejected.
 const OPTIONAL: &str = "-- Queries that may be rejected";
 const TEST_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/engine/tests");
 
@@ -133,8 +134,8 @@ fn queries(text: &str) -> Vec<String> {
     text.split("\n\n").map(|query| query.trim().to_owned()).filter(|q| !q.is_empty()).collect()
 }
 
-/// Returns PostgreSQL's result for each query: `name|type` per column, `=`, and the rows; or a
-/// SQLSTATE.
+/// Returns PostgreSQL's result for each query. A successful result has one `name|type` line per
+/// column, then a line with `=`, then the rows. The result of a failed query is its SQLSTATE.
 fn postgresql(server: &Server, queries: &[String]) -> Vec<String> {
     let mut script = tables();
     for query in queries {
@@ -158,7 +159,7 @@ fn postgresql(server: &Server, queries: &[String]) -> Vec<String> {
     output.split("####\n").filter(|text| !text.trim().is_empty()).map(parse_result).collect()
 }
 
-/// Returns the engine's result in the format that `postgresql` returns.
+/// Returns the engine's result in the same format as the function `postgresql`.
 fn engine(query: &str) -> Result<String> {
     let query = plan(query)?;
     let mut text = String::new();
