@@ -245,7 +245,7 @@ class WritePermit(BasePermit):
 
     def _require(self, verdict: Verdict) -> None:
         if not verdict:
-            message = "the write outlived its lease or epoch; do not acknowledge it"
+            message = "the lease ended or changed during the write; do not acknowledge it"
             raise UncertainError(message, token=self._epoch)
 
 

@@ -674,14 +674,11 @@ impl Config {
 }
 
 fn find(name: &str) -> Result<&'static Setting> {
-    SETTINGS.binary_search_by(|s| s.name.cmp(name)).ok().and_then(|at| SETTINGS.get(at)).ok_or_else(
-        || {
-            Error::new(
-                Status::UnknownOption,
-                format!("unknown setting {:?}", name.escape_debug().to_string()),
-            )
-        },
-    )
+    SETTINGS
+        .binary_search_by(|s| s.name.cmp(name))
+        .ok()
+        .and_then(|at| SETTINGS.get(at))
+        .ok_or_else(|| Error::new(Status::UnknownOption, format!("unknown setting {name:?}")))
 }
 
 fn check(setting: &Setting, value: &str) -> Result<()> {

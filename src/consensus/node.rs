@@ -174,8 +174,7 @@ impl RunningMember {
                 Code::DataLost,
                 format!(
                     "cannot restore the state: the snapshot ends before entry {state_end}, \
-                     but the log starts at entry {log_start}; the entries in between are \
-                     missing, probably because only some files were restored from a backup; \
+                     but the log starts at entry {log_start}, as after a partial restore; \
                      in a cluster, remove the member and rejoin with an empty data directory"
                 ),
             ));

@@ -434,7 +434,7 @@ impl Permit {
         match permit.finish() {
             gate::Verdict::Held => Ok(()),
             gate::Verdict::Uncertain => {
-                let message = "the write outlived its lease or epoch; do not acknowledge it";
+                let message = "the lease ended or changed during the write; do not acknowledge it";
                 Err(raise(py, &Error::new(Status::Uncertain, message).with_token(self.epoch)))
             }
         }

@@ -196,7 +196,7 @@ impl LockServiceEngineCore {
             tracing::debug!(
                 key = %call.key,
                 ?released,
-                "released a grant that arrived after the engine closed"
+                "tried to release a grant that arrived after the engine closed"
             );
         }
     }

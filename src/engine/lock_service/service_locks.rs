@@ -315,7 +315,10 @@ impl ServiceLocks {
                 effects.fail(done, unsupported("issued_leases"))
             }
             Op::Component(ComponentOp::Claims(_)) => effects.fail(done, unsupported("once")),
-            Op::Component(_) | Op::Client(_) => effects.fail(done, unsupported("set_acl")),
+            Op::Component(ComponentOp::Acl(_)) => effects.fail(done, unsupported("set_acl")),
+            Op::Component(_) | Op::Client(_) => {
+                effects.fail(done, unsupported("cluster administration"))
+            }
             Op::Revoke { .. } => effects.fail(done, unsupported("revoke")),
             Op::Annotate { .. } => effects.fail(done, unsupported("annotate")),
             Op::HandOver { .. } => effects.fail(done, unsupported("resign_to")),

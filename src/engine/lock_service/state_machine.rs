@@ -580,7 +580,7 @@ impl ServiceLocks {
         if token <= seen || self.held_tokens.contains(&token) {
             let message = format!(
                 "token {token} from the lock service is invalid: fencing tokens must be \
-                 unique and increasing, and the previous token was {seen}"
+                 unique across keys and increasing; the key's previous token was {seen}"
             );
             return Err(Error::new(Status::ServiceFailed, message).with_token(seen));
         }

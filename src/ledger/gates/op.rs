@@ -51,7 +51,7 @@ pub enum GateOp {
         /// The token of the requesting session's grant.
         token: Token,
         /// Sequence number of this update among those with the same token. A delayed duplicate of
-        /// an earlier update is ignored.
+        /// an earlier update is ignored, unless the record has been deleted since.
         sequence: u64,
         /// The record. An empty record deletes the stored record.
         record: Vec<u8>,

@@ -214,7 +214,8 @@ fn degraded(groups: &[GroupStatus]) -> Vec<String> {
         problems.extend(group.primary.is_none().then(|| format!("group {name} has no primary")));
         for replica in group.replicas.iter().filter(|r| !(r.alive && r.in_sync && r.proven)) {
             let (node, state) = (Name::new(&replica.node), replica.state);
-            problems.push(format!("{node} is not in sync in group {name} ({state})"));
+            problems
+                .push(format!("{node} is not confirmed to be in sync in group {name} ({state})"));
         }
     }
     problems
