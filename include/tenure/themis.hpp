@@ -58,7 +58,7 @@ class DatabaseMaintenanceOrchestrator {
   }
   bool isRunning() const noexcept { return running() != nullptr; }
 
-  /// Creates a schedule and returns the stored entry. Fails with Status::Fenced if the ID is taken.
+  /// Creates a schedule and returns the stored entry. Fails with Conflict if the ID is taken.
   Result<std::string> createSchedule(std::string_view id, std::string_view entry) {
     return write(id, tenure_themis_put, entry, uint64_t{0});
   }
