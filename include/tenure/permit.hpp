@@ -91,7 +91,9 @@ class Permit {
     if (!*this) raw_.epoch = 0;
   }
   Permit(void* shared_memory, uint32_t slot) noexcept
-      : reason_(tenure_shared_gate_enter(shared_memory, slot, &raw_)) {}
+      : reason_(tenure_shared_gate_enter(shared_memory, slot, &raw_)) {
+    if (!*this) raw_.epoch = 0;
+  }
   // Defined in tenure/route.hpp.
   inline Permit(const tenure_routes* routes, uint32_t shard) noexcept;
 

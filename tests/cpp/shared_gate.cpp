@@ -80,6 +80,8 @@ void no_write_outlasts_a_handover() {
     counters.resigned_epoch = owner.gate.state().value().epoch;
   }
   for (pid_t worker : workers) kill_and_wait(worker);
+  const tenure::Permit rejected = shared.enter(0);
+  CHECK(!rejected && rejected.epoch() == 0);
   CHECK(counters.late == 0);
   CHECK(owner.gate.state().value().permits >= 1000);
 }
