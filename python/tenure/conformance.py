@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
     from tenure._options import NodeOptions
 
-__all__ = ["BEHAVIOURS", "Behaviour", "Failure", "Parties", "applicable", "main", "run"]
+__all__ = ["BEHAVIOURS", "Behaviour", "Failure", "Parties", "main", "run", "skip_reason"]
 
 TIMEOUT_S = 60.0
 """Timeout for an expected event, in seconds. It is generous, to tolerate slow machines."""
@@ -411,7 +411,7 @@ def gate_epoch_is_the_lock_token(p: Parties, key: str) -> None:
         gate.close()
 
 
-def applicable(behaviour: Behaviour, parties: Parties) -> str:
+def skip_reason(behaviour: Behaviour, parties: Parties) -> str:
     """Returns the reason to skip a behaviour, or an empty string if it applies.
 
     A behaviour is skipped if it requires a capability that the service does not claim.
@@ -465,7 +465,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     failed = 0
     with plugged(factory) as parties:
         for behaviour in (b for b in BEHAVIOURS if options.only in b.name):
-            reason = applicable(behaviour, parties)
+            reason = skip_reason(behaviour, parties)
             line = f"skip  {behaviour.name}: {reason}" if reason else f"ok    {behaviour.name}"
             if not reason:
                 try:

@@ -58,7 +58,7 @@ def inspect(data_dir: str | os.PathLike[str]) -> Survivor:
 
 
 def recover(
-    data_dir: str | os.PathLike[str], tokens_above: int = 0, others_may_run: bool = False
+    data_dir: str | os.PathLike[str], tokens_above: int = 0, skip_member_check: bool = False
 ) -> Survivor:
     """Makes a stopped member the only member of its cluster, and returns its new state.
 
@@ -69,10 +69,10 @@ def recover(
     either unchanged or recovered.
 
     Raises ``MisuseError`` if the member needs no recovery or was already recovered. The same error
-    is raised if another member responds at the address recorded for that member. ``others_may_run``
-    skips this last check; use it if the addresses have been reassigned.
+    is raised if another member responds at the address recorded for that member.
+    ``skip_member_check`` skips this last check; use it if the addresses have been reassigned.
     """
     survivor: Survivor = json.loads(
-        _core.recover_member(os.fspath(data_dir), tokens_above, others_may_run)
+        _core.recover_member(os.fspath(data_dir), tokens_above, skip_member_check)
     )
     return survivor

@@ -82,7 +82,7 @@ pub fn inspect_survivor(path: &Path) -> Result<SurvivorReport> {
 ///
 /// Fails if another member's address accepts connections. That member may have a quorum, or may
 /// have been recovered too, and two clusters would then grant the same locks. If the addresses now
-/// belong to unrelated processes, set `others_may_run` to skip this check.
+/// belong to unrelated processes, set `skip_member_check` to skip this check.
 ///
 /// The lost members may have granted locks that the survivor never saw. `pause` is called with the
 /// maximum lifetime of such locks. `pause` must either sleep that long or return an error, which
@@ -98,7 +98,7 @@ pub fn inspect_survivor(path: &Path) -> Result<SurvivorReport> {
 pub fn recover_survivor(
     path: &Path,
     known_token: u64,
-    others_may_run: bool,
+    skip_member_check: bool,
     pause: &mut dyn FnMut(Duration) -> Result<()>,
 ) -> Result<SurvivorReport> {
     let cluster = DataDir::inspect(path)?.identity().cluster_id.clone();
@@ -109,7 +109,7 @@ pub fn recover_survivor(
     let (mut survivor, state) = read(dir.disk(), dir.identity().disk_id, true)?;
     let longest_lease = with_drift_margin(survivor.status().longest_lease_ms);
     let others =
-        || if others_may_run { Ok(()) } else { check_others_stopped(&dir, &survivor.status()) };
+        || if skip_member_check { Ok(()) } else { check_others_stopped(&dir, &survivor.status()) };
     let checked = survivor.check(known_token).and_then(|_| others());
     // Probe again after the pause, because another member may have started in the meantime.
     if let Err(error) = checked.and_then(|()| pause(longest_lease)).and_then(|()| others()) {

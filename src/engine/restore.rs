@@ -25,7 +25,7 @@ pub struct RestoreOptions {
     pub tokens_above: u64,
     /// Skips the check that no member of the old cluster is running. Set it only if the members'
     /// addresses now belong to unrelated processes.
-    pub others_may_run: bool,
+    pub skip_member_check: bool,
 }
 
 /// The member that [`restore_snapshot`] has created.
@@ -71,7 +71,7 @@ pub fn restore_snapshot(
     let check = |at_us: u64| {
         check_empty(path)?;
         snapshot.check_restore(options.tokens_above, at_us)?;
-        if options.others_may_run { Ok(()) } else { check_members_stopped(&status) }
+        if options.skip_member_check { Ok(()) } else { check_members_stopped(&status) }
     };
     check(now_us() + wait.as_micros() as u64)?;
     pause(wait)?;
@@ -150,7 +150,7 @@ fn check_members_stopped(status: &SnapshotStatus) -> Result<()> {
         Status::Misuse,
         format!(
             "cannot restore the snapshot: member {name} is reachable at {address}, and two \
-             clusters would grant the same locks; stop all members, or pass --others-may-run if \
+             clusters would grant the same locks; stop all members, or pass --skip-member-check if \
              the address now belongs to an unrelated process"
         ),
     ))
@@ -172,7 +172,7 @@ mod tests {
         config.set("data_dir", path.to_str().unwrap()).unwrap();
         let restore = |tokens_above, pause: &mut dyn FnMut(Duration) -> Result<()>| {
             let snapshot = SnapshotFile::decode(&sample_snapshot_file()).unwrap();
-            let options = RestoreOptions { tokens_above, others_may_run: false };
+            let options = RestoreOptions { tokens_above, skip_member_check: false };
             restore_snapshot(snapshot, &config, options, &clock, pause)
         };
         clock.set_realtime(0);

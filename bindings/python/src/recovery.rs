@@ -25,17 +25,17 @@ pub fn inspect_member(py: Python<'_>, data_dir: PathBuf) -> PyResult<String> {
 /// directory alone.
 ///
 /// Recovery normally fails if another member's address accepts connections, because two clusters
-/// could then grant the same locks. `others_may_run` skips that safety check. Set it only if those
-/// addresses have been reassigned.
+/// could then grant the same locks. `skip_member_check` skips that safety check. Set it only if
+/// those addresses have been reassigned.
 #[pyfunction]
 pub fn recover_member(
     py: Python<'_>,
     data_dir: PathBuf,
     tokens_above: u64,
-    others_may_run: bool,
+    skip_member_check: bool,
 ) -> PyResult<String> {
     let recover =
-        || recover_survivor(&data_dir, tokens_above, others_may_run, &mut interrupt::sleep);
+        || recover_survivor(&data_dir, tokens_above, skip_member_check, &mut interrupt::sleep);
     let recovered = guard(py, |_| (), || py.detach(recover))?;
     to_json(py, &recovered)
 }

@@ -16,7 +16,7 @@ import tenure
 from cluster import TIMING, free_address
 from locktable import Fenced, Plain, Polled, Table
 from nativeservice import NativeService, compiled
-from tenure.conformance import BEHAVIOURS, Parties, applicable, plugged, run
+from tenure.conformance import BEHAVIOURS, Parties, plugged, run, skip_reason
 from waiting import LIMIT, scaled, wait_until
 
 HERE = Path(__file__).parents[1]
@@ -163,7 +163,7 @@ def ttl_case(provider, behaviour):
 
 
 def check(parties, behaviour):
-    if reason := applicable(behaviour, parties):
+    if reason := skip_reason(behaviour, parties):
         pytest.skip(reason)
     run(parties, behaviour)
 

@@ -26,7 +26,7 @@ pub struct Args {
     /// Proceed even if another member's address responds; use this only if that address now belongs
     /// to an unrelated process
     #[arg(long)]
-    others_may_run: bool,
+    skip_member_check: bool,
 }
 
 pub fn run(args: &Args, context: &Context) -> Result<Exit> {
@@ -41,7 +41,7 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
         interrupt::sleep(wait)
     };
     let tokens_above = args.tokens_above.unwrap_or(0);
-    let recovered = recover_survivor(&path, tokens_above, args.others_may_run, &mut pause)?;
+    let recovered = recover_survivor(&path, tokens_above, args.skip_member_check, &mut pause)?;
     let next_steps = [
         format!(
             "{} is now the only member; do not recover any other. Start it as before, then add \

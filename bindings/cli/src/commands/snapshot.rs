@@ -88,7 +88,7 @@ pub struct RestoreArgs {
     /// Proceed even if an old member's address responds; use this only if that address now belongs
     /// to an unrelated process
     #[arg(long)]
-    others_may_run: bool,
+    skip_member_check: bool,
 }
 
 pub fn run(action: Action, context: &Context) -> Result<Exit> {
@@ -157,7 +157,7 @@ fn restore(args: &RestoreArgs, context: &Context) -> Result<()> {
     }
     let options = RestoreOptions {
         tokens_above: args.tokens_above.unwrap_or(0),
-        others_may_run: args.others_may_run,
+        skip_member_check: args.skip_member_check,
     };
     let mut pause = |wait: Duration| {
         let seconds = wait.as_secs_f64().ceil();
