@@ -14,12 +14,13 @@
  *
  * Common errors. Any function may return #TENURE_ERR_INVALID_ARGUMENT, #TENURE_ERR_BAD_HANDLE,
  * #TENURE_ERR_FORKED, #TENURE_ERR_CLOSED, #TENURE_ERR_LIMIT, #TENURE_ERR_POISONED, or
- * #TENURE_ERR_PANIC, which means that a bug was caught. A panic poisons the node: from then on it
- * can only report its status and be closed. There are two exceptions. In a function that takes a
- * task, only that task fails, and in a function that takes no handle, only that call fails. A
- * function that uses the ledger may also return #TENURE_ERR_UNAVAILABLE (no quorum in time, so the
- * outcome is unknown), #TENURE_ERR_IO, #TENURE_ERR_FORBIDDEN (denied by the ACL) or
- * #TENURE_ERR_UNSUPPORTED (not provided by the lock service or the minimal build).
+ * #TENURE_ERR_PANIC, which means that a bug was caught. A panic poisons the node: from then on the
+ * node can only report its status and be closed. Two kinds of panic do not poison a node. A panic
+ * in a function that takes the handle of an orchestrator task fails only that task. A panic in a
+ * function that takes no handle fails only that call. A function that uses the ledger may also
+ * return #TENURE_ERR_UNAVAILABLE (no quorum in time, so the outcome is unknown), #TENURE_ERR_IO,
+ * #TENURE_ERR_FORBIDDEN (denied by the ACL) or #TENURE_ERR_UNSUPPORTED (the external lock service
+ * or the minimal build lacks the feature).
  *
  * Parameters. Inputs come first, then callbacks, outputs (`out_*`) and `err`. Outputs are written
  * only on success. Inputs are borrowed for the duration of the call, and copied if needed later.
@@ -29,7 +30,7 @@
  * sets `struct_size` and the defaults. Unknown flags and nonzero reserved fields are rejected.
  *
  * Results. A result of variable size is allocated by the library. One call of tenure_free() frees
- * it, with everything that it points to. JSON is returned only for status reports.
+ * it, with everything that it points to. Only status reports are returned as JSON.
  *
  * Threads. Every function documents its thread rules. No function is async-signal-safe. A call
  * needs at most 64 KiB of stack. See #tenure_done_fn for the rules that apply to callbacks.
@@ -38,10 +39,10 @@
  * closed, and freeing a handle does nothing. The child may open its own node. A daemon must open
  * its node after it forks.
  *
- * File descriptors. While a node is open, do not close descriptors that you did not open, as
- * closefrom(3) does. A durable node detects that its files were closed. It is then poisoned, and
- * does not write to other files that reuse the descriptor numbers. There is no such protection for
- * network connections.
+ * File descriptors. While a node is open, close only descriptors that you opened yourself. In
+ * particular, do not call closefrom(3). If the host closes the files of a durable node, the node
+ * detects that. The node is then poisoned, and does not write to other files that reuse the
+ * descriptor numbers. There is no such protection for network connections.
  *
  * Process state. The library's threads are named `tenure-*` and block all signals. The library
  * installs no signal handlers, never writes to descriptors 0 to 2, keeps its own descriptors at 3
@@ -346,8 +347,8 @@ typedef struct tenure_bytes {
 /**
  * Receives log lines one at a time, on a library thread that holds no lock. `target` names the
  * module, and `message` has no newline. Both are valid until the callback returns. If more than
- * 1024 lines are queued, further lines are dropped and their number is logged. The rules of
- * #tenure_done_fn apply otherwise.
+ * 1024 lines are queued, further lines are dropped and their number is logged. In all other
+ * respects, the rules of #tenure_done_fn apply.
  */
 typedef void (*tenure_log_fn)(void *user,
                               int32_t level,
@@ -368,7 +369,8 @@ typedef struct tenure_error {
    */
   int32_t status;
   /**
-   * TENURE_IS_RETRIABLE, TENURE_IS_MAYBE_APPLIED and TENURE_IS_FATAL, as they apply.
+   * Properties of the status: a bitwise OR of TENURE_IS_RETRIABLE, TENURE_IS_MAYBE_APPLIED and
+   * TENURE_IS_FATAL.
    */
   uint32_t flags;
   /**
@@ -376,7 +378,8 @@ typedef struct tenure_error {
    */
   int32_t os_errno;
   /**
-   * The fencing token or epoch concerned, such as the holder's after #TENURE_ERR_BUSY; or 0.
+   * The fencing token or epoch that the error concerns, or 0. For example, after
+   * #TENURE_ERR_BUSY it is the token of the lock's holder.
    */
   uint64_t token;
   /**
@@ -455,12 +458,13 @@ const char *tenure_status_name(int32_t status);
 const char *tenure_status_text(int32_t status);
 
 /**
- * Tests the properties of a status, including one that is newer than this header.
+ * Tests the properties of a status, including a status that is newer than this header.
  *
  * @param status Any number.
  * @param predicate One or more of TENURE_IS_RETRIABLE, TENURE_IS_MAYBE_APPLIED and
  *   TENURE_IS_FATAL.
- * @return True if the status has all the properties; false if the library does not know it.
+ * @return True if the status has all the properties; false if it lacks any of them, or if the
+ *   library does not know the status.
  * @note Thread-safe and non-blocking. May be called from a callback and after fork().
  */
 bool tenure_status_is(int32_t status, uint32_t predicate);
@@ -474,26 +478,30 @@ bool tenure_status_is(int32_t status, uint32_t predicate);
 void tenure_free(void *result);
 
 /**
- * Sets the process-wide log callback. Nothing is logged without one, and a forked child must set
- * its own.
+ * Sets the process-wide log callback. Nothing is logged until a callback is set. A forked child
+ * must set its own callback.
  *
  * @param level The most verbose #tenure_log_level to deliver.
  * @param on_line The callback, or NULL to disable logging.
- * @param user Passed to the callback. Must remain valid until another call replaces it.
+ * @param user Passed to the callback. Must remain valid until another call replaces the callback.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_IO if the log thread cannot be started. Otherwise #TENURE_OK or a common
  *   error.
- * @note Thread-safe. May be called from a callback. Waits for the previous callback if another
- *   thread is running it, and never calls it afterwards.
+ * @note Thread-safe. May be called from a callback. If another thread is running the previous
+ *   callback, this call waits for that callback to return. The previous callback is never called
+ *   again.
  */
 int32_t tenure_log_set(int32_t level, tenure_log_fn on_line, void *user, struct tenure_error *err);
 
 #if defined(TENURE_ENABLE_INJECT)
 /**
- * Makes the library panic, to test how the host handles it. Only in test builds.
+ * Makes the library panic, to test how the host handles a panic. Only test builds have this
+ * function.
  *
- * @param calls The n-th call on this thread from now on panics; 0 for none.
- * @param callbacks The n-th callback on any thread from now on panics; 0 for none.
+ * @param calls If this is n, the n-th subsequent API call on this thread panics. 0 disables
+ *   it.
+ * @param callbacks If this is n, the n-th subsequent callback on any thread panics. 0 disables
+ *   it.
  * @note Thread-safe.
  */
 void tenure_test_inject(uint32_t calls, uint32_t callbacks);

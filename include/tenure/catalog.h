@@ -4,10 +4,10 @@
  * The schema catalog: definitions that all hosts apply in the same order. See
  * docs/guides/catalog.md.
  *
- * A change is a list of steps, such as create or drop, that commit atomically. A host's position
- * records how far it has applied the changes. A transaction holds a catalog lease on the objects
- * that it reads. A change has converged once every host has applied it and no lease uses an older
- * version.
+ * A change is a list of steps, such as create or drop, that commit atomically. Each host stores a
+ * position, which identifies the last change that the host has applied. A transaction holds a
+ * catalog lease on the objects that it reads. A change has converged once every host has applied
+ * it and no lease uses an older version of the changed objects.
  *
  * @warning Experimental: this API may change in any release.
  */
@@ -60,7 +60,7 @@ typedef int32_t tenure_catalog_action;
 #endif // __cplusplus
 
 /**
- * Effect of a batch on one object. Its size is fixed.
+ * Effect of a batch on one object. The size of this struct never changes.
  */
 typedef struct tenure_catalog_effect {
   /**
@@ -133,9 +133,9 @@ typedef struct tenure_catalog_batch {
 } tenure_catalog_batch;
 
 /**
- * Applies a batch. Returns #TENURE_OK once the effects and the position are durable, atomically.
- * After any other status or an exception, the batch is retried with a backoff from 0.1 s to 10 s,
- * and operators see `err->message`.
+ * Applies a batch. Returns #TENURE_OK once the effects and the position have been persisted in one
+ * atomic write. After any other status or an exception, the batch is retried with a backoff from
+ * 0.1 s to 10 s, and operators see `err->message`.
  *
  * Calls are serialized on a library thread. Blocking functions return #TENURE_ERR_WOULD_DEADLOCK
  * there. The callback must not call longjmp or exit its thread.
@@ -145,7 +145,8 @@ typedef int32_t (*tenure_catalog_apply_fn)(void *user,
                                            tenure_error *err);
 
 /**
- * One step of a change. Its size is fixed. Initialize it with TENURE_CATALOG_STEP_INIT.
+ * One step of a change. The size of this struct never changes. Initialize the struct with
+ * TENURE_CATALOG_STEP_INIT.
  */
 typedef struct tenure_catalog_step {
   /**
@@ -195,14 +196,16 @@ typedef struct tenure_catalog_step {
  * is returned to the committer with `err->message`. An exception counts as
  * #TENURE_ERR_SERVICE_FAILED.
  *
- * One host validates each change, including DDL statements. Normally it is the host in the process
- * that starts the change or receives it from a client. If that process has none, the host of
- * another member does it. A host that runs on a client node validates only its own changes.
- * Without a result within `request_timeout_ms`, the change fails with #TENURE_ERR_UNAVAILABLE.
+ * Each change, including a change made by a DDL statement, is validated by one host. Normally that
+ * host is in the process that starts the change or receives the change from a client. If that
+ * process has no catalog host, the host of another member validates the change. A host that runs
+ * on a client node validates only its own changes. If the callback does not return within
+ * `request_timeout_ms`, the change fails with #TENURE_ERR_UNAVAILABLE.
  *
- * The callback runs on the committing thread for this catalog's own changes. For other changes it
- * runs on up to 16 library threads concurrently, possibly twice per change. Blocking functions
- * return #TENURE_ERR_WOULD_DEADLOCK there. It must not call longjmp or exit its thread.
+ * For changes committed through this catalog handle, the callback runs on the committing thread.
+ * For other changes, it runs on up to 16 library threads concurrently, possibly twice per change.
+ * Blocking functions return #TENURE_ERR_WOULD_DEADLOCK there. The callback must not call longjmp
+ * or exit its thread.
  */
 typedef int32_t (*tenure_catalog_check_fn)(void *user,
                                            const struct tenure_catalog_step *steps,
@@ -264,7 +267,7 @@ typedef struct tenure_catalog {
 } tenure_catalog;
 
 /**
- * Steps that commit atomically. Use it from one thread at a time.
+ * A change: a list of steps that commit atomically. Use a change from one thread at a time.
  */
 typedef struct tenure_catalog_change {
   /**
@@ -287,12 +290,12 @@ typedef struct tenure_catalog_committed {
    */
   int32_t converged;
   /**
-   * Position of a host that has applied the change.
+   * The position that a host reaches by applying the change.
    */
   uint8_t position[24];
   /**
-   * Names of the lagging hosts, separated by newlines. Valid until the change is committed again
-   * or freed.
+   * Names of the hosts for which the change is still waiting, separated by newlines. Valid until
+   * the change is committed again or freed.
    */
   tenure_bytes pending_hosts;
 } tenure_catalog_committed;
@@ -351,8 +354,8 @@ extern "C" {
 
 /**
  * Registers this process as a catalog host. From then on, a change of an object waits for this
- * host: the host must have applied the object's previous change, and its leases on older versions
- * must have ended. The wait also ends if the host's session expires.
+ * host. The host must have applied the object's previous change, and the host's leases on older
+ * versions must have ended. The wait also ends if the host's session expires.
  *
  * @param node Node handle.
  * @param opts Options and callbacks. On success the library owns `opts->user` until it calls
@@ -360,9 +363,9 @@ extern "C" {
  * @param out_catalog Receives the handle. Call tenure_catalog_close() and then
  *   tenure_catalog_free() on it.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_DATA_FOREIGN if the position belongs to another catalog or is ahead of this
- *   one; #TENURE_ERR_UNSUPPORTED if the catalog has kinds that the host does not support;
- *   #TENURE_ERR_MISUSE on a lock service, or if the node already has a catalog. Otherwise
+ * @return #TENURE_ERR_DATA_FOREIGN if `opts->position` belongs to another catalog or is ahead of
+ *   this catalog; #TENURE_ERR_UNSUPPORTED if the catalog has object kinds that the host does not
+ *   support; #TENURE_ERR_MISUSE on a lock service, or if the node already has a catalog. Otherwise
  *   #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
@@ -376,8 +379,8 @@ int32_t tenure_catalog_open(tenure_node node,
  * protect nothing, and tenure_catalog_lease_finish() fails for them. Idempotent.
  *
  * @param catalog Catalog handle.
- * @param timeout_ms Maximum wait for a running callback, in ms. A slower one is abandoned, and the
- *   node cannot open another catalog until it returns.
+ * @param timeout_ms Maximum wait for a running callback, in ms. If the callback takes longer, this
+ *   call stops waiting. The node cannot open another catalog until that callback returns.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
@@ -387,9 +390,10 @@ int32_t tenure_catalog_close(struct tenure_catalog catalog, uint64_t timeout_ms,
 /**
  * Closes the catalog if it is still open, and frees the handle.
  *
- * Waits without a timeout for running callbacks, and then calls the host's `free`. No callback
- * runs after it returns, so do not hold a lock that a callback needs. Inside a host callback it
- * does not wait, and `free` is called when the last callback has returned.
+ * Waits without a timeout for running callbacks, and then calls the host's `free`. Because of this
+ * wait, do not hold a lock that a callback needs. No callback runs after this function returns.
+ * Inside a host callback, this function does not wait, and `free` is called when the last callback
+ * has returned.
  *
  * @param catalog Handle to free. May be zero or already freed.
  * @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
@@ -411,7 +415,8 @@ int32_t tenure_catalog_change_begin(struct tenure_catalog catalog,
                                     tenure_error *err);
 
 /**
- * Adds a step to a change. It is validated at commit, against the result of the preceding steps.
+ * Adds a step to a change. The step is validated at commit, against the result of the preceding
+ * steps.
  *
  * @param change Change handle.
  * @param step The step. Fields that its action does not use must be empty.
@@ -425,15 +430,16 @@ int32_t tenure_catalog_change_add(struct tenure_catalog_change change,
                                   tenure_error *err);
 
 /**
- * Waits for earlier changes of the same objects to converge, commits the change, and waits for it
- * to converge. On success this host has applied it, unless the wait timed out.
+ * Commits a change. First waits for earlier changes of the same objects to converge. After the
+ * commit, waits for this change to converge. If that second wait times out, the call still
+ * succeeds, but this host may not have applied the change yet.
  *
  * @param change Change handle.
  * @param wait_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param out_committed Receives the result. Initialize it with TENURE_CATALOG_COMMITTED_INIT.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK once committed, even if not converged. After #TENURE_ERR_UNAVAILABLE the
- *   outcome is unknown: commit again, which is idempotent. It may also be unknown after
+ *   outcome is unknown: commit again, which is idempotent. The outcome may also be unknown after
  *   #TENURE_ERR_CLOSED and #TENURE_ERR_POISONED. Any other status means that nothing was
  *   committed: #TENURE_ERR_EXISTS; #TENURE_ERR_NOT_FOUND; #TENURE_ERR_CONFLICT, with the actual
  *   version in `err->token`; #TENURE_ERR_UNSAFE if a dropped object has children;
@@ -465,25 +471,25 @@ void tenure_catalog_change_free(struct tenure_catalog_change change);
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_UNAVAILABLE if the host is still lagging after `request_timeout_ms`, or
  *   immediately in a callback. Otherwise #TENURE_OK or a common error.
- * @note Thread-safe. May be called from a callback. Blocks only while this host is lagging: after
- *   startup, or after its session expired.
+ * @note Thread-safe. May be called from a callback. Blocks only while this host is lagging, that
+ *   is, catching up with the catalog after startup or after its session expired.
  */
 int32_t tenure_catalog_lease_open(struct tenure_catalog catalog,
                                   struct tenure_catalog_lease *out_lease,
                                   tenure_error *err);
 
 /**
- * Returns an object as of the time the lease was opened. The object's next change waits for the
- * lease to end.
+ * Returns an object as of the time the lease was opened. The object's next change does not
+ * converge until the lease ends.
  *
  * @param lease Catalog lease handle.
  * @param kind Object kind.
  * @param name Object name.
  * @param out_object Receives the object. Initialize it with TENURE_CATALOG_OBJECT_INIT.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_NOT_FOUND; #TENURE_ERR_REPLACED if the object has changed since, so the
- *   transaction must restart; #TENURE_ERR_EXPIRED if the session has expired. Otherwise #TENURE_OK
- *   or a common error.
+ * @return #TENURE_ERR_NOT_FOUND; #TENURE_ERR_REPLACED if the object has changed since the lease
+ *   was opened, so the transaction must restart; #TENURE_ERR_EXPIRED if the session has expired.
+ *   Otherwise #TENURE_OK or a common error.
  * @note Thread-safe. May be called from a callback.
  */
 int32_t tenure_catalog_lease_get(struct tenure_catalog_lease lease,
@@ -513,8 +519,9 @@ int32_t tenure_catalog_lease_child(struct tenure_catalog_lease lease,
                                    tenure_error *err);
 
 /**
- * Returns whether an object read through the lease has changed since. The lease stays valid, but
- * it blocks the next change, so a long transaction should finish soon.
+ * Returns whether an object read through the lease has changed since the lease was opened. If so,
+ * the lease stays valid, but it blocks any further change of the object. A long transaction should
+ * then finish soon.
  *
  * @param lease Catalog lease handle.
  * @param out_replaced Receives the result.
@@ -528,13 +535,14 @@ int32_t tenure_catalog_lease_replaced(struct tenure_catalog_lease lease,
 
 /**
  * Ends a lease and frees its handle, even on failure. Call it after the transaction takes effect
- * and before acknowledging it.
+ * and before acknowledging the transaction.
  *
  * @param lease Catalog lease handle.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_OK if the transaction may be acknowledged. After any error it must not be:
- *   #TENURE_ERR_EXPIRED means that the session has expired, so changes no longer waited for this
- *   lease, and the transaction may have used definitions that are two or more versions old.
+ * @return #TENURE_OK if the transaction may be acknowledged. After any error, do not acknowledge
+ *   the transaction. #TENURE_ERR_EXPIRED means that the session has expired. Changes then stopped
+ *   waiting for this lease, so the transaction may have used definitions that are two or more
+ *   versions old.
  * @note Thread-safe. May be called from a callback.
  */
 int32_t tenure_catalog_lease_finish(struct tenure_catalog_lease lease, tenure_error *err);

@@ -17,7 +17,7 @@
 #define TENURE_REMOVE_FORCE 1
 
 /**
- * Whether a member replicates the log.
+ * How well a member keeps up with the Raft log.
  */
 enum tenure_member_health
 #if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
@@ -25,7 +25,7 @@ enum tenure_member_health
 #endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
  {
   /**
-   * Only the leader knows the members' health.
+   * The health is unknown, because only the leader tracks it.
    */
   TENURE_MEMBER_HEALTH_UNKNOWN = 0,
   /**
@@ -66,7 +66,8 @@ enum tenure_peer_state
    */
   TENURE_PEER_STATE_ALIVE = 1,
   /**
-   * The peer missed a probe, and can still refute the suspicion.
+   * The peer missed a probe and is suspected to be dead. It can still refute the suspicion by
+   * announcing that it is alive.
    */
   TENURE_PEER_STATE_SUSPECT = 2,
   /**
@@ -133,7 +134,7 @@ typedef struct tenure_member {
   tenure_bytes address;
   /**
    * Index after the member's last durable log entry; UINT64_MAX if unknown. Only the leader
-   * knows it.
+   * knows this index.
    */
   uint64_t log_end;
   /**
@@ -167,7 +168,7 @@ typedef struct tenure_peer_change {
    */
   int32_t current;
   /**
-   * Increases when the peer restarts or refutes a suspicion.
+   * A counter that increases when the peer restarts or refutes a suspicion.
    */
   uint64_t incarnation;
   /**
@@ -177,8 +178,8 @@ typedef struct tenure_peer_change {
 } tenure_peer_change;
 
 /**
- * Receives peer changes. The rules of #tenure_done_fn apply, except that it runs any number of
- * times.
+ * Receives peer changes. The rules of #tenure_done_fn apply, except that this callback runs any
+ * number of times.
  */
 typedef void (*tenure_peer_fn)(void *user, const struct tenure_peer_change *change);
 
@@ -195,7 +196,7 @@ typedef struct tenure_peer {
    */
   tenure_bytes address;
   /**
-   * Increases when the peer restarts or refutes a suspicion.
+   * A counter that increases when the peer restarts or refutes a suspicion.
    */
   uint64_t incarnation;
   /**
@@ -207,13 +208,14 @@ typedef struct tenure_peer {
    */
   int32_t state;
   /**
-   * Whether requests to the peer fail immediately because it is unreachable.
+   * Whether the circuit breaker is open: the peer is unreachable, so requests to it fail
+   * immediately.
    */
   bool breaker_open;
 } tenure_peer;
 
 /**
- * An operator's SQL session, which holds the effects of `SET`.
+ * An operator's SQL session, which stores the settings that `SET` statements change.
  */
 typedef struct tenure_statements {
   /**
@@ -227,7 +229,8 @@ extern "C" {
 #endif // __cplusplus
 
 /**
- * Lists the members known to this node. The list is empty until it has contacted the cluster.
+ * Lists the members known to this node. The list is empty until the node has contacted the
+ * cluster.
  *
  * @param node Node handle.
  * @param out_members Receives the array, or NULL if it is empty. Free it with tenure_free().
@@ -261,9 +264,9 @@ int32_t tenure_node_transfer_leader(tenure_node node, tenure_bytes to, tenure_er
  * @param name Node ID of the member.
  * @param flags 0 or TENURE_REMOVE_FORCE.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT if there is no such member; #TENURE_ERR_MISUSE for the last
- *   voter; #TENURE_ERR_UNSAFE for a healthy voter while another voter is unhealthy, unless forced.
- *   Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_INVALID_ARGUMENT if there is no such member; #TENURE_ERR_MISUSE if the
+ *   member is the last voter; #TENURE_ERR_UNSAFE if the member is a healthy voter, another voter
+ *   is unhealthy, and TENURE_REMOVE_FORCE is not set. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_node_remove_member(tenure_node node,
@@ -272,12 +275,12 @@ int32_t tenure_node_remove_member(tenure_node node,
                                   tenure_error *err);
 
 /**
- * Creates a single-use token for a new node's `join_token` setting. The cluster stores only its
- * digest.
+ * Creates a single-use token for a new node's `join_token` setting. The cluster stores only the
+ * token's digest.
  *
  * @param node Node handle.
  * @param node_id ID of the node that may join.
- * @param ttl_ms Validity in cluster time, 1000 to 604800000 ms.
+ * @param ttl_ms Lifetime of the token on the ledger clock, 1000 to 604800000 ms (7 days).
  * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
  * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
  * @param err Receives error details. May be NULL.
@@ -292,15 +295,15 @@ int32_t tenure_node_join_token_create(tenure_node node,
                                       tenure_error *err);
 
 /**
- * Returns the cluster's ACL, at most 65536 bytes. If it is empty, each member's `acl_file`
+ * Returns the cluster's ACL, at most 65536 bytes. If the ACL is empty, each member's `acl_file`
  * applies.
  *
  * @param node Node handle.
  * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
  * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_FORBIDDEN for a client that may neither read all keys nor administer the
- *   cluster. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_FORBIDDEN if this node is a client that may neither read all keys nor
+ *   administer the cluster. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_node_acl(tenure_node node, char **out_text, size_t *out_len, tenure_error *err);
@@ -352,23 +355,23 @@ int32_t tenure_node_gate_leases(tenure_node node,
                                 tenure_error *err);
 
 /**
- * Makes the holder of a gate's lease drain and transfer it, and waits for the transfer. Succeeds
- * if `to` already holds the lease.
+ * Makes the holder of a gate's lease drain its gate and transfer the lease. Waits for the
+ * transfer. Succeeds if `to` already holds the lease.
  *
  * @param node Node handle.
  * @param gate Lease key or gate name.
- * @param to Name of a queued candidate, or empty for the next one.
- * @param timeout_ms Time that the holder has for the whole switchover, in ms. The request then
- *   expires.
+ * @param to Name of a queued candidate, or empty for the first candidate in the queue.
+ * @param timeout_ms Time that the holder has for the whole switchover, in ms. After that time, the
+ *   request expires.
  * @param out_epoch Receives the new holder's epoch. May be NULL.
  * @param out_downtime_us Receives the time for which writes were rejected, in microseconds. May be
  *   NULL.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_UNSAFE if there is no candidate; #TENURE_ERR_INVALID_ARGUMENT if no gate
  *   holds the lease or `to` is not a candidate; #TENURE_ERR_BUSY if a switchover is in progress;
- *   #TENURE_ERR_CANCELLED if the holder failed to transfer it; #TENURE_ERR_TIMEOUT if the holder
- *   did not respond; #TENURE_ERR_MISUSE for a shard group's lease and on a lock service. Otherwise
- *   #TENURE_OK or a common error.
+ *   #TENURE_ERR_CANCELLED if the holder failed to transfer the lease; #TENURE_ERR_TIMEOUT if the
+ *   holder did not respond; #TENURE_ERR_MISUSE for a replica group's lease, or if the node uses an
+ *   external lock service. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_node_switchover(tenure_node node,
@@ -382,8 +385,8 @@ int32_t tenure_node_switchover(tenure_node node,
 /**
  * Watches the gossip peers. The callback first runs once for each known peer, with its current
  * state. After that, it receives the changes of each peer in order. A slow host may miss
- * intermediate changes, but never the last one. Peer states are hints: a dead peer may still hold
- * locks.
+ * intermediate changes, but never the last one. Peer states are only advisory: a peer that is
+ * reported dead may still hold locks.
  *
  * @param node Node handle.
  * @param on_change The callback.
@@ -391,7 +394,8 @@ int32_t tenure_node_switchover(tenure_node node,
  *   tenure_node_close() returns.
  * @param out_watch Receives the ID for tenure_node_unwatch(). May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE without `gossip_listen`. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_MISUSE if the node lacks the setting `gossip_listen`. Otherwise #TENURE_OK
+ *   or a common error.
  * @note Thread-safe. May be called from a callback.
  */
 int32_t tenure_node_watch_peers(tenure_node node,
@@ -407,7 +411,8 @@ int32_t tenure_node_watch_peers(tenure_node node,
  * @param out_peers Receives the array, or NULL if it is empty. Free it with tenure_free().
  * @param out_count Receives the number of elements.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE without `gossip_listen`. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_MISUSE if the node lacks the setting `gossip_listen`. Otherwise #TENURE_OK
+ *   or a common error.
  * @note Thread-safe. May be called from a callback.
  */
 int32_t tenure_node_peers(tenure_node node,
@@ -436,9 +441,10 @@ int32_t tenure_node_gossip_key(tenure_node node,
                                tenure_error *err);
 
 /**
- * Handles a probe or operator request as the `ops_listen` endpoint does, on any node.
- * docs/operations/probes.md lists the paths. The host is responsible for access control, but a
- * drain always requires the token in `ops_token_file`.
+ * Handles an HTTP health probe or operator request in the same way as the built-in listener (the
+ * setting `ops_listen`). Works on any node. docs/operations/probes.md lists the paths. The host is
+ * responsible for access control. In addition, a drain request must always carry a token. The
+ * setting `ops_token_file` names the file that contains this token.
  *
  * @param node Node handle.
  * @param method `GET`, `HEAD`, `POST` or `DELETE`.

@@ -13,7 +13,7 @@
  */
 typedef struct tenure_epoch_record {
   /**
-   * Opaque and portable between machines.
+   * Opaque bytes, which are portable between machines.
    */
   uint8_t bytes[24];
 } tenure_epoch_record;
@@ -29,7 +29,8 @@ typedef struct tenure_epoch_fence {
 } tenure_epoch_fence;
 
 /**
- * A write in progress that a fence has admitted. Any thread may free it.
+ * A pass: the handle of a write that a fence has admitted and that is still in progress. Any
+ * thread may free it.
  */
 typedef struct tenure_epoch_pass {
   /**
@@ -67,14 +68,16 @@ int32_t tenure_epoch_admit(tenure_bytes stored,
  * @param stored The record. An empty record has epoch 0.
  * @param out_epoch Receives the epoch.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_DATA_CORRUPT. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_DATA_CORRUPT if `stored` is not a valid record. Otherwise #TENURE_OK or a
+ *   common error.
  * @note Thread-safe and non-blocking. May be called from a callback.
  */
 int32_t tenure_epoch_read(tenure_bytes stored, uint64_t *out_epoch, tenure_error *err);
 
 /**
  * Creates a fence file for a resource without transactions. Do this only when the resource itself
- * is created: a new fence would admit writes from old epochs.
+ * is created: a new fence is empty, so on an existing resource it would admit writes from old
+ * epochs.
  *
  * @param path File in an existing directory. A lock file `PATH.lock` is created next to it.
  * @param err Receives error details. May be NULL.
@@ -154,7 +157,8 @@ int32_t tenure_epoch_fence_enter(struct tenure_epoch_fence fence,
 void tenure_epoch_pass_free(struct tenure_epoch_pass pass);
 
 /**
- * Frees the handle without blocking. The file is unlocked once all its passes are freed too.
+ * Frees the handle without blocking. The file is unlocked once all passes of this fence are freed
+ * too.
  *
  * @param fence Handle to free. May be zero or already freed.
  * @note Thread-safe, even during other calls on the handle. May be called from a callback. Does

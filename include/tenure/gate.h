@@ -5,8 +5,9 @@
  *
  * A gate admits writes only while it holds a valid lease. The lease comes either from a lock
  * (tenure_gate_hold()) or from the heartbeats of a controller, which is your own service that
- * chooses the primary. A heartbeat echoes a nonce that the gate issued, and its TTL counts from
- * the time of issue, so a delayed heartbeat cannot extend the lease.
+ * chooses the primary. A heartbeat echoes a nonce that the gate issued, and the lease TTL counts
+ * from the time at which the nonce was issued. A delay in delivering a heartbeat therefore cannot
+ * make the lease last longer.
  *
  * A gate without a valid lease is called closed, and reopens with its next lease. In contrast,
  * tenure_gate_close() shuts a gate down permanently.
@@ -35,7 +36,7 @@ enum tenure_gate_mode
    */
   TENURE_GATE_MODE_BLOCK_WRITE = 0,
   /**
-   * Unsafe option: writes are admitted, and counted as `passed`.
+   * Unsafe option: writes are admitted, and counted in the `passed` field of #tenure_gate_state.
    */
   TENURE_GATE_MODE_LOG_ONLY = 1,
   /**
@@ -76,7 +77,7 @@ enum tenure_heartbeat_rejection
    */
   TENURE_HEARTBEAT_REJECTION_EXPIRED = 3,
   /**
-   * The epoch is draining or drained.
+   * A drain of the heartbeat's epoch is in progress or has completed.
    */
   TENURE_HEARTBEAT_REJECTION_DRAINING = 4,
   /**
@@ -105,7 +106,8 @@ typedef struct tenure_gate_opts {
    */
   uint32_t reserved0;
   /**
-   * Gate settings, such as `gate.mode`, that override the node's. Others are rejected.
+   * Gate settings, such as `gate.mode`, that override the node's settings. Settings that do not
+   * concern gates are rejected.
    */
   const tenure_pair *settings;
   /**
@@ -141,8 +143,9 @@ typedef struct tenure_heartbeat {
    */
   uint64_t epoch;
   /**
-   * Lease TTL in ms, from `gate.ttl_min_ms` to `gate.ttl_max_ms`. It counts from the time the
-   * nonce was issued or, with the unsafe option `gate.trust_receipt` and no nonce, from receipt.
+   * Lease TTL in ms, from `gate.ttl_min_ms` to `gate.ttl_max_ms`. It counts from the time at
+   * which the nonce was issued. With the unsafe option `gate.trust_receipt`, a heartbeat may
+   * omit the nonce, and its TTL then counts from its receipt.
    */
   uint64_t ttl_ms;
   /**
@@ -208,7 +211,7 @@ typedef struct tenure_leader {
 } tenure_leader;
 
 /**
- * State of a gate, and its counters since it was opened.
+ * State of a gate, and its counters since tenure_gate_open().
  */
 typedef struct tenure_gate_state {
   /**
@@ -278,7 +281,7 @@ extern "C" {
 #endif // __cplusplus
 
 /**
- * Opens a gate. It rejects writes until tenure_gate_hold() or tenure_gate_heartbeat() provides a
+ * Creates a gate. It rejects writes until tenure_gate_hold() or tenure_gate_heartbeat() provides a
  * lease.
  *
  * @param node Node handle.
@@ -286,8 +289,8 @@ extern "C" {
  * @param opts Options, or NULL for the defaults.
  * @param out_gate Receives the handle. Free it with tenure_gate_free().
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE if the node has an open gate of this name;
- *   #TENURE_ERR_UNKNOWN_OPTION. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_MISUSE if the node already has a gate of this name that has not been shut
+ *   down; #TENURE_ERR_UNKNOWN_OPTION. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_gate_open(tenure_node node,
@@ -297,15 +300,15 @@ int32_t tenure_gate_open(tenure_node node,
                          tenure_error *err);
 
 /**
- * Returns the cell on which the inline functions of tenure/permit.h operate, after checking that
- * they use the library's memory layout.
+ * Returns the gate's cell: the block of memory that the inline functions of tenure/permit.h use to
+ * admit writes. First checks that those functions use the library's memory layout.
  *
  * Call it through the macro tenure_gate_cell_of(), which supplies the first argument.
  *
  * @param gate_layout TENURE_GATE_LAYOUT_ID.
  * @param gate Gate handle.
  * @param out_cell Receives the cell. It remains readable for the lifetime of the process, and
- *   rejects all writes after the gate is closed and in a forked child.
+ *   rejects all writes after tenure_gate_close() and in a forked child.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_ABI_MISMATCH. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe. May be called from a callback.
@@ -343,7 +346,7 @@ int32_t tenure_gate_wait(struct tenure_gate gate,
                          tenure_error *err);
 
 /**
- * Applies a controller's heartbeat. Writers cannot delay this call.
+ * Applies a controller's heartbeat. Threads that write through the gate cannot delay this call.
  *
  * @param gate Gate handle.
  * @param heartbeat The heartbeat.
@@ -351,8 +354,9 @@ int32_t tenure_gate_wait(struct tenure_gate gate,
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK for a valid heartbeat, even if `out_reply->accepted` is 0; #TENURE_ERR_FENCED
  *   if the epoch is below the highest seen (`err->token`) or belongs to another node;
- *   #TENURE_ERR_INVALID_ARGUMENT for a TTL out of range or too large an epoch increase;
- *   #TENURE_ERR_IO if a new epoch cannot be persisted. An error leaves the lease unchanged.
+ *   #TENURE_ERR_INVALID_ARGUMENT for a TTL out of range or an epoch that is too far above the
+ *   highest seen; #TENURE_ERR_IO if a new epoch cannot be persisted. An error leaves the lease
+ *   unchanged.
  * @note Thread-safe. May be called from a callback. A durable node waits for the disk if the epoch
  *   is new.
  */
@@ -373,8 +377,8 @@ int32_t tenure_gate_heartbeat(struct tenure_gate gate,
 int32_t tenure_gate_ping_watchdog(struct tenure_gate gate, tenure_error *err);
 
 /**
- * Issues a nonce for the controller's next heartbeat, whose TTL counts from now. Every heartbeat
- * reply also carries one.
+ * Issues a nonce for the controller's next heartbeat. That heartbeat's TTL counts from now. Every
+ * heartbeat reply also carries a nonce.
  *
  * @param gate Gate handle.
  * @param out_nonce Receives the nonce.
@@ -385,15 +389,15 @@ int32_t tenure_gate_ping_watchdog(struct tenure_gate gate, tenure_error *err);
 int32_t tenure_gate_next_nonce(struct tenure_gate gate, uint64_t *out_nonce, tenure_error *err);
 
 /**
- * Reports an epoch seen elsewhere, such as in a replicated record. A higher epoch of another node
- * closes the gate immediately.
+ * Reports an epoch seen elsewhere, such as in a replicated record. If the epoch belongs to another
+ * node and is higher than the gate's epoch, the gate closes immediately.
  *
  * @param gate Gate handle.
  * @param epoch The observed epoch.
  * @param holder The node that owns the epoch: 1 to 64 printable ASCII characters.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT for too large an epoch increase; #TENURE_ERR_IO. Otherwise
- *   #TENURE_OK or a common error.
+ * @return #TENURE_ERR_INVALID_ARGUMENT for an epoch that is too far above the highest seen;
+ *   #TENURE_ERR_IO. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe. May be called from a callback. A durable node waits for the disk if the epoch
  *   is new.
  */
@@ -403,9 +407,9 @@ int32_t tenure_gate_observe(struct tenure_gate gate,
                             tenure_error *err);
 
 /**
- * Drops the lease of a node that has become a replica, and stops the campaign of
- * tenure_gate_hold(). The gate remembers the epochs it has seen. Its lease key is released once no
- * write is in flight.
+ * Drops the gate's lease, and stops the campaign of tenure_gate_hold(). Call it when this node has
+ * become a replica. The gate remembers the epochs it has seen. The lock that provides the lease is
+ * released once no write is in flight.
  *
  * @param gate Gate handle.
  * @param err Receives error details. May be NULL.
@@ -427,8 +431,8 @@ int32_t tenure_gate_reset(struct tenure_gate gate, tenure_error *err);
  *   1024 bytes.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_MISUSE if the gate is already campaigning; #TENURE_ERR_UNSUPPORTED on a lock
- *   service if there is metadata, or if it has no fencing tokens and `service_unfenced_gates` is
- *   off. Otherwise #TENURE_OK or a common error.
+ *   service if `metadata` is not empty, or if the service has no fencing tokens and
+ *   `service_unfenced_gates` is off. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and non-blocking. May be called from a callback.
  */
 int32_t tenure_gate_hold(struct tenure_gate gate,
@@ -479,17 +483,19 @@ int32_t tenure_gate_cancel_drain(struct tenure_gate gate, tenure_error *err);
 
 /**
  * Waits for the writes that are in flight now, while still admitting new ones. Call it after
- * publishing a change that new writes check, such as a blocked key range.
+ * publishing a change that new writes obey, such as a blocked key range. On success, no write that
+ * missed the change is still in flight.
  *
- * It does not wait for uncounted writes: replication, bootstrap, and writes admitted by an unsafe
- * option before the mode changed.
+ * The call waits only for writes that the gate counts. The gate does not count replication writes,
+ * bootstrap writes (initial data loads), or writes that were admitted while the gate was in
+ * disabled or log-only mode.
  *
  * @param gate Gate handle.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_TIMEOUT if such a write is still in flight, so the timeout must exceed the
- *   longest write; #TENURE_ERR_UNSAFE in disabled and log-only mode. Otherwise #TENURE_OK or a
- *   common error.
+ * @return #TENURE_ERR_TIMEOUT if a write that started before this call is still in flight (choose
+ *   a timeout that exceeds the longest write); #TENURE_ERR_UNSAFE in disabled and log-only mode.
+ *   Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. The calling
  *   thread must not hold a permit of this gate.
  */
@@ -497,13 +503,13 @@ int32_t tenure_gate_grace(struct tenure_gate gate, uint64_t timeout_ms, tenure_e
 
 /**
  * Drains the gate and releases the lease of tenure_gate_hold(), so that a successor need not wait
- * for it to expire.
+ * for the lease to expire.
  *
  * @param gate Gate handle.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE without a campaign; #TENURE_ERR_TIMEOUT, in which case the lease is
- *   kept. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_MISUSE if the gate is not campaigning; #TENURE_ERR_TIMEOUT, in which case
+ *   the lease is kept. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. The calling
  *   thread must not hold a permit of this gate.
  */
@@ -511,7 +517,7 @@ int32_t tenure_gate_resign(struct tenure_gate gate, uint64_t timeout_ms, tenure_
 
 /**
  * Like tenure_gate_resign(), but transfers the lease to a specific candidate. Candidates ahead of
- * it keep waiting.
+ * it in the queue keep waiting.
  *
  * @param gate Gate handle.
  * @param to Name of a node or session that is campaigning for the same key.
@@ -519,8 +525,7 @@ int32_t tenure_gate_resign(struct tenure_gate gate, uint64_t timeout_ms, tenure_
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_UNAVAILABLE if `to` is not a candidate. If that is detected before the
  *   drain, the gate keeps its lease and is not drained. If `to` withdraws during the drain, the
- *   lease is released. Otherwise #TENURE_OK or an error of
- *   tenure_gate_resign().
+ *   lease is released. Otherwise #TENURE_OK or an error of tenure_gate_resign().
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. The calling
  *   thread must not hold a permit of this gate.
  */
@@ -559,7 +564,7 @@ int32_t tenure_gate_state_of(struct tenure_gate gate,
 
 /**
  * Closes the gate permanently, without waiting. In-flight writes finish as uncertain. The lease is
- * released after the last of them, or expires. Idempotent.
+ * released when the last of those writes finishes, unless it expires first. Idempotent.
  *
  * @param gate Gate handle.
  * @param err Receives error details. May be NULL.
@@ -569,7 +574,7 @@ int32_t tenure_gate_state_of(struct tenure_gate gate,
 int32_t tenure_gate_close(struct tenure_gate gate, tenure_error *err);
 
 /**
- * Closes the gate and frees the handle. Writes may still be in flight.
+ * Closes the gate permanently and frees the handle. Writes may still be in flight.
  *
  * @param gate Handle to free. May be zero or already freed.
  * @note Thread-safe, even during other calls on the handle. May be called from a callback. Does

@@ -53,11 +53,12 @@ typedef struct tenure_issued_lease {
    */
   uint64_t remaining_ms;
   /**
-   * Term of the granter that issued the lease: the fencing token of its lock, not a Raft term.
+   * Term of the granter that issued the lease: the fencing token of that granter's lock, not a
+   * Raft term.
    */
   uint64_t term;
   /**
-   * Whether the holder has acknowledged stepping down.
+   * Whether the holder has confirmed that it has stepped down.
    */
   bool acknowledged;
 } tenure_issued_lease;
@@ -68,8 +69,9 @@ extern "C" {
 
 /**
  * Makes this node the granter. Acquires the granter's lock, which the library renews until
- * tenure_granter_resign(). After the lock is lost, calls fail with #TENURE_ERR_FENCED, and the
- * next granter must still wait for the issued leases to end before it reassigns them.
+ * tenure_granter_resign(). After the lock is lost, calls on this granter fail with
+ * #TENURE_ERR_FENCED. The leases that this granter issued remain valid, so the next granter must
+ * wait for each lease to end before reassigning that lease.
  *
  * @param node Node handle.
  * @param lock Key of the granter's lock, 1 to 1024 bytes.
@@ -105,18 +107,19 @@ int32_t tenure_granter_term(struct tenure_granter granter,
                             tenure_error *err);
 
 /**
- * Assigns a lease to a holder under a new epoch. The holder may act only after its first heartbeat
- * from tenure_granter_heartbeat().
+ * Assigns a lease to a holder under a new epoch. The holder may admit writes only after it has
+ * received its first heartbeat from tenure_granter_heartbeat().
  *
  * @param granter Granter handle.
  * @param key Lease key, 1 to 1024 bytes.
  * @param holder Node name: 1 to 64 printable ASCII characters.
- * @param epoch New epoch, higher than the previous one; or 0 to increment it.
+ * @param epoch New epoch, higher than the lease's previous epoch; or 0 to use the previous epoch
+ *   plus one.
  * @param out_epoch Receives the new epoch.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_TOO_EARLY while the previous holder may still act, with the maximum wait in
- *   `err->retry_after_ms` and its epoch in `err->token`; #TENURE_ERR_FENCED if the granter has
- *   lost its lock. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_TOO_EARLY while the previous holder may still admit writes, with the maximum
+ *   wait in `err->retry_after_ms` and that holder's epoch in `err->token`; #TENURE_ERR_FENCED if
+ *   the granter has lost its lock. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_granter_promote(struct tenure_granter granter,
@@ -127,11 +130,12 @@ int32_t tenure_granter_promote(struct tenure_granter granter,
                                tenure_error *err);
 
 /**
- * Records that the holder may act for another TTL, and returns the heartbeat to send to it.
+ * Records that the holder may admit writes for another TTL, and returns the heartbeat to send to
+ * the holder.
  *
  * @param granter Granter handle.
  * @param key Lease key.
- * @param ttl_ms Lease TTL in ms, 100 to 86400000. The holder counts it from the time at which it
+ * @param ttl_ms Lease TTL in ms, 100 to 86400000. The TTL counts from the time at which the holder
  *   issued the nonce.
  * @param nonce A value that the holder's gate issued and that the heartbeat echoes. The holder
  *   gets it from tenure_gate_next_nonce(), or from the gate's reply to the previous heartbeat.

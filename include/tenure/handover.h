@@ -1,7 +1,7 @@
 /* Generated from src/ffi by `make fix`. Do not edit. */
 /**
  * @file
- * Campaigns in which the host accepts or declines each grant.
+ * Campaigns for a gate's lease in which the host accepts or declines each grant.
  *
  * A lease does not prove that its holder has the data. If your failover is managed outside Tenure,
  * compare the local data with the lease's handover record. The record is up to
@@ -9,7 +9,7 @@
  * accepted a grant. It outlives every grant and is opaque to the library.
  *
  * These functions work on a Tenure cluster, a single node and etcd. Call tenure_gate_campaign()
- * first, or the others return #TENURE_ERR_MISUSE.
+ * first, or the other functions return #TENURE_ERR_MISUSE.
  */
 #ifndef TENURE_HANDOVER_H
 #define TENURE_HANDOVER_H
@@ -40,7 +40,7 @@ extern "C" {
 #endif // __cplusplus
 
 /**
- * Like tenure_gate_hold(), but a grant does not open the gate. Receive it with
+ * Like tenure_gate_hold(), but a grant does not open the gate. Receive the grant with
  * tenure_gate_wait_for_grant(), then accept or decline it. Every candidate for the lease must use
  * this function, because tenure_gate_hold() ignores the handover record.
  *
@@ -61,8 +61,8 @@ int32_t tenure_gate_campaign(tenure_gate gate,
 
 /**
  * Waits until a grant is pending. The same grant is returned until it is accepted, declined or
- * lost. Its lease is renewed meanwhile, so a successor can replay its log up to the position in
- * the record before it accepts.
+ * lost. The lease is renewed meanwhile, so the host has time to prepare before it accepts. For
+ * example, the host can replay its log up to the position in the handover record.
  *
  * @param gate Gate handle.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
@@ -83,7 +83,7 @@ int32_t tenure_gate_wait_for_grant(tenure_gate gate,
  *
  * @param gate Gate handle.
  * @param epoch Epoch of the grant.
- * @param record The new record. An empty one deletes the stored record.
+ * @param record The new record. An empty value deletes the stored record.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_NOT_HOLDER if the grant was lost; #TENURE_ERR_FENCED if the gate has seen a
  *   higher epoch; #TENURE_ERR_MISUSE if the grant was already accepted. Otherwise #TENURE_OK or a
@@ -126,7 +126,7 @@ int32_t tenure_gate_record(tenure_gate gate, char **out_text, size_t *out_len, t
  *
  * @param gate Gate handle.
  * @param epoch Epoch of the grant.
- * @param record The new record. An empty one deletes the stored record.
+ * @param record The new record. An empty value deletes the stored record.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_NOT_HOLDER if the grant was lost. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
@@ -139,12 +139,13 @@ int32_t tenure_gate_set_record(tenure_gate gate,
 /**
  * Deposes the lease's holder, unless that is this node. Use it when a failover manager has
  * promoted this server while the old primary is still healthy. The lease passes to the next
- * candidate only after the holder's gate has closed or the lease has expired. The holder campaigns
- * again.
+ * candidate only after the holder's gate has closed or the lease has expired. The deposed holder
+ * then campaigns again.
  *
  * @param gate Gate handle.
- * @param record The result of tenure_gate_record() on which the decision was based. The call does
- *   nothing if the record has changed, because a newer primary may then hold the lease.
+ * @param record The handover record that the host read with tenure_gate_record() before it decided
+ *   to preempt. The call does nothing if the record has changed, because a newer primary may then
+ *   hold the lease.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_FORBIDDEN if a client lacks the `revoke` permission. Otherwise #TENURE_OK or
  *   a common error.

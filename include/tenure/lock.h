@@ -13,7 +13,7 @@
 
 /**
  * Lock flag: the caller renews the grant, which expires `ttl_ms` after the last renewal. Without
- * this flag, the library renews it for as long as the process runs.
+ * this flag, the library renews the grant for as long as the process runs.
  */
 #define TENURE_LOCK_MANUAL 2
 
@@ -84,13 +84,13 @@ typedef struct tenure_lock_opts {
    */
   uint64_t lock_delay_ms;
   /**
-   * Metadata that others see with the holder, at most 1024 bytes.
+   * Metadata that lock queries and watches report with the holder, at most 1024 bytes.
    */
   tenure_bytes metadata;
   /**
-   * Makes the lock re-entrant unless 0. Identifies the caller within the session, for example by
-   * thread ID. Nested acquisitions by the same owner return the same token, and each needs a
-   * release. Other owners wait like any contender.
+   * A nonzero value makes the lock re-entrant. The value identifies the caller within the
+   * session, for example by thread ID. Nested acquisitions by the same owner return the same
+   * token, and each needs a release. Other owners wait like any contender.
    */
   uint64_t owner;
 } tenure_lock_opts;
@@ -136,7 +136,7 @@ typedef struct tenure_holder {
    */
   uint32_t limit;
   /**
-   * Number of waiters for the lock; 0 for a waiter.
+   * Number of waiters for the lock; 0 if this struct describes a waiter.
    */
   uint32_t waiters;
 } tenure_holder;
@@ -162,8 +162,8 @@ typedef struct tenure_contenders {
    */
   size_t waiter_count;
   /**
-   * Remaining lock delay in ms: the time for which the lock stays unavailable because its
-   * previous holder lost it.
+   * Remaining lock delay in ms: the time for which the lock stays unavailable after its previous
+   * holder lost the lock.
    */
   uint64_t delay_ms;
 } tenure_contenders;
@@ -198,8 +198,8 @@ extern "C" {
  * @param opts Options, or NULL for the defaults.
  * @param out_token Receives the fencing token.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_BUSY, with the holder's token in `err->token`; #TENURE_ERR_LOCK_DELAY.
- *   Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_BUSY, with the holder's token in `err->token`; #TENURE_ERR_LOCK_DELAY while
+ *   the lock delay of a lost grant lasts. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe. Waits for the disk or a quorum unless the node is in memory, so call it from
  *   a callback only on an in-memory node.
  */
@@ -210,8 +210,8 @@ int32_t tenure_session_try_acquire(tenure_session session,
                                    tenure_error *err);
 
 /**
- * Acquires a lock, waiting in FIFO order. Closing the session ends the wait, but freeing its
- * handle does not.
+ * Acquires a lock, waiting in FIFO order. Closing the session ends the wait, but freeing the
+ * session's handle does not.
  *
  * @param session Session handle.
  * @param key Lock key, 1 to 1024 bytes.
@@ -219,8 +219,9 @@ int32_t tenure_session_try_acquire(tenure_session session,
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param out_token Receives the fencing token.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_TIMEOUT; #TENURE_ERR_BUSY for a timeout of 0; #TENURE_ERR_EXPIRED or
- *   #TENURE_ERR_CLOSED if the session ends. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_TIMEOUT; #TENURE_ERR_BUSY if the lock is held and `timeout_ms` is 0;
+ *   #TENURE_ERR_EXPIRED or #TENURE_ERR_CLOSED if the session ends. Otherwise #TENURE_OK or a
+ *   common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_session_acquire(tenure_session session,
@@ -259,12 +260,12 @@ int32_t tenure_session_acquire_all(tenure_session session,
  * @param key Lock key, 1 to 1024 bytes.
  * @param opts Options, or NULL for the defaults.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
- * @param done Receives the result. The host must release the grant that it receives.
+ * @param done Receives the result. If the lock is granted, the host must release it later.
  * @param user Passed to the callback.
  * @param out_op Receives the ID for tenure_session_cancel(). May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_OK if `done` will be called, even if the node closes first. After a common error
- *   it is not called.
+ * @return #TENURE_OK if `done` will be called, even if the node closes first. After a common
+ *   error, `done` is not called.
  * @note Thread-safe and non-blocking. May be called from a callback.
  */
 int32_t tenure_session_acquire_async(tenure_session session,
@@ -281,8 +282,9 @@ int32_t tenure_session_acquire_async(tenure_session session,
  *
  * @param session Session handle.
  * @param op Operation ID from the same session.
- * @param out_cancelled Receives true if the callback will get #TENURE_ERR_CANCELLED; a concurrent
- *   grant is then released. Receives false if the operation had already completed. May be NULL.
+ * @param out_cancelled Receives true if the callback will get #TENURE_ERR_CANCELLED. Receives
+ *   false if the operation had already completed. If the lock is granted while the operation is
+ *   being cancelled, the library releases the lock. May be NULL.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
  * @note Thread-safe and non-blocking. May be called from a callback.
@@ -354,7 +356,7 @@ int32_t tenure_session_release_all(tenure_session session, uint64_t *out_count, 
 
 /**
  * Extends a manually renewed grant to `ttl_ms` from now. A grant that the library renews keeps its
- * own TTL, and this call only confirms that it is held.
+ * own TTL, and this call only confirms that such a grant is still held.
  *
  * @param session Session handle.
  * @param key Lock key, 1 to 1024 bytes.
@@ -384,8 +386,8 @@ int32_t tenure_session_renew(tenure_session session,
  *   ledger does not respond.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
- * @note Thread-safe. May be called from a callback. For a manually renewed grant it queries the
- *   ledger, which blocks in a cluster.
+ * @note Thread-safe. May be called from a callback. For a manually renewed grant, the call queries
+ *   the ledger, so in a cluster it blocks.
  */
 int32_t tenure_session_remaining(tenure_session session,
                                  tenure_bytes key,
@@ -394,8 +396,8 @@ int32_t tenure_session_remaining(tenure_session session,
                                  tenure_error *err);
 
 /**
- * Checks locally that a grant remains valid for at least `min_ms`. Call it before a step that
- * takes that long.
+ * Checks locally that a grant remains valid for at least `min_ms`. Call it before starting work
+ * that may take `min_ms`.
  *
  * @param session Session handle.
  * @param key Lock key, 1 to 1024 bytes.
@@ -448,8 +450,8 @@ int32_t tenure_session_annotate(tenure_session session,
                                 tenure_error *err);
 
 /**
- * Requests the holders of a lock to release it, with a #TENURE_EVENT_KIND_REVOKE_REQUESTED event.
- * Succeeds if the lock is free.
+ * Requests the holders of a lock to release the lock. Each holder receives a
+ * #TENURE_EVENT_KIND_REVOKE_REQUESTED event. Succeeds if the lock is free.
  *
  * A gate's lease is not reassigned until its holder confirms that the gate is closed, or the lease
  * expires.
@@ -457,10 +459,10 @@ int32_t tenure_session_annotate(tenure_session session,
  * @param session Session handle.
  * @param key Lock key, 1 to 1024 bytes.
  * @param token The grant to revoke, or 0 for all holders.
- * @param reason Reason for the holders, at most 256 bytes of UTF-8.
- * @param force_after_ms Time on the ledger clock after which the lock is released by force and its
- *   lock delay starts: at most 86400000, or TENURE_FOREVER. A later request can only bring this
- *   deadline forward.
+ * @param reason Reason that is sent to the holders, at most 256 bytes of UTF-8.
+ * @param force_after_ms Time in ms on the ledger clock until the lock is released by force: at
+ *   most 86400000, or TENURE_FOREVER. The lock delay starts at the forced release. A later request
+ *   can only bring this deadline forward.
  * @param out_notified Receives the number of holders notified. May be NULL.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
@@ -476,16 +478,16 @@ int32_t tenure_session_revoke(tenure_session session,
                               tenure_error *err);
 
 /**
- * Releases another holder's lock by force. The holder may keep acting until it receives the `lost`
- * event or its lease expires. Mutual exclusion is therefore guaranteed only if `delay_ms` is at
- * least the holder's TTL.
+ * Releases another holder's lock by force. The holder may keep acting until it receives
+ * #TENURE_EVENT_KIND_LOST or its lease expires. Mutual exclusion is therefore guaranteed only if
+ * `delay_ms` is at least the holder's TTL.
  *
  * A gate's lease is not reassigned until its holder confirms that the gate is closed, or the lease
  * expires.
  *
  * @param session Session handle.
  * @param key Lock key, 1 to 1024 bytes.
- * @param delay_ms Time for which the lock stays unavailable, at most 3600000.
+ * @param delay_ms Time for which the lock stays unavailable, in ms; at most 3600000.
  * @param out_released Receives whether the lock was held. May be NULL.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
@@ -499,8 +501,8 @@ int32_t tenure_session_force_release(tenure_session session,
                                      tenure_error *err);
 
 /**
- * Returns the holder of a lock. Of several holders, it returns the one with the lowest token.
- * Linearizable.
+ * Returns the holder of a lock. If the lock has several holders, returns the holder with the
+ * lowest token. Linearizable.
  *
  * @param session Session handle.
  * @param key Lock key, 1 to 1024 bytes.
@@ -557,7 +559,7 @@ int32_t tenure_session_contenders(tenure_session session,
  * @param node Node handle.
  * @param prefix Key prefix, at most 1024 bytes. Empty matches every key.
  * @param after Last key of the previous page, or empty for the first page.
- * @param limit Maximum number of locks, 1 to 1048576. A shorter page is the last one.
+ * @param limit Maximum number of locks, 1 to 1048576. A page with fewer locks is the last page.
  * @param out_locks Receives the array, or NULL if it is empty. Free it with tenure_free().
  * @param out_count Receives the number of elements.
  * @param err Receives error details. May be NULL.
@@ -575,8 +577,9 @@ int32_t tenure_node_locks(tenure_node node,
 
 /**
  * Campaigns in an election, waiting in FIFO order. An election is the lock of the same name: its
- * holder is the leader, and the holder's metadata is the proclaimed value. Use tenure_node_watch()
- * to observe it and tenure_session_contenders() to list the candidates.
+ * holder is the leader, and the holder's metadata is the value that the leader proclaims
+ * (publishes), such as its address. Use tenure_node_watch() to observe the election and
+ * tenure_session_contenders() to list the candidates.
  *
  * @param session Session handle.
  * @param name Election name, 1 to 1024 bytes.
@@ -659,8 +662,9 @@ int32_t tenure_election_resign(tenure_session session,
  * @param out_token Receives the fencing token.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_BUSY if this tick or a later one is already claimed, with that claim's token
- *   in `err->token`; #TENURE_ERR_UNAVAILABLE if the outcome is unknown: retry on this node, which
- *   succeeds if the first call claimed the tick. Otherwise #TENURE_OK or a common error.
+ *   in `err->token`; #TENURE_ERR_UNAVAILABLE if the outcome is unknown; otherwise #TENURE_OK or a
+ *   common error. After an unknown outcome, retry on this node. The retry succeeds if the first
+ *   call claimed the tick.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_node_once(tenure_node node,
@@ -673,7 +677,7 @@ int32_t tenure_node_once(tenure_node node,
  * Reports the last claimed tick of each job as a JSON array, sorted by job.
  *
  * @param node Node handle.
- * @param prefix Key prefix, at most 1024 bytes. Empty matches every key.
+ * @param prefix Prefix of the job names, at most 1024 bytes. Empty matches every job.
  * @param limit Maximum number of jobs, 1 to 65536.
  * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
  * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.

@@ -9,8 +9,8 @@
 #include "node.h"
 
 /**
- * Capability: every grant has a fencing token from 1 to 2^63 - 1, higher than all earlier tokens
- * of its key and distinct from those of other keys.
+ * Capability: every grant has a fencing token from 1 to 2^63 - 1, which is higher than all earlier
+ * tokens of the same key. No two keys share a token.
  */
 #define TENURE_LOCK_SERVICE_FENCING 1
 
@@ -20,7 +20,7 @@
 #define TENURE_LOCK_SERVICE_FAIR 2
 
 /**
- * Capability: `holder` is linearizable.
+ * Capability: the `holder` callback is linearizable.
  */
 #define TENURE_LOCK_SERVICE_LINEARIZABLE_READS 4
 
@@ -41,7 +41,7 @@ typedef struct tenure_lock_holder {
    */
   uint64_t token;
   /**
-   * Time until the grant expires. Preset to TENURE_FOREVER, which means unknown.
+   * Time until the grant expires, in ms. Preset to TENURE_FOREVER, which means unknown.
    */
   uint64_t remaining_ms;
   /**
@@ -55,16 +55,16 @@ typedef struct tenure_lock_holder {
  *
  * Callbacks run on library threads with all signals blocked and 2 MiB of stack. They may run
  * concurrently, but `try_acquire`, `acquire`, `renew` and `release` are serialized per key. The
- * exception is a call that exceeds its timeout. The library stops waiting for it, so it may
- * overlap the next call for the key. If it acquires the lock after all, the library releases the
- * lock. Callbacks must not call longjmp, exit their thread or close the node. `key` and `err` are
- * valid until the callback returns.
+ * exception is a call that exceeds its timeout. The library stops waiting for such a call, so the
+ * call may overlap the next call for the key. If that late call acquires the lock after all, the
+ * library releases the lock. Callbacks must not call longjmp, exit their thread or close the node.
+ * `key` and `err` are valid until the callback returns.
  *
- * Each callback returns #TENURE_OK, a status that it documents, or #TENURE_ERR_UNAVAILABLE if the
- * outcome is unknown, in which case the library retries. Any other Tenure status is passed to the
- * node's caller. An exception, or a return value that is not a Tenure status, counts as
- * #TENURE_ERR_SERVICE_FAILED. A callback may describe a failure in `err->message`, which is
- * initially empty; the other fields are ignored.
+ * Each callback returns #TENURE_OK or a status listed in its description below. If the outcome is
+ * unknown, it returns #TENURE_ERR_UNAVAILABLE, and the library retries. Any other Tenure status is
+ * returned by the API call that caused the callback. An exception, or a return value that is not a
+ * Tenure status, counts as #TENURE_ERR_SERVICE_FAILED. A callback may describe a failure in
+ * `err->message`, which is initially empty; the other fields of `err` are ignored.
  */
 typedef struct tenure_lock_service {
   /**

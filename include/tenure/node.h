@@ -15,8 +15,9 @@
 #define TENURE_WATCH_PREFIX 1
 
 /**
- * Kind of an event. Each kind lists the fields of #tenure_event that it sets. All gate events set
- * `name` (the gate), `phase`, `reason`, `epoch` and `text` (a log line).
+ * Kind of an event. The description of each kind lists, after a colon, the fields of #tenure_event
+ * that the kind sets. All gate events set `name` (the gate), `phase`, `reason`, `epoch` and `text`
+ * (a log line).
  */
 enum tenure_event_kind
 #if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
@@ -32,7 +33,8 @@ enum tenure_event_kind
    */
   TENURE_EVENT_KIND_LOST = 2,
   /**
-   * The node is poisoned: text. Only status, close and free still work.
+   * The node is poisoned, which means that a fatal error has stopped it: text. The node can only
+   * report its status, be closed and be freed.
    */
   TENURE_EVENT_KIND_POISONED = 3,
   /**
@@ -49,13 +51,14 @@ enum tenure_event_kind
    */
   TENURE_EVENT_KIND_FREED = 6,
   /**
-   * A migration was resumed or has ended: token (its ID), name ("resumed", "cleaned_up" or
+   * A shard migration was resumed or has ended: token (its ID), name ("resumed", "cleaned_up" or
    * "aborted"), text.
    */
   TENURE_EVENT_KIND_SHARD_MIGRATION = 7,
   /**
-   * A shard or a group's primary may have moved, or a group's gate on this node has opened or
-   * closed: token (the routing version). Retry the requests that are being held.
+   * Routing may have changed: token (the routing version). A shard may have moved, a group may
+   * have a new primary, or a group's gate on this node has opened or closed. Retry any client
+   * requests that you are holding back.
    */
   TENURE_EVENT_KIND_ROUTING_CHANGED = 8,
   /**
@@ -88,7 +91,8 @@ enum tenure_event_kind
    */
   TENURE_EVENT_KIND_GATE_CLOCK_FALLBACK = 22,
   /**
-   * Summary of rejected and late writes, at most once a second: count (of rejected writes).
+   * Writes were rejected or finished late: count (of rejected writes). Sent at most once a
+   * second.
    */
   TENURE_EVENT_KIND_GATE_REJECTED = 23,
 };
@@ -133,11 +137,11 @@ enum tenure_loss_reason
    */
   TENURE_LOSS_REASON_POISONED = 5,
   /**
-   * The deadline of a revocation passed.
+   * The holder did not release the lock by the deadline of a revocation request.
    */
   TENURE_LOSS_REASON_REVOKED = 6,
   /**
-   * Another session took this one over.
+   * Another session took over the holder's session.
    */
   TENURE_LOSS_REASON_SUPERSEDED = 7,
   /**
@@ -265,7 +269,8 @@ typedef struct tenure_event {
 } tenure_event;
 
 /**
- * Receives events. The rules of #tenure_done_fn apply, except that it runs any number of times.
+ * Receives events. The rules of #tenure_done_fn apply, except that this callback runs any number
+ * of times.
  */
 typedef void (*tenure_event_fn)(void *user, const struct tenure_event *event);
 
@@ -273,7 +278,7 @@ typedef void (*tenure_event_fn)(void *user, const struct tenure_event *event);
  * Receives the result of an asynchronous operation.
  *
  * The callback runs exactly once, never inside the call that started the operation, and with no
- * library lock held. It runs on the delivery thread or, with `delivery = fd`, inside
+ * library lock held. It runs on a library thread or, with the setting `delivery = fd`, inside
  * tenure_node_dispatch() and tenure_node_close(). `token` is 0 unless a lock was granted. `err` is
  * never NULL, and is valid until the callback returns.
  *
@@ -307,14 +312,16 @@ int32_t tenure_node_open_abi(uint32_t abi_version,
                              tenure_error *err);
 
 /**
- * Opens a client of a cluster. A client supports all node calls, is not a member, and stores
- * nothing on disk. This call does not wait for a connection; the first call that needs one does.
+ * Opens a client of a cluster. A client is not a member and stores nothing on disk, but supports
+ * all node calls. This call does not wait for a connection. The first call that needs the cluster
+ * waits instead.
  *
  * Call it through the macro tenure_connect(), which supplies the first argument.
  *
  * @param abi_version TENURE_ABI_VERSION.
  * @param addresses Member addresses, as `host:port,...`. One reachable member is enough.
- * @param opts Options, or NULL for the defaults. They must not contain the setting `connect`.
+ * @param opts Options, or NULL for the defaults. The options must not contain the setting
+ *   `connect`.
  * @param out_node Receives the handle. Call tenure_node_close() and then tenure_node_free() on it.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_ABI_MISMATCH; #TENURE_ERR_UNKNOWN_OPTION. Otherwise #TENURE_OK or a common
@@ -335,8 +342,8 @@ int32_t tenure_connect_abi(uint32_t abi_version,
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_TIMEOUT; #TENURE_ERR_FORBIDDEN for a client without permissions;
- *   #TENURE_ERR_LIMIT if its session quota is exhausted; #TENURE_ERR_POISONED if the cluster
- *   rejected the node. Otherwise #TENURE_OK or a common error.
+ *   #TENURE_ERR_LIMIT if the client's session quota is exhausted; #TENURE_ERR_POISONED if the
+ *   cluster rejected the node. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_node_wait_ready(struct tenure_node node, uint64_t timeout_ms, tenure_error *err);
@@ -344,9 +351,10 @@ int32_t tenure_node_wait_ready(struct tenure_node node, uint64_t timeout_ms, ten
 /**
  * Closes a node. Idempotent, and allowed on a poisoned node.
  *
- * Orchestrators close first, within half of `timeout_ms` and at most 30 s. Then the gates close,
- * the sessions close and release their locks, the threads exit, and pending callbacks run. No
- * callback runs after this call returns. With `delivery = fd`, callbacks run inside this call.
+ * Orchestrators close first, within half of `timeout_ms` or 30 s, whichever is shorter. Next the
+ * gates close, and then the sessions close and release their locks. Finally the threads exit and
+ * pending callbacks run. No callback runs after this call returns. With `delivery = fd`, callbacks
+ * run inside this call.
  *
  * @param node Node handle.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.

@@ -16,7 +16,8 @@
 #include "lock_service.h"
 
 /**
- * Expected revision that matches any schedule, including a missing one.
+ * Pass this value as `expected` to skip the check of a schedule's revision. The value also matches
+ * a schedule that does not exist.
  */
 #define TENURE_ANY_REVISION UINT64_MAX
 
@@ -47,7 +48,7 @@ enum tenure_run_scope
    */
   TENURE_RUN_SCOPE_EACH_NODE = 2,
   /**
-   * One run for each target that the topology callback reports, on one of its nodes.
+   * One run for each target that the topology callback reports, on one of that target's nodes.
    */
   TENURE_RUN_SCOPE_EACH_TARGET = 3,
 };
@@ -68,7 +69,8 @@ enum tenure_gap_policy
 #endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
  {
   /**
-   * As in cron: skip if the hour field starts with `*`, otherwise shift.
+   * As in cron: skip the tick if the hour field starts with `*`, otherwise run it at the first
+   * instant after the gap.
    */
   TENURE_GAP_POLICY_AUTO = 0,
   /**
@@ -97,7 +99,8 @@ enum tenure_fold_policy
 #endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
  {
   /**
-   * As in cron: both if the hour field starts with `*`, otherwise the first.
+   * As in cron: run at both occurrences if the hour field starts with `*`, otherwise only at the
+   * first.
    */
   TENURE_FOLD_POLICY_AUTO = 0,
   /**
@@ -167,7 +170,7 @@ enum tenure_overlap_policy
    */
   TENURE_OVERLAP_POLICY_BUFFER = 1,
   /**
-   * Cancel the active run, and start once it has stopped.
+   * Cancel the active run, and start the new run once the cancelled run has stopped.
    */
   TENURE_OVERLAP_POLICY_CANCEL_OTHER = 2,
   /**
@@ -184,7 +187,7 @@ typedef int32_t tenure_overlap_policy;
 #endif // __cplusplus
 
 /**
- * Handling of a run whose window closes.
+ * Handling of a run that is still active when its time window closes.
  */
 enum tenure_window_close_policy
 #if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
@@ -221,7 +224,7 @@ enum tenure_placement_policy
 #endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
  {
   /**
-   * Rendezvous hashing, which keeps runs on the same worker.
+   * Rendezvous hashing, which assigns successive runs to the same worker.
    */
   TENURE_PLACEMENT_POLICY_RENDEZVOUS = 0,
   /**
@@ -258,7 +261,7 @@ enum tenure_stop_reason
    */
   TENURE_STOP_REASON_TIMED_OUT = 2,
   /**
-   * The schedule's window has closed.
+   * The time window in which the schedule may run has closed.
    */
   TENURE_STOP_REASON_WINDOW_CLOSED = 3,
   /**
@@ -303,8 +306,9 @@ typedef struct tenure_orchestrator_opts {
    */
   size_t label_count;
   /**
-   * Time after this node becomes the driver during which it limits the start rate; at most one
-   * day. Default: 30000.
+   * Length of the ramp-up period in ms; at most one day. The period begins when this node
+   * becomes the driver. During the period, the node limits the rate at which runs start.
+   * Default: 30000.
    */
   uint64_t ramp_up_ms;
   /**
@@ -316,7 +320,7 @@ typedef struct tenure_orchestrator_opts {
    */
   uint32_t capacity;
   /**
-   * Whether this node may become the driver, which dispatches work. Default: true.
+   * Whether this node may become the driver, which assigns runs to workers. Default: true.
    */
   bool drive;
   /**
@@ -387,7 +391,8 @@ typedef struct tenure_task_spec {
    */
   size_t after_count;
   /**
-   * Retry only failures whose message has one of these prefixes; none to retry all.
+   * Only failures whose message starts with one of these prefixes are retried. If the list is
+   * empty, all failures are retried.
    */
   const tenure_bytes *retry_on;
   /**
@@ -395,7 +400,7 @@ typedef struct tenure_task_spec {
    */
   size_t retry_on_count;
   /**
-   * Time limit per try; 0 for no limit.
+   * Time limit in ms for each execution of the task; 0 for no limit.
    */
   uint64_t max_runtime_ms;
   /**
@@ -403,11 +408,11 @@ typedef struct tenure_task_spec {
    */
   uint32_t retry_max;
   /**
-   * Backoff before the first retry, doubled for each further one. Default: 1000.
+   * Backoff before the first retry, in ms. It doubles for each further retry. Default: 1000.
    */
   uint32_t retry_base_ms;
   /**
-   * Maximum backoff. Default: 60000.
+   * Maximum backoff in ms. Default: 60000.
    */
   uint32_t retry_cap_ms;
   /**
@@ -434,7 +439,7 @@ typedef struct tenure_time_window {
    */
   uint16_t to_min;
   /**
-   * Days on which it opens: bit 0 is Sunday, and 0x7f is every day.
+   * Days on which the window opens: bit 0 is Sunday, and 0x7f is every day.
    */
   uint8_t days;
 } tenure_time_window;
@@ -462,7 +467,8 @@ typedef struct tenure_throttle_window {
    */
   struct tenure_time_window window;
   /**
-   * Duty cycle per mille, 1 to 1000.
+   * Share of the time that a run may spend working instead of sleeping, in thousandths: 1 to
+   * 1000.
    */
   uint32_t intensity;
   /**
@@ -472,7 +478,8 @@ typedef struct tenure_throttle_window {
 } tenure_throttle_window;
 
 /**
- * A schedule definition. Without `cron` and `every_ms`, it runs only on request.
+ * A schedule definition. If neither `cron` nor `every_ms` is set, the schedule runs only on
+ * request.
  */
 typedef struct tenure_schedule {
   /**
@@ -496,7 +503,8 @@ typedef struct tenure_schedule {
    */
   size_t task_count;
   /**
-   * Cron expression with 5 fields, 6 with seconds first, or an alias such as `@daily`.
+   * Cron expression, or an alias such as `@daily`. An expression has 5 fields, or 6 fields of
+   * which the first is the seconds.
    */
   tenure_bytes cron;
   /**
@@ -516,7 +524,7 @@ typedef struct tenure_schedule {
    */
   tenure_bytes params;
   /**
-   * Windows in which runs may start; none for any time.
+   * Windows in which runs may start. If the list is empty, runs may start at any time.
    */
   const struct tenure_time_window *windows;
   /**
@@ -556,7 +564,8 @@ typedef struct tenure_schedule {
    */
   size_t attribute_count;
   /**
-   * Time-of-day throttles. The first match overrides `intensity` and `bytes_per_s`.
+   * Time-of-day throttles. The first throttle whose window is open overrides `intensity` and
+   * `bytes_per_s`.
    */
   const struct tenure_throttle_window *throttle_windows;
   /**
@@ -568,12 +577,12 @@ typedef struct tenure_schedule {
    */
   uint64_t bytes_per_s;
   /**
-   * Delay after which a tick that has not started counts as missed. 0 means no deadline, except
-   * that it means 60 s if the misfire policy skips missed ticks.
+   * Delay after which a tick that has not started counts as missed. 0 means 60 s if the misfire
+   * policy skips missed ticks, and otherwise no deadline.
    */
   uint64_t start_deadline_ms;
   /**
-   * Maximum start jitter.
+   * Maximum delay that is added to a start to spread the load, in ms.
    */
   uint64_t jitter_ms;
   /**
@@ -624,7 +633,8 @@ typedef struct tenure_schedule {
    */
   int32_t misfire;
   /**
-   * 1 to 10000 if the misfire policy uses it, otherwise 0.
+   * Maximum number of missed ticks to run: 1 to 10000 if the misfire policy uses this limit,
+   * otherwise 0.
    */
   uint32_t misfire_limit;
   /**
@@ -632,11 +642,12 @@ typedef struct tenure_schedule {
    */
   int32_t overlap;
   /**
-   * 1 to 100 if the overlap policy uses it, otherwise 0.
+   * Maximum number of queued ticks or concurrent runs: 1 to 100 if the overlap policy uses this
+   * limit, otherwise 0.
    */
   uint32_t overlap_limit;
   /**
-   * Run lease TTL, 100 to 3600000. Default: 15000.
+   * TTL of a run's lease in ms, 100 to 3600000. Default: 15000.
    */
   uint32_t lease_ms;
   /**
@@ -653,7 +664,7 @@ typedef struct tenure_schedule {
    */
   uint32_t min_version;
   /**
-   * Higher priorities start first. A waiting run gains one level per second.
+   * Higher priorities start first. A waiting run's priority rises by 1 per second.
    */
   uint8_t priority;
   /**
@@ -679,7 +690,8 @@ typedef struct tenure_run_opts {
    */
   uint32_t struct_size;
   /**
-   * Ignore the schedule's windows. Blackouts, pauses, overlap, budgets and locks still apply.
+   * Allows the run to start outside the schedule's time windows. Blackout windows, pauses, the
+   * overlap policy, budgets and locks still apply.
    */
   bool force;
   /**
@@ -687,7 +699,8 @@ typedef struct tenure_run_opts {
    */
   tenure_bytes target;
   /**
-   * Idempotency key. Requests with the same key share one run while it is in the history.
+   * Idempotency key. Requests with the same key share one run, as long as that run is in the
+   * schedule's history.
    */
   tenure_bytes key;
   /**
@@ -705,9 +718,9 @@ typedef struct tenure_run_opts {
  * postpones the run, and `err->message` may give the reason. `target` is empty if the schedule
  * runs once per cluster.
  *
- * The callback runs concurrently on library threads. Throwing or taking more than 5 s postpones
- * the run. It must not call longjmp, exit its thread or close the orchestrator. Its arguments are
- * valid until it returns.
+ * The callback runs concurrently on library threads. If the callback throws an exception or takes
+ * more than 5 s, the run is postponed. The callback must not call longjmp, exit its thread or
+ * close the orchestrator. Its arguments are valid until it returns.
  */
 typedef int32_t (*tenure_precondition_fn)(void *user,
                                           tenure_bytes schedule,
@@ -715,9 +728,9 @@ typedef int32_t (*tenure_precondition_fn)(void *user,
                                           tenure_error *err);
 
 /**
- * Adds one target and the names of its nodes (at most 1024) to a topology. Valid until the
- * topology callback returns. Returns #TENURE_OK, or #TENURE_ERR_INVALID_ARGUMENT, which fails the
- * whole topology.
+ * Adds one target and the names of its nodes (at most 1024) to a topology. This function may be
+ * called only until the topology callback returns. Returns #TENURE_OK, or
+ * #TENURE_ERR_INVALID_ARGUMENT, which fails the whole topology.
  */
 typedef int32_t (*tenure_target_fn)(void *targets,
                                     tenure_bytes target,
@@ -726,8 +739,8 @@ typedef int32_t (*tenure_target_fn)(void *targets,
 
 /**
  * Lists the targets of a schedule. Call `add` once for each target, passing the opaque pointer
- * `targets` as its first argument. Returns #TENURE_OK, or any other status if they are unknown, in
- * which case `err->message` may give the reason.
+ * `targets` as its first argument. Returns #TENURE_OK, or any other status if the targets are
+ * unknown, in which case `err->message` may give the reason.
  *
  * The callback runs on a library thread, and an exception counts as a failure. It must not call
  * longjmp, exit its thread or close the orchestrator.
@@ -739,7 +752,7 @@ typedef int32_t (*tenure_topology_fn)(void *user,
                                       tenure_error *err);
 
 /**
- * One try of one task.
+ * A handle to one try of a task, that is, to one call of the task's handler.
  */
 typedef struct tenure_task {
   /**
@@ -749,12 +762,14 @@ typedef struct tenure_task {
 } tenure_task;
 
 /**
- * Runs a task. Returns #TENURE_OK if the task succeeded or, if deferred, has started. Any other
- * number or an exception fails the task, and `err->message` may give the reason.
+ * Runs a task. Returns #TENURE_OK if the task succeeded. A deferred handler returns #TENURE_OK
+ * once the task has started. Any other return value or an exception fails the task, and
+ * `err->message` may give the reason.
  *
- * A handler runs on its own thread and may block, and `task` is valid until it returns. A deferred
- * handler runs on the orchestrator's thread and must not block, and `task` is valid until the host
- * frees it. A handler must not call longjmp or exit its thread.
+ * By default, a handler runs on its own thread and may block. `task` is then valid until the
+ * handler returns. A deferred handler (TENURE_TASK_DEFERRED) runs on the orchestrator's thread and
+ * must not block. `task` is then valid until the host frees the handle. A handler must not call
+ * longjmp or exit its thread.
  */
 typedef int32_t (*tenure_task_fn)(void *user, struct tenure_task task, tenure_error *err);
 
@@ -796,7 +811,7 @@ typedef struct tenure_task_info {
    */
   tenure_bytes schedule;
   /**
-   * Node or target of the run; empty for a singleton.
+   * Node or target of the run; empty if the schedule runs once for the whole cluster.
    */
   tenure_bytes target;
   /**
@@ -808,12 +823,12 @@ typedef struct tenure_task_info {
    */
   tenure_bytes name;
   /**
-   * `schedule/target/tick`, the same for all attempts.
+   * A key of the form `schedule/target/tick`. It is the same for all attempts of the run.
    */
   tenure_bytes idempotency_key;
   /**
-   * Handler parameters: those of the run request if it has any, otherwise the task's, otherwise
-   * the schedule's.
+   * Handler parameters. They come from the first of these that has parameters: the request that
+   * started the run, the task, or the schedule.
    */
   tenure_bytes params;
 } tenure_task_info;
@@ -824,7 +839,7 @@ extern "C" {
 
 /**
  * Opens an orchestrator under the node's name. Orchestrators that share a ledger share its
- * schedules. Each tick starts once, on an orchestrator that has handlers for it.
+ * schedules. Each tick starts once, on an orchestrator that has handlers for the schedule's tasks.
  *
  * @param node Node handle.
  * @param opts Options, or NULL for the defaults.
@@ -846,8 +861,8 @@ int32_t tenure_orchestrator_open(tenure_node node,
  * @param orchestrator Orchestrator handle.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_TIMEOUT if handlers are still running: the orchestrator is closed, and their
- *   runs are lost when their leases expire. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_TIMEOUT if handlers are still running: the orchestrator is closed, and the
+ *   handlers' runs are lost when their leases expire. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback. A handler must
  *   not call it either.
  */
@@ -935,7 +950,7 @@ int32_t tenure_orchestrator_pause(struct tenure_orchestrator orchestrator,
                                   tenure_error *err);
 
 /**
- * Resumes a paused schedule. Its misfire policy applies to the missed ticks.
+ * Resumes a paused schedule. The schedule's misfire policy decides which of the missed ticks run.
  *
  * @param orchestrator Orchestrator handle.
  * @param schedule Schedule ID, or empty to lift the pause of all schedules.
@@ -949,8 +964,10 @@ int32_t tenure_orchestrator_unpause(struct tenure_orchestrator orchestrator,
                                     tenure_error *err);
 
 /**
- * Restarts a schedule after a clock that ran ahead was corrected. Without this call, the schedule
- * is idle until the time that the wrong clock showed. Ticks that started too early run again.
+ * Restarts a schedule from the current time. Use it after correcting a wall clock that was ahead.
+ * That clock has already started or skipped future ticks, so without this call the schedule is
+ * idle until real time catches up. After the call, those ticks run at their scheduled times, even
+ * if they have already run once.
  *
  * @param orchestrator Orchestrator handle.
  * @param schedule Schedule ID, or empty for all schedules.
@@ -964,7 +981,8 @@ int32_t tenure_orchestrator_reset(struct tenure_orchestrator orchestrator,
                                   tenure_error *err);
 
 /**
- * Sets the limit of a budget, which is a cluster-wide semaphore. Runs keep the units they hold.
+ * Sets the limit of a budget, which is a cluster-wide semaphore. Active runs keep the units that
+ * they already hold.
  *
  * @param orchestrator Orchestrator handle.
  * @param name Budget name.
@@ -1035,9 +1053,10 @@ int32_t tenure_orchestrator_cancel(struct tenure_orchestrator orchestrator,
                                    tenure_error *err);
 
 /**
- * Sets a lock to acquire around each run on this node, like ThemisDB's setDistributedLock(). A run
- * that cannot acquire it is skipped, and its history names the holder. Ticks are still claimed in
- * the ledger unless `lock_only` is set. Runs in progress keep their lock.
+ * Sets a lock to acquire around each run on this node, like setDistributedLock() in the database
+ * ThemisDB. A run that cannot acquire the lock is skipped, and its history record names the lock's
+ * holder. Unless `lock_only` is set, the ledger still ensures that each tick starts only once.
+ * Runs in progress keep the lock that they acquired before this call.
  *
  * @param orchestrator Orchestrator handle.
  * @param service The callbacks, of which `try_acquire`, `release` and `holder` are used; or NULL
@@ -1190,7 +1209,7 @@ int32_t tenure_orchestrator_health(struct tenure_orchestrator orchestrator,
                                    tenure_error *err);
 
 /**
- * Reports the task kinds that have a handler on this node as a JSON array.
+ * Reports, as a JSON array, the task kinds that have a handler on this node.
  *
  * @param orchestrator Orchestrator handle.
  * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
@@ -1205,8 +1224,9 @@ int32_t tenure_orchestrator_handlers(struct tenure_orchestrator orchestrator,
                                      tenure_error *err);
 
 /**
- * Adds a precondition that is checked before each attempt on this node. A postponed run does not
- * fail: it reports the reason, and is checked again after 5 s.
+ * Adds a precondition that is checked before each attempt on this node. If the precondition is not
+ * met, the run is postponed and does not fail. The run reports the reason, and the precondition is
+ * checked again after 5 s.
  *
  * @param orchestrator Orchestrator handle.
  * @param precondition The callback.
@@ -1224,10 +1244,11 @@ int32_t tenure_orchestrator_add_precondition(struct tenure_orchestrator orchestr
                                              tenure_error *err);
 
 /**
- * Sets the callback that lists the targets of schedules that run once per target. The driver,
- * which is the node that currently dispatches runs, calls it before each tick, so set it on every
- * node that may become the driver. If it fails or takes more than 5 s, the last known targets are
- * used, and status and health report the failure.
+ * Sets the callback that lists the targets of schedules that run once per target. The driver is
+ * the node that currently assigns runs to nodes. The driver calls the callback before each tick,
+ * so set the callback on every node that may become the driver. If the callback fails or takes
+ * more than 5 s, the last known targets are used. The orchestrator's status and health reports
+ * then show the failure.
  *
  * @param orchestrator Orchestrator handle.
  * @param topology The callback, or NULL to remove it, in which case `free` is not called.
@@ -1245,8 +1266,9 @@ int32_t tenure_orchestrator_set_topology(struct tenure_orchestrator orchestrator
                                          tenure_error *err);
 
 /**
- * Registers or replaces the handler of a task kind. This node receives only runs for which it has
- * all the handlers. Tries in progress keep their handler.
+ * Registers or replaces the handler of a task kind. This node receives a run only if the node has
+ * a handler for every task of that run. A try that is in progress keeps the handler with which it
+ * started.
  *
  * @param orchestrator Orchestrator handle.
  * @param kind Task kind: 1 to 128 printable ASCII characters without spaces.
@@ -1285,7 +1307,7 @@ int32_t tenure_task_get_info(struct tenure_task task,
  * Returns whether the handler must stop, and why.
  *
  * @param task Task handle.
- * @param timeout_ms Maximum time to wait for a reason, in ms. 0 does not wait.
+ * @param timeout_ms Maximum time to wait for a stop request, in ms. 0 does not wait.
  * @param out_stop Receives a #tenure_stop_reason.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
@@ -1297,8 +1319,8 @@ int32_t tenure_task_stop_reason(struct tenure_task task,
                                 tenure_error *err);
 
 /**
- * Checks by the local clock that the attempt still holds its lease. Call it before and after every
- * write that a later attempt relies on.
+ * Checks by the local clock that the attempt still holds its lease. Call this function before and
+ * after every write that a later attempt relies on.
  *
  * @param task Task handle.
  * @param out_remaining_ms Receives the time until the lease expires. May be NULL.
@@ -1313,7 +1335,7 @@ int32_t tenure_task_check(struct tenure_task task, uint64_t *out_remaining_ms, t
  * Reports the run's progress, which is sent with the next lease renewal.
  *
  * @param task Task handle.
- * @param per_mille Progress, 0 to 1000.
+ * @param per_mille Progress in thousandths, 0 to 1000.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
  * @note Thread-safe and non-blocking. May be called from a callback.
@@ -1348,8 +1370,8 @@ int32_t tenure_task_checkpoint(struct tenure_task task,
 int32_t tenure_task_save_checkpoint(struct tenure_task task, tenure_bytes data, tenure_error *err);
 
 /**
- * Sleeps after a unit of work for as long as the schedule's throttle requires. Returns early if
- * the handler must stop.
+ * Sleeps for as long as the schedule's throttle requires. Call this function after each unit of
+ * work. Returns early if the handler must stop.
  *
  * @param task Task handle.
  * @param byte_count Bytes read and written since the previous call.
@@ -1379,7 +1401,8 @@ int32_t tenure_task_finish(struct tenure_task task,
                            tenure_error *err);
 
 /**
- * Frees the handle of a deferred task, without blocking. An unfinished task fails.
+ * Frees the handle of a deferred task, without blocking. If the task has not been finished, it is
+ * marked as failed.
  *
  * @param task Handle to free. May be zero or already freed.
  * @note Thread-safe, even during other calls on the handle. May be called from a callback. Does

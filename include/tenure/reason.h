@@ -23,7 +23,7 @@ enum tenure_reason
    */
   TENURE_REASON_NONE = 0,
   /**
-   * No lease was granted since the gate was opened or reset.
+   * No lease was granted since the gate was created or reset.
    */
   TENURE_REASON_NEVER_GRANTED = 1,
   /**
@@ -39,15 +39,16 @@ enum tenure_reason
    */
   TENURE_REASON_DRAINING = 4,
   /**
-   * The clocks disagree, or the deadline was not refreshed within the refresh window.
+   * The gate's time sources disagree, or the library's background thread did not refresh the
+   * gate's deadline in time.
    */
   TENURE_REASON_CLOCK = 5,
   /**
-   * The node is poisoned.
+   * The node is poisoned: a fatal error has stopped it.
    */
   TENURE_REASON_POISONED = 6,
   /**
-   * This process is a forked child of the one that opened the gate.
+   * This process is a forked child of the process that created the gate.
    */
   TENURE_REASON_FORKED = 7,
   /**
@@ -59,7 +60,7 @@ enum tenure_reason
    */
   TENURE_REASON_SUSPENDED = 9,
   /**
-   * The machine was restored from a snapshot, cloned or moved. A higher epoch reopens the gate.
+   * The machine was cloned, moved, or restored from a snapshot. A higher epoch reopens the gate.
    */
   TENURE_REASON_RESTORED = 10,
   /**
@@ -67,20 +68,21 @@ enum tenure_reason
    */
   TENURE_REASON_WATCHDOG_EXPIRED = 11,
   /**
-   * Routed writes only: another group owns the shard. Redirect the client.
+   * Only for writes that name a shard: another group owns the shard. Redirect the client.
    */
   TENURE_REASON_AWAY = 32,
   /**
-   * Routed writes only: the shard is fenced for a cutover. Hold the request until the routing
-   * version changes.
+   * Only for writes that name a shard: writes to the shard are paused for a migration's cutover.
+   * Hold the request until the routing version changes.
    */
   TENURE_REASON_FROZEN = 33,
   /**
-   * Routed writes only: the shard does not exist, or the routing table is not loaded yet.
+   * Only for writes that name a shard: the shard does not exist, or the routing table is not
+   * loaded yet.
    */
   TENURE_REASON_UNKNOWN_SHARD = 34,
   /**
-   * Writes to all shards of a group only: shards are migrating from or to the group.
+   * Only for writes that cover all shards of a group: shards are migrating from or to the group.
    */
   TENURE_REASON_MIGRATING = 35,
 };
@@ -130,12 +132,13 @@ enum tenure_write_class
    */
   TENURE_WRITE_CLASS_CLIENT = 0,
   /**
-   * A write that a replica applies from its primary. Admitted unless this node holds the lease,
-   * in which case it is rejected as superseded.
+   * A write that a replica applies from its primary. It is admitted while this node holds no
+   * lease. If this node holds the lease, the write is rejected as superseded.
    */
   TENURE_WRITE_CLASS_REPLICATION = 1,
   /**
-   * Data loaded before the node starts serving. Admitted like replication.
+   * A write that loads data before the node starts serving. It is admitted under the same rule
+   * as a replication write.
    */
   TENURE_WRITE_CLASS_BOOTSTRAP = 2,
   /**

@@ -5,7 +5,7 @@
  *
  * A group is a primary and its replicas. The host implements three callbacks, and admits client
  * writes through the group's gate (tenure/permit.h). Tenure elects the replica with the most
- * complete log, and tells the others to follow it.
+ * complete log, and makes the other replicas follow the new primary.
  *
  * @code
  *   tenure_replica_open(node, group, &host, &opts, &replica, &err);
@@ -20,7 +20,8 @@
  *   else report_unknown_outcome(client);
  * @endcode
  *
- * For other commands, such as adding a replica, open tenure/shards.h without a host.
+ * For other commands, such as adding a replica, use the API in tenure/shards.h, and open that
+ * API's handle without host callbacks.
  *
  * @warning Experimental: this API may change in any release.
  */
@@ -39,12 +40,13 @@ enum tenure_replication_mode
 #endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
  {
   /**
-   * Once all in-sync replicas have it. A failover loses no acknowledged write.
+   * A write is acknowledged once all in-sync replicas have it. A failover loses no acknowledged
+   * write.
    */
   TENURE_REPLICATION_MODE_SYNC = 0,
   /**
-   * Immediately. A switchover loses nothing, and a failover loses at most the lag limit plus one
-   * lease TTL of writes.
+   * A write is acknowledged immediately. A switchover loses nothing. A failover can lose the
+   * latest writes, over a period of at most the lag limit plus one lease TTL.
    */
   TENURE_REPLICATION_MODE_ASYNC = 1,
 };
@@ -144,10 +146,11 @@ typedef struct tenure_position {
  * Returns the end of the local log. Offsets must increase with every record, and be comparable
  * between replicas. Store the epoch where clients cannot delete it, and replicate it with the log.
  *
- * The position must cover every write that has been acknowledged or confirmed here. In a durable
- * group, it must cover only what has been persisted. It is read four times a second by default,
- * and much more often during a switchover. Fail if the storage cannot serve: a primary steps down
- * after failing for one lease TTL.
+ * The position must cover every write that has been acknowledged or confirmed by this replica. In
+ * a durable group, the position must cover only what has been persisted. The callback runs four
+ * times a second by default, and much more often during a switchover. Return an error if the
+ * storage cannot serve requests. A primary steps down once this callback has kept failing for one
+ * lease TTL.
  */
 typedef int32_t (*tenure_position_fn)(void *user,
                                       tenure_bytes group,
@@ -175,18 +178,19 @@ typedef struct tenure_upstream {
    */
   tenure_bytes address;
   /**
-   * Identifies this replica's process. In `sync` mode, the replica sends it to the primary,
-   * which passes it to tenure_replica_confirmed().
+   * Identifies this replica's process. In `sync` mode, the replica sends this ID to the primary,
+   * and the primary passes the ID to tenure_replica_confirmed().
    */
   uint64_t replica_id;
 } tenure_upstream;
 
 /**
- * Starts replicating from `primary`, whose epoch is `epoch`, and discards the records that it does
- * not have. Need not wait for the connection.
+ * Starts replicating from `primary`, whose epoch is `epoch`, and discards the local records that
+ * the primary does not have. The callback need not wait for the connection to the primary.
  *
- * If `primary` is NULL, detaches: stops accepting records and stops serving them. Once that has
- * succeeded, the position must not change, and the host must not confirm any record.
+ * If `primary` is NULL, the host must detach: it stops accepting records and stops sending records
+ * to other replicas. Once the detach has succeeded, the position must not change, and the host
+ * must not confirm any record.
  */
 typedef int32_t (*tenure_follow_fn)(void *user,
                                     tenure_bytes group,
@@ -195,10 +199,11 @@ typedef int32_t (*tenure_follow_fn)(void *user,
                                     tenure_error *err);
 
 /**
- * Becomes the primary: stops following, applies everything received, writes a record in `epoch`
- * and starts serving replicas. That write bypasses the gate, which opens afterwards. From then on,
- * the position must have this epoch. Do not wait for replicas: they follow only after this has
- * succeeded. After a failure, this node steps down.
+ * Makes this replica the primary. The host stops following, applies all received records, writes
+ * one log record with `epoch`, and starts serving replicas. The host writes that record without a
+ * permit, because the gate opens only afterwards. Once that record is written, the replica's
+ * position must have this epoch. Do not wait for replicas: they follow only after this callback
+ * has succeeded. If the callback fails, this node steps down.
  */
 typedef int32_t (*tenure_promote_fn)(void *user,
                                      tenure_bytes group,
@@ -216,8 +221,8 @@ typedef int32_t (*tenure_promote_fn)(void *user,
  *
  * A callback returns #TENURE_OK, or #TENURE_ERR_AGAIN to be called again within milliseconds. Any
  * other status is a failure, which is logged and shown in the group's status with `err->message`.
- * So is an exception, and a callback that has not succeeded within `callback_timeout_ms`.
- * Callbacks must be idempotent, because they are retried.
+ * A callback also fails if it throws an exception, or has not succeeded within
+ * `callback_timeout_ms`. Callbacks must be idempotent, because they are retried.
  */
 typedef struct tenure_replica_host {
   /**
@@ -272,7 +277,7 @@ typedef struct tenure_replica_opts {
    */
   tenure_bytes address;
   /**
-   * Node labels. A group's replicas are spread across values of `zone`.
+   * Node labels. A group's replicas are spread across the values of the label `zone`.
    */
   const tenure_pair *labels;
   /**
@@ -285,11 +290,13 @@ typedef struct tenure_replica_opts {
   uint64_t lease_ttl_ms;
   /**
    * The lag limit: how far a replica may lag before it is removed from the in-sync set. 0
-   * selects 1000 in `sync` mode, where writes wait this long, and 5000 in `async` mode.
+   * selects 1000 in `sync` mode and 5000 in `async` mode. In `sync` mode, a lagging replica can
+   * delay writes for this long.
    */
   uint64_t lag_ms;
   /**
-   * Deadline of a callback, including its repetitions after #TENURE_ERR_AGAIN. Default: 10000.
+   * Time within which a callback must succeed, including its retries after #TENURE_ERR_AGAIN.
+   * Default: 10000.
    */
   uint64_t callback_timeout_ms;
   /**
@@ -298,7 +305,8 @@ typedef struct tenure_replica_opts {
    */
   uint64_t switchover_timeout_ms;
   /**
-   * Adding a replica is aborted after it has been unreachable for this long. Default: 30000.
+   * The addition of a replica is aborted if the new replica has been unreachable for this long.
+   * Default: 30000.
    */
   uint64_t unreachable_ms;
   /**
@@ -339,8 +347,9 @@ typedef struct tenure_group_opts {
    */
   size_t replica_count;
   /**
-   * The replica that has the existing data. The others replace their data with its data. If
-   * empty, the group starts only once all replicas have reported that they have no data.
+   * The replica that has the existing data. The other replicas replace their data with a copy of
+   * this replica's data. If this field is empty, the group starts only once all replicas have
+   * reported that they have no data.
    */
   tenure_bytes first_primary;
   /**
@@ -353,8 +362,8 @@ typedef struct tenure_group_opts {
    */
   uint32_t min_in_sync;
   /**
-   * A #tenure_toggle: whether replicas confirm and report only what they have persisted. By
-   * default they do in `sync` mode, and do not in `async` mode.
+   * A #tenure_toggle: whether replicas confirm and report only what they have persisted. The
+   * default is on in `sync` mode and off in `async` mode.
    */
   int32_t durable;
   /**
@@ -400,9 +409,10 @@ typedef struct tenure_log_position {
 } tenure_log_position;
 
 /**
- * Receives the #tenure_verdict of a write, exactly once and with no library lock held. It runs
- * inside the call that finishes the write, inside the call that confirms it, or on a library
- * thread. It should not block, and must not call longjmp or exit its thread.
+ * Receives the #tenure_verdict of a write, exactly once and with no library lock held. The
+ * callback runs inside the call that finishes the write, inside the call that records a replica's
+ * confirmation, or on a library thread. It should not block, and must not call longjmp or exit its
+ * thread.
  */
 typedef void (*tenure_write_fn)(void *user, int32_t verdict);
 
@@ -420,8 +430,8 @@ extern "C" {
  * @param out_replica Receives the handle. Call tenure_replica_close() and then
  *   tenure_replica_free() on it.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE on a lock service, or if the node already has a host. Otherwise
- *   #TENURE_OK or a common error.
+ * @return #TENURE_ERR_MISUSE on a lock service, or if the node already has a replica host or a
+ *   shard host. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_replica_open(tenure_node node,
@@ -432,7 +442,7 @@ int32_t tenure_replica_open(tenure_node node,
                             tenure_error *err);
 
 /**
- * Registers the node under its node ID, and starts calling the host. Idempotent.
+ * Registers the node under its node ID, and starts invoking the host's callbacks. Idempotent.
  *
  * @param replica Replica handle.
  * @param err Receives error details. May be NULL.
@@ -442,7 +452,7 @@ int32_t tenure_replica_open(tenure_node node,
 int32_t tenure_replica_start(struct tenure_replica replica, tenure_error *err);
 
 /**
- * Creates the replica's group. This needs the `admin` permission. Repeating it with the same
+ * Creates the replica's group. This needs the `admin` permission. Repeating the call with the same
  * options succeeds, unless the group's replicas or settings have changed since.
  *
  * @param replica Replica handle.
@@ -457,7 +467,8 @@ int32_t tenure_replica_create_group(struct tenure_replica replica,
                                     tenure_error *err);
 
 /**
- * Returns the cell of the group's gate, which admits writes only while this node is the primary.
+ * Returns the cell of the group's gate: the block of memory that the inline functions of
+ * tenure/permit.h use. The gate admits writes only while this node is the primary.
  *
  * Call it through the macro tenure_replica_gate(), which supplies the first argument.
  *
@@ -474,8 +485,8 @@ int32_t tenure_replica_gate_abi(uint64_t gate_layout,
                                 tenure_error *err);
 
 /**
- * Returns the group's primary, which may be this node. It comes from a local copy that may be
- * stale, so use it only to redirect clients.
+ * Returns the group's primary, which may be this node. The result comes from a local copy of the
+ * group's state that may be stale, so use the result only to redirect clients.
  *
  * @param replica Replica handle.
  * @param out_primary Receives the primary, or NULL if none is known. Free it with tenure_free().
@@ -514,8 +525,9 @@ int32_t tenure_replica_status(struct tenure_replica replica,
  * @param out_len Receives its length in bytes, without the NUL. May be NULL.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_NOT_HOLDER if this node is not the primary; #TENURE_ERR_UNSAFE if the
- *   successor is not in sync; #TENURE_ERR_CANCELLED if it did not catch up, so that this node
- *   remains the primary; #TENURE_ERR_TIMEOUT. Otherwise #TENURE_OK or a common error.
+ *   successor is not in sync; #TENURE_ERR_CANCELLED if the successor did not catch up, in which
+ *   case this node remains the primary; #TENURE_ERR_TIMEOUT. Otherwise #TENURE_OK or a common
+ *   error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_replica_resign(struct tenure_replica replica,
@@ -526,11 +538,12 @@ int32_t tenure_replica_resign(struct tenure_replica replica,
                               tenure_error *err);
 
 /**
- * Leaves the group gracefully. Idempotent.
+ * Closes the replica gracefully. Idempotent.
  *
- * A primary switches over to a replica that has caught up. If there is none, it records its final
- * position, so that no replica is elected without its last writes. Keep serving replicas until
- * this returns. No callback starts afterwards.
+ * A primary switches over to a replica that has caught up. If no replica has caught up, the
+ * primary records its final position in the ledger. A replica that lacks the primary's last writes
+ * then cannot be elected. Keep sending the log to replicas until this call returns. No callback
+ * starts afterwards.
  *
  * @param replica Replica handle.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
@@ -544,9 +557,10 @@ int32_t tenure_replica_close(struct tenure_replica replica, uint64_t timeout_ms,
  * Frees the handle. If the replica is still open, it is closed without a switchover, which the
  * group treats like a crash. Writes that are waiting for replicas become uncertain.
  *
- * Waits without a timeout for running callbacks, and then calls the host's `free`. No callback
- * runs after it returns, so do not hold a lock that a callback needs. Inside a host callback or a
- * #tenure_write_fn it does not wait, and `free` is called when the last callback has returned.
+ * Waits without a timeout for running callbacks, and then calls the host's `free`. Because of this
+ * wait, do not hold a lock that a callback needs. No callback runs after this function returns.
+ * Inside a host callback or a #tenure_write_fn, this function does not wait, and `free` is called
+ * when the last callback has returned.
  *
  * @param replica Handle to free. May be zero or already freed.
  * @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
@@ -556,12 +570,13 @@ void tenure_replica_free(struct tenure_replica replica);
 
 /**
  * Records, on the primary of a `sync` group, that a replica holds the log up to a position. Call
- * it for every acknowledgement from a replica, and once when a replica connects and its log has
- * been verified as a prefix of this one. It runs the callbacks of the writes that it completes.
+ * it for every confirmation from a replica. Also call it once when a replica connects, after
+ * verifying that the replica's log is a prefix of the primary's log. If the confirmation completes
+ * any writes, their callbacks run inside this call.
  *
  * @param replica Replica handle.
- * @param replica_id The ID that the other replica received in #tenure_upstream.
- * @param position End of the other replica's log.
+ * @param replica_id The ID that the confirming replica received in #tenure_upstream.
+ * @param position End of the confirming replica's log.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
  * @note Thread-safe and non-blocking. May be called from a callback.
@@ -572,9 +587,10 @@ int32_t tenure_replica_confirmed(struct tenure_replica replica,
                                  tenure_error *err);
 
 /**
- * Replaces tenure_gate_finish() for a write that is in the local log, and on disk if the group is
- * durable. In `sync` mode, it waits until all in-sync replicas have confirmed the write. In
- * `async` mode it does not wait, and tenure_gate_finish() is enough.
+ * Finishes a write; call it instead of tenure_gate_finish(). The write must already be in the
+ * local log. In a durable group, the write must also be on disk. In `sync` mode, this call waits
+ * until all in-sync replicas have confirmed the write. In `async` mode the call does not wait, and
+ * tenure_gate_finish() is enough.
  *
  * @param replica Replica handle.
  * @param permit A permit of the group's gate. It is released even if the call fails.

@@ -14,7 +14,7 @@
 #define TENURE_SECRET_SIZE 16
 
 /**
- * A session. It loses all its locks if it is not renewed within its TTL.
+ * A session. A session that is not renewed within its TTL loses all its locks.
  */
 typedef struct tenure_session {
   /**
@@ -45,8 +45,8 @@ extern "C" {
  * Returns the node's default session, which is named after the node.
  *
  * @param node Node handle.
- * @param out_session Receives the handle, which is the same on every call. It is freed with the
- *   node's handle, and tenure_session_free() ignores it.
+ * @param out_session Receives the session handle, which is the same on every call. The session
+ *   handle is freed with the node's handle; tenure_session_free() does not free it.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
  * @note Thread-safe. May be called from a callback.
@@ -94,8 +94,8 @@ void tenure_session_free(struct tenure_session session);
 
 /**
  * Returns the session secret: a value that proves ownership of the session, and with which a later
- * process can call tenure_node_take_over(). Store it where only that process can read it. It
- * changes when the session reopens after a loss.
+ * process can call tenure_node_take_over(). Store the secret where only that process can read it.
+ * The secret changes if the session is lost and then reopened.
  *
  * @param session Session handle.
  * @param out_secret Receives TENURE_SECRET_SIZE bytes.
@@ -109,19 +109,20 @@ int32_t tenure_session_secret(struct tenure_session session,
                               tenure_error *err);
 
 /**
- * Opens a session that replaces another one, whose process may have exited or stalled. The old
- * session is closed, and its requests are rejected from then on.
+ * Opens a session that replaces an old session. The old session's process may have exited or
+ * stalled. The old session is closed, and its requests are rejected from then on.
  *
  * @param node Node handle.
  * @param name Holder name, as for tenure_session_open().
  * @param ttl_ms TTL in ms, 100 to 86400000.
  * @param secret The old session's secret.
  * @param keep If true, the new session inherits the locks, each under a higher fencing token; see
- *   tenure_session_inherited(). Otherwise they are lost, and become free after their lock delays.
+ *   tenure_session_inherited(). Otherwise the locks are lost, and become free after their lock
+ *   delays.
  * @param out_session Receives the handle. Free it with tenure_session_free().
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_EXPIRED if the old session no longer exists; #TENURE_ERR_LIMIT if it holds
- *   more than 4096 locks. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_EXPIRED if the old session no longer exists; #TENURE_ERR_LIMIT if the old
+ *   session holds more than 4096 locks. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_node_take_over(tenure_node node,

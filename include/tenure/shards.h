@@ -32,7 +32,7 @@ enum tenure_shard_action
 #endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
  {
   /**
-   * Sets the number of shards, once: count.
+   * Sets the number of shards: count. The number can be set only once.
    */
   TENURE_SHARD_ACTION_DEFINE = 1,
   /**
@@ -65,7 +65,7 @@ enum tenure_shard_action
    */
   TENURE_SHARD_ACTION_RESTORE = 8,
   /**
-   * Moves all replicas off nodes and removes them: nodes.
+   * Moves all replicas off the given nodes, and then removes those nodes: nodes.
    */
   TENURE_SHARD_ACTION_DECOMMISSION = 9,
   /**
@@ -85,7 +85,7 @@ enum tenure_shard_action
    */
   TENURE_SHARD_ACTION_BALANCE_OFF = 13,
   /**
-   * Runs one rebalancing round. Takes no revision.
+   * Runs one rebalancing round. `revision` must keep its default.
    */
   TENURE_SHARD_ACTION_BALANCE_NOW = 14,
   /**
@@ -93,8 +93,8 @@ enum tenure_shard_action
    */
   TENURE_SHARD_ACTION_ASSIGN = 15,
   /**
-   * Confirms the routing table after cluster recovery. Until then, actions other than assign
-   * fail with #TENURE_ERR_UNSAFE.
+   * Confirms the routing table after cluster recovery. Until the table is confirmed, all other
+   * actions except assign fail with #TENURE_ERR_UNSAFE.
    */
   TENURE_SHARD_ACTION_CONFIRM = 16,
   /**
@@ -153,7 +153,7 @@ enum tenure_read_action
    */
   TENURE_READ_ACTION_SERVE = 0,
   /**
-   * Serve it after applying the given position.
+   * Serve the read after this replica has applied the log up to the returned position.
    */
   TENURE_READ_ACTION_WAIT = 1,
   /**
@@ -216,7 +216,8 @@ typedef struct tenure_shard_copy {
    */
   tenure_bytes from;
   /**
-   * This node's epoch. Send it with each batch, for the target's tenure_shards_enter_copy().
+   * This node's epoch. Send the epoch with each batch of copied data. The target passes the
+   * epoch to tenure_shards_enter_copy().
    */
   uint64_t epoch;
   /**
@@ -228,11 +229,11 @@ typedef struct tenure_shard_copy {
    */
   tenure_bytes target;
   /**
-   * Client address of that primary.
+   * Address at which clients reach the target group's primary.
    */
   tenure_bytes address;
   /**
-   * Epoch of that primary.
+   * Epoch of the target group's primary.
    */
   uint64_t target_epoch;
 } tenure_shard_copy;
@@ -260,8 +261,8 @@ typedef struct tenure_copy_progress {
   uint64_t total;
   /**
    * The offset in the source's log up to which the target has confirmed all writes to the
-   * shards; TENURE_UNKNOWN until it has the existing data. It must also advance over records of
-   * other shards.
+   * shards; TENURE_UNKNOWN until the target has the existing data. The offset must also advance
+   * past log records that belong to other shards.
    */
   uint64_t offset;
 } tenure_copy_progress;
@@ -279,7 +280,7 @@ typedef struct tenure_node_load {
    */
   uint32_t reserved0;
   /**
-   * CPU utilization per mille.
+   * CPU utilization, in thousandths.
    */
   uint64_t cpu;
   /**
@@ -287,14 +288,15 @@ typedef struct tenure_node_load {
    */
   uint64_t p95_us;
   /**
-   * Total data size.
+   * Total data size, in bytes.
    */
   uint64_t bytes;
 } tenure_node_load;
 
 /**
- * Reports one shard's size in bytes and its requests per second. Valid until the `load` callback
- * returns. Returns #TENURE_OK, or #TENURE_ERR_LIMIT after 1048576 shards.
+ * Reports one shard's size in bytes and its requests per second. This function may be called only
+ * until the `load` callback returns. Returns #TENURE_OK, or #TENURE_ERR_LIMIT after 1048576
+ * shards.
  */
 typedef int32_t (*tenure_shard_load_fn)(void *loads,
                                         uint32_t shard,
@@ -305,9 +307,9 @@ typedef int32_t (*tenure_shard_load_fn)(void *loads,
  * Callbacks of a database that can also migrate shards. The library copies this struct. All
  * callbacks except `load` and `free` are required.
  *
- * The rules of #tenure_replica_host apply. The calls for one migration never overlap, but they may
- * run concurrently with any others. Repeated failures of `copy_begin` or `copy_poll` abort the
- * migration.
+ * The rules of #tenure_replica_host apply. The callbacks for one migration never overlap each
+ * other, but they may run concurrently with any other callback. Repeated failures of `copy_begin`
+ * or `copy_poll` abort the migration.
  */
 typedef struct tenure_shard_host {
   /**
@@ -323,8 +325,8 @@ typedef struct tenure_shard_host {
    */
   void *user;
   /**
-   * While the node belongs to no group, `group` is empty. Then return
-   * #TENURE_POSITION_KIND_EMPTY only if a group may replace the node's data.
+   * See #tenure_position_fn. While the node belongs to no group, `group` is empty. In that case,
+   * report #TENURE_POSITION_KIND_EMPTY only if a group may replace the node's data.
    */
   tenure_position_fn position;
   /**
@@ -349,8 +351,8 @@ typedef struct tenure_shard_host {
                        tenure_error *err);
   /**
    * Returns #TENURE_OK once the target has confirmed all writes to the shards up to `offset`,
-   * and #TENURE_ERR_AGAIN until then. The shards are fenced meanwhile, so send any remaining
-   * writes at once. A failure abandons this cutover attempt.
+   * and #TENURE_ERR_AGAIN until then. Client writes to the shards are paused meanwhile, so send
+   * any remaining writes to the target at once. A failure abandons this cutover attempt.
    */
   int32_t (*copy_finish)(void *user,
                          const struct tenure_shard_copy *copy,
@@ -358,16 +360,17 @@ typedef struct tenure_shard_host {
                          tenure_error *err);
   /**
    * Stops sending, and releases the source's resources for a copy. `outcome` is a
-   * #tenure_copy_outcome. Whatever it is, the library takes care of deleting data on either
-   * side.
+   * #tenure_copy_outcome. Do not delete shard data here, whatever the outcome: the library
+   * arranges the deletion on the source or the target.
    */
   int32_t (*copy_end)(void *user,
                       const struct tenure_shard_copy *copy,
                       int32_t outcome,
                       tenure_error *err);
   /**
-   * Deletes the data of shards that the group does not own, through the group's log. Called on
-   * the primary. No copy writes to these shards during the call.
+   * Deletes the data of shards that the group does not own. Write the deletion to the group's
+   * log, so that the replicas apply it too. Called on the primary. No copy writes to these
+   * shards during the call.
    */
   int32_t (*drop_shards)(void *user,
                          tenure_bytes group,
@@ -375,13 +378,15 @@ typedef struct tenure_shard_host {
                          size_t range_count,
                          tenure_error *err);
   /**
-   * Deletes all data of a group that no longer has a replica on this node. The host is detached.
+   * Deletes all data of a group that no longer has a replica on this node. The host is already
+   * detached when this callback runs.
    */
   int32_t (*drop_group)(void *user, tenure_bytes group, tenure_error *err);
   /**
-   * Reports this node's load for the rebalancer, and calls `add` with `loads` for each shard, or
-   * at least the hottest ones. Called every `balance_ms`, concurrently with other callbacks.
-   * NULL or #TENURE_ERR_UNSUPPORTED means that the load is unknown.
+   * Reports this node's load for the rebalancer, and calls `add` for each shard, or at least for
+   * the busiest shards. Pass the opaque pointer `loads` as the first argument of `add`. Called
+   * every `balance_ms`, concurrently with other callbacks. NULL or #TENURE_ERR_UNSUPPORTED means
+   * that the load is unknown.
    */
   int32_t (*load)(void *user,
                   struct tenure_node_load *out_load,
@@ -431,7 +436,8 @@ typedef struct tenure_shards_opts {
    */
   uint64_t pause_ms;
   /**
-   * Maximum write pause of later attempts, if above `pause_ms`. Default: 2000.
+   * Maximum write pause of later cutover attempts. If this value is lower than `pause_ms`, then
+   * `pause_ms` applies instead. Default: 2000.
    */
   uint64_t pause_max_ms;
   /**
@@ -500,15 +506,15 @@ typedef struct tenure_shards_opts {
    */
   float balance_weight_bytes;
   /**
-   * Weight of the request rate. Default: 0.3f.
+   * Weight of the request rate in a shard's load. Default: 0.3f.
    */
   float balance_weight_requests;
   /**
-   * Weight of CPU utilization. Default: 0.3f.
+   * Weight of CPU utilization in a shard's load. Default: 0.3f.
    */
   float balance_weight_cpu;
   /**
-   * Constant weight per shard. Default: 0.1f.
+   * Weight of the fixed load that every shard adds, even an idle shard. Default: 0.1f.
    */
   float balance_weight_count;
 } tenure_shards_opts;
@@ -581,7 +587,7 @@ typedef struct tenure_shard_command {
    */
   uint32_t min_in_sync;
   /**
-   * Maximum write pause of the cutover; 0 for the default.
+   * Maximum write pause of the cutover, in ms; 0 for the default.
    */
   uint32_t pause_ms;
   /**
@@ -599,7 +605,8 @@ typedef struct tenure_shard_command {
   int32_t unclean_election;
   /**
    * A #tenure_toggle. Unsafe option for durable groups: if no safe election is possible for 10
-   * s, count restarted replicas as proven. A short rollback of a disk then goes undetected.
+   * s, assume that restarted replicas still have every write that they confirmed. A disk that
+   * has lost its latest writes can then go undetected.
    */
   int32_t trust_restarted_disks;
   /**
@@ -609,8 +616,9 @@ typedef struct tenure_shard_command {
 } tenure_shard_command;
 
 /**
- * Permission to write one batch of copied data on the target of a migration. Until it is finished
- * or freed, no other batch for the same shards is admitted, and they are not deleted.
+ * Permission to write one batch of copied data on the target of a migration. Until the permit is
+ * finished or freed, no other batch for the same shards is admitted, and those shards are not
+ * deleted.
  */
 typedef struct tenure_copy_permit {
   /**
@@ -646,15 +654,16 @@ typedef struct tenure_route_replica {
    */
   tenure_bytes node;
   /**
-   * Address at which clients reach it.
+   * Address at which clients reach the replica.
    */
   tenure_bytes address;
   /**
-   * Whether it is in sync and has not restarted since, so that it may serve reads.
+   * Whether the replica is in the in-sync set and has not restarted since it caught up. Such a
+   * replica may serve reads.
    */
   bool in_sync;
   /**
-   * Whether it has a session and gossip does not report it as unreachable.
+   * Whether the replica's node has a session and gossip does not report the node as unreachable.
    */
   bool is_reachable;
 } tenure_route_replica;
@@ -730,8 +739,9 @@ extern "C" {
 #endif // __cplusplus
 
 /**
- * Opens the node's shards. With a host, the node holds replicas after tenure_shards_start(), and
- * no callback runs before that. Without one, it can only execute commands and queries.
+ * Opens the node's shards. If `host` is given, the node can store replicas after you call
+ * tenure_shards_start(). No callback runs before tenure_shards_start(). If `host` is NULL, the
+ * handle can only execute commands and queries.
  *
  * @param node Node handle.
  * @param host The callbacks, or NULL. On success the library owns `host->user` until it calls
@@ -740,8 +750,8 @@ extern "C" {
  * @param out_shards Receives the handle. Call tenure_shards_close() and then tenure_shards_free()
  *   on it.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE on a lock service, or if the node already has a host. Otherwise
- *   #TENURE_OK or a common error.
+ * @return #TENURE_ERR_MISUSE if the node uses an external lock service, or already has host
+ *   callbacks. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_shards_open(tenure_node node,
@@ -751,11 +761,12 @@ int32_t tenure_shards_open(tenure_node node,
                            tenure_error *err);
 
 /**
- * Registers the node under its node ID, and starts calling the host. Idempotent.
+ * Registers the node under its node ID, and starts invoking the host's callbacks. Idempotent.
  *
  * @param shards Shards handle.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE without a host. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_MISUSE if the shards were opened without `host`. Otherwise #TENURE_OK or a
+ *   common error.
  * @note Thread-safe and non-blocking. May be called from a callback.
  */
 int32_t tenure_shards_start(struct tenure_shards shards, tenure_error *err);
@@ -772,8 +783,8 @@ int32_t tenure_shards_start(struct tenure_shards shards, tenure_error *err);
 int32_t tenure_shards_close(struct tenure_shards shards, uint64_t timeout_ms, tenure_error *err);
 
 /**
- * Frees the handle. The rules of tenure_replica_free() apply: it waits for running callbacks, and
- * none runs after it returns.
+ * Frees the handle. The rules of tenure_replica_free() apply: this call waits for running
+ * callbacks, and no callback runs after the call returns.
  *
  * @param shards Handle to free. May be zero or already freed.
  * @note Thread-safe, even during other calls on the handle. May be called from a callback. Does
@@ -782,18 +793,18 @@ int32_t tenure_shards_close(struct tenure_shards shards, uint64_t timeout_ms, te
 void tenure_shards_free(struct tenure_shards shards);
 
 /**
- * Returns the routing table for the inline functions of tenure/route.h, after checking that they
- * use the library's memory layout.
+ * Returns the routing table for the inline functions of tenure/route.h, after checking that those
+ * functions use the library's memory layout.
  *
  * Call it through the macro tenure_shards_routes(), which supplies the first argument.
  *
  * @param route_layout TENURE_ROUTE_LAYOUT_ID.
  * @param shards Shards handle.
- * @param out_routes Receives the table. It remains readable for the lifetime of the process, and
- *   rejects all writes after the shards are closed and in a forked child.
+ * @param out_routes Receives the table. It remains readable for the lifetime of the process. It
+ *   rejects all writes once the shards are closed, and also in a forked child.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_ABI_MISMATCH; #TENURE_ERR_MISUSE without a host. Otherwise #TENURE_OK or a
- *   common error.
+ * @return #TENURE_ERR_ABI_MISMATCH; #TENURE_ERR_MISUSE if the shards were opened without `host`.
+ *   Otherwise #TENURE_OK or a common error.
  * @note Thread-safe. May be called from a callback.
  */
 int32_t tenure_shards_routes_abi(uint64_t route_layout,
@@ -802,9 +813,10 @@ int32_t tenure_shards_routes_abi(uint64_t route_layout,
                                  tenure_error *err);
 
 /**
- * Returns the cell of a group's gate, for writes outside the shards that the group owns, such as
- * deletions. Enter it with #TENURE_WRITE_CLASS_DEFERRABLE. Client writes use tenure_route_enter(),
- * and incoming copies use tenure_shards_enter_copy().
+ * Returns the cell of a group's gate: the memory that the inline permit functions check. Use the
+ * cell to take permits for writes to shards that the group does not own, such as deleting their
+ * data. Request those permits with #TENURE_WRITE_CLASS_DEFERRABLE. Client writes use
+ * tenure_route_enter(), and incoming copies use tenure_shards_enter_copy().
  *
  * Call it through the macro tenure_shards_gate(), which supplies the first argument.
  *
@@ -814,7 +826,7 @@ int32_t tenure_shards_routes_abi(uint64_t route_layout,
  * @param out_cell Receives the cell. See tenure_gate_cell_of().
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_ABI_MISMATCH; #TENURE_ERR_INVALID_ARGUMENT if this node has no replica of
- *   the group, or has not learned of it yet. Otherwise #TENURE_OK or a common error.
+ *   the group, or has not learned of its replica yet. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe. May be called from a callback.
  */
 int32_t tenure_shards_gate_abi(uint64_t gate_layout,
@@ -827,11 +839,12 @@ int32_t tenure_shards_gate_abi(uint64_t gate_layout,
  * Waits until this node sees that a migration has ended.
  *
  * @param shards Shards handle.
- * @param id Migration ID from tenure_shards_execute(). 0 succeeds immediately.
+ * @param id Migration ID from tenure_shards_execute(). If the ID is 0, the call succeeds
+ *   immediately.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_CANCELLED if it was aborted; #TENURE_ERR_TIMEOUT, with its current step in
- *   the message. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_CANCELLED if the migration was aborted; #TENURE_ERR_TIMEOUT, with the
+ *   migration's current step in the message. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_shards_wait(struct tenure_shards shards,
@@ -928,8 +941,8 @@ int32_t tenure_shards_explain(struct tenure_shards shards,
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_UNSAFE if data or availability would be lost; #TENURE_ERR_BUSY if a
  *   migration in progress conflicts, with its ID in `err->token`; #TENURE_ERR_CONFLICT if an
- *   affected row changed after
- *   `revision`; #TENURE_ERR_MISUSE; #TENURE_ERR_REFUSED. Otherwise #TENURE_OK or a common error.
+ *   affected row of the routing table changed after `revision`; #TENURE_ERR_MISUSE;
+ *   #TENURE_ERR_REFUSED. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_shards_execute(struct tenure_shards shards,
@@ -945,11 +958,11 @@ int32_t tenure_shards_execute(struct tenure_shards shards,
  * @param to Node ID of the successor, or empty for any in-sync replica.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param out_text Receives the new primary's node ID. Free it with tenure_free(). May be NULL.
- * @param out_len Receives its length in bytes, without the NUL. May be NULL.
+ * @param out_len Receives the length of the node ID in bytes, without the NUL. May be NULL.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_UNSAFE if the group has no primary or the successor is not in sync;
- *   #TENURE_ERR_CANCELLED if the successor did not catch up, so that the primary keeps its lease;
- *   #TENURE_ERR_TIMEOUT. Otherwise #TENURE_OK or a common error.
+ *   #TENURE_ERR_CANCELLED if the successor did not catch up, in which case the primary keeps its
+ *   lease; #TENURE_ERR_TIMEOUT. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_shards_switchover(struct tenure_shards shards,
@@ -961,15 +974,15 @@ int32_t tenure_shards_switchover(struct tenure_shards shards,
                                  tenure_error *err);
 
 /**
- * Like tenure_shards_switchover(), but called on the primary, so that it needs no `admin`
- * permission.
+ * Like tenure_shards_switchover(), but must be called on the primary. The primary only gives up
+ * its own lease, so the call needs no `admin` permission.
  *
  * @param shards Shards handle.
  * @param group Group name.
  * @param to Node ID of the successor, or empty for any in-sync replica.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param out_text Receives the new primary's node ID. Free it with tenure_free(). May be NULL.
- * @param out_len Receives its length in bytes, without the NUL. May be NULL.
+ * @param out_len Receives the length of the node ID in bytes, without the NUL. May be NULL.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_NOT_HOLDER if this node is not the group's primary. Otherwise as
  *   tenure_shards_switchover().
@@ -984,8 +997,8 @@ int32_t tenure_shards_resign(struct tenure_shards shards,
                              tenure_error *err);
 
 /**
- * Dry-runs a command. Reports, as a JSON object, why it would be rejected and which commands the
- * rebalancer would issue afterwards.
+ * Dry-runs a command. The result is a JSON object. If the command would be rejected, the result
+ * gives the reason. The result also lists the commands that the rebalancer would issue afterwards.
  *
  * @param shards Shards handle.
  * @param command The command, or NULL for the rebalancer's current plan.
@@ -1002,7 +1015,8 @@ int32_t tenure_shards_plan(struct tenure_shards shards,
                            tenure_error *err);
 
 /**
- * Like tenure_replica_confirmed(), for one of the node's groups.
+ * Reports that a replica has confirmed the primary's log up to `position`. This is
+ * tenure_replica_confirmed() for one of the node's groups.
  *
  * @param shards Shards handle.
  * @param group Group name.
@@ -1019,8 +1033,8 @@ int32_t tenure_shards_confirmed(struct tenure_shards shards,
                                 tenure_error *err);
 
 /**
- * Like tenure_replica_finish_at(), for any of the node's groups. For a #tenure_route_permit, pass
- * its `gate` field.
+ * Finishes a write, and waits until it may be acknowledged. This is tenure_replica_finish_at() for
+ * any of the node's groups. For a #tenure_route_permit, pass its `gate` field.
  *
  * @param shards Shards handle.
  * @param permit A permit of the group's gate. It is released even if the call fails.
@@ -1060,14 +1074,15 @@ int32_t tenure_shards_finish_at_async(struct tenure_shards shards,
 
 /**
  * Requests a permit for a client write to all shards of a group, such as `FLUSHALL`. Unlike
- * tenure_route_enter(), this takes a mutex.
+ * tenure_route_enter(), this function locks a mutex.
  *
  * @param shards Shards handle.
  * @param group Group name.
  * @param out_permit Receives the permit if the write is admitted.
  * @param out_reason Receives #TENURE_REASON_NONE if the write is admitted;
  *   #TENURE_REASON_MIGRATING while shards migrate from or to the group; #TENURE_REASON_AWAY if
- *   this node has no replica of it; or the #tenure_reason for which its gate is closed.
+ *   this node has no replica of the group; or the #tenure_reason for which the group's gate is
+ *   closed.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK, even if the write is rejected; or a common error.
  * @note Thread-safe and non-blocking. May be called from a callback.
@@ -1088,9 +1103,10 @@ int32_t tenure_shards_enter_all(struct tenure_shards shards,
  * @param out_permit Receives the handle. Free it with tenure_copy_permit_free().
  * @param out_epoch Receives the target group's epoch, to store with the data. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_FENCED if the sender has been deposed, this node is not the target's
- *   primary, or the migration has cut over or ended: reject the batch; #TENURE_ERR_AGAIN after the
- *   timeout; #TENURE_ERR_DENIED if the gate is closed. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_FENCED if the sender has been deposed, this node is not the target group's
+ *   primary, or the migration has cut over or ended (the host must then reject the batch);
+ *   #TENURE_ERR_AGAIN after the timeout; #TENURE_ERR_DENIED if the gate is closed. Otherwise
+ *   #TENURE_OK or a common error.
  * @note Thread-safe. Unless `timeout_ms` is 0, it blocks, and returns #TENURE_ERR_WOULD_DEADLOCK
  *   in a callback.
  */
@@ -1119,8 +1135,9 @@ int32_t tenure_copy_permit_group(struct tenure_copy_permit permit,
                                  tenure_error *err);
 
 /**
- * Ends a batch that is in the local log, and waits until it would survive a failover. Unlike a
- * client's write, it also waits in `async` mode.
+ * Finishes the permit, and waits until the batch would survive a failover. Call this function
+ * after writing the batch to the local log. Unlike a client write, this call waits for replicas
+ * even in `async` mode.
  *
  * @param permit Permit handle. It must still be freed.
  * @param offset End of the batch in the local log.
@@ -1139,7 +1156,7 @@ int32_t tenure_copy_permit_finish_at(struct tenure_copy_permit permit,
 /**
  * Like tenure_copy_permit_finish_at(), but passes the verdict to a callback instead of waiting.
  *
- * @param permit Permit handle. It must still be freed, which need not wait for the callback.
+ * @param permit Permit handle. It must still be freed, and may be freed before the callback runs.
  * @param offset End of the batch in the local log.
  * @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
  * @param done Receives the verdict. It is not called if this function fails.
@@ -1166,8 +1183,9 @@ int32_t tenure_copy_permit_finish_at_async(struct tenure_copy_permit permit,
 void tenure_copy_permit_free(struct tenure_copy_permit permit);
 
 /**
- * Returns the primary that serves a shard. It may be this node, even while its gate is closed, so
- * a server that has rejected a request uses tenure_shards_redirect() instead.
+ * Returns the primary that serves a shard. The result may be this node, even while this node's
+ * gate is closed. After rejecting a request, call tenure_shards_redirect() instead. Otherwise this
+ * node could redirect the client back to this node.
  *
  * @param shards Shards handle.
  * @param shard Shard number.
@@ -1184,12 +1202,13 @@ int32_t tenure_shards_locate(struct tenure_shards shards,
                              tenure_error *err);
 
 /**
- * Decides what to do with a request that this node has rejected. It never sends a client back and
- * forth between two nodes.
+ * Decides what to do with a request that this node has rejected. The result never sends a client
+ * back and forth between two nodes.
  *
- * Without a location, a cutover, an election or a switchover is in progress: hold the request, and
- * retry it when the routing version changes. To miss no change, read the version before the
- * attempt that was rejected, and hold the request only if the version is still the same.
+ * If the call returns no location, then a cutover, an election or a switchover is in progress.
+ * Hold the request, and retry it when the routing version (tenure_shards_routing_version())
+ * changes. To avoid missing a change, read the version before each attempt. After a rejection,
+ * hold the request only if the version is still the same.
  *
  * @param shards Shards handle.
  * @param shard Shard number.
@@ -1255,8 +1274,8 @@ int32_t tenure_shards_wait_routing(struct tenure_shards shards,
  *
  * @param shards Shards handle.
  * @param level Consistency level: `strong` sees every write acknowledged before the read started,
- *   `bounded_staleness:SECONDS` sees every write acknowledged at least SECONDS earlier, and
- *   `eventual` sees whatever the replica has applied.
+ *   `bounded_staleness:SECONDS` sees every write acknowledged at least SECONDS before the read
+ *   started, and `eventual` sees whatever the replica has applied.
  * @param out_read Receives the read, which needs no cleanup.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
@@ -1271,8 +1290,8 @@ int32_t tenure_shards_begin_read(struct tenure_shards shards,
  * Decides whether this replica may serve a read. A replica that is not in sync forwards every
  * read.
  *
- * Take the read's snapshot before this call, or call it again after the read. Otherwise the shard
- * could migrate away and be deleted in between.
+ * Take the read's snapshot before this call, or repeat this call after the read. Otherwise the
+ * shard could migrate away and be deleted between this call and the read.
  *
  * @param shards Shards handle.
  * @param read The read.
@@ -1294,9 +1313,9 @@ int32_t tenure_shards_may_read(struct tenure_shards shards,
                                tenure_error *err);
 
 /**
- * Builds a read-index request for the groups that this node replicates from a primary. Send one
- * over the replication link every 200 ms, and whenever a read needs one. The result is empty if
- * there are no such groups.
+ * Builds a read-index request for the groups that this node replicates from a primary. Send a
+ * request over the replication link every 200 ms, and whenever tenure_shards_may_read() calls for
+ * a new request. The result is empty if this node replicates no group from `peer`.
  *
  * @param shards Shards handle.
  * @param peer Node ID of the primary.
@@ -1314,16 +1333,16 @@ int32_t tenure_shards_read_index_request(struct tenure_shards shards,
                                          tenure_error *err);
 
 /**
- * Builds the primary's response to a read-index request. Calls the host's `position`, and waits up
- * to 100 ms per group for in-flight writes.
+ * Builds the primary's response to a read-index request. Calls the host's `position` callback, and
+ * waits up to 100 ms per group for in-flight writes.
  *
  * @param shards Shards handle.
  * @param request Bytes from tenure_shards_read_index_request().
  * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
  * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE without a host; errors of the host. Otherwise #TENURE_OK or a common
- *   error.
+ * @return #TENURE_ERR_MISUSE if the handle was opened without host callbacks; any error from the
+ *   host's `position` callback. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_shards_read_index_respond(struct tenure_shards shards,
@@ -1346,8 +1365,8 @@ int32_t tenure_shards_read_index_receive(struct tenure_shards shards,
                                          tenure_error *err);
 
 /**
- * Returns a group's closed timestamp, up to which no write is in flight, for hosts with versioned
- * data.
+ * Returns a group's closed timestamp: all writes that started before this time have finished. The
+ * timestamp is useful to hosts with multi-version storage.
  *
  * @param shards Shards handle.
  * @param group Group name.

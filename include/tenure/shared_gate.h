@@ -5,8 +5,10 @@
  *
  * A shared gate lives in memory that the host maps into all its processes. One process, the owner,
  * opens a node and a gate, obtains the lease, and calls tenure_gate_share(). The workers call
- * tenure_shared_gate_enter() in tenure/permit.h, and need no node and no thread. The owner's
- * drains, grace periods and counters include the workers' permits.
+ * tenure_shared_gate_enter() in tenure/permit.h, and need no node and no thread. Each worker
+ * counts its permits in its own slot. When the owner waits for the writes in flight, in a drain or
+ * a grace period, it also waits for the workers' permits. The owner's statistics include those
+ * permits too.
  *
  * The shared gate closes within `gate.refresh_window_ms` if its owner dies or is paused. The
  * memory holds no pointers, so each process may map it at a different address. All processes must
@@ -31,12 +33,13 @@ extern "C" {
 size_t tenure_shared_gate_size(uint32_t slots);
 
 /**
- * Initializes a shared gate, which rejects writes until its owner has a lease. Call it once,
- * before any other process uses the memory. It starts no thread, so it may precede fork().
+ * Initializes a shared gate, which rejects writes until its owner has a lease. Call this function
+ * once, before any other process uses the memory. The call starts no thread, so it may precede
+ * fork().
  *
  * @param memory tenure_shared_gate_size() bytes of shared memory, aligned to 64 bytes. The host
  *   owns it.
- * @param slots Number of slots, from 1 to 1048576. Each worker process needs its own.
+ * @param slots Number of slots, from 1 to 1048576. Each worker process needs its own slot.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or #TENURE_ERR_INVALID_ARGUMENT.
  * @note Non-blocking. May be called from a callback.
@@ -59,9 +62,9 @@ int32_t tenure_shared_gate_init(void *memory, uint32_t slots, tenure_error *err)
 int32_t tenure_gate_share(tenure_gate gate, void *memory, tenure_error *err);
 
 /**
- * Releases the permits of a worker that has exited, so that drains no longer wait for them. Any
- * process may call it, and must do so before the slot is reused. Never reap the slot of a live
- * worker: a drain could then miss its writes.
+ * Releases the permits of a worker that has exited, so that drains no longer wait for them. Call
+ * this function, from any process, before the worker's slot is reused. Never call it for the slot
+ * of a live worker: a drain could then miss that worker's writes.
  *
  * @param memory An initialized shared gate.
  * @param slot The worker's slot.

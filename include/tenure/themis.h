@@ -1,7 +1,9 @@
 /* Generated from src/ffi by `make fix`. Do not edit. */
 /**
  * @file
- * The JSON formats of ThemisDB's maintenance orchestrator, with its field names and rules.
+ * Compatibility functions for ThemisDB, a database whose maintenance scheduler Tenure can replace.
+ * They read and write schedules and runs in ThemisDB's JSON formats, with ThemisDB's field names
+ * and rules. ThemisDB calls a run a *job*.
  *
  * @warning Experimental: this API may change in any release.
  */
@@ -40,7 +42,7 @@ int32_t tenure_themis_put(tenure_orchestrator orchestrator,
  * @param entry The new schedule as JSON, at most 1 MiB.
  * @param out_revision Receives the new revision. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_FENCED after a concurrent write. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_CONFLICT after a concurrent write. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_themis_replace(tenure_orchestrator orchestrator,
@@ -57,7 +59,7 @@ int32_t tenure_themis_replace(tenure_orchestrator orchestrator,
  * @param patch The fields as JSON, at most 1 MiB.
  * @param out_revision Receives the new revision. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_FENCED after a concurrent write. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_CONFLICT after a concurrent write. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_themis_patch(tenure_orchestrator orchestrator,
@@ -101,7 +103,8 @@ int32_t tenure_themis_schedules(tenure_orchestrator orchestrator,
                                 tenure_error *err);
 
 /**
- * Returns a run as a JSON job; `null` if it is no longer in the history.
+ * Returns a run in ThemisDB's JSON format for jobs. The result is `null` if the run is no longer
+ * in the history.
  *
  * @param orchestrator Orchestrator handle.
  * @param run Run ID.

@@ -34,8 +34,8 @@ class NodeOptions(TypedDict, total=False):
     """
     bootstrap_expect: int | None
     """Number of initial members to wait for before bootstrapping a cluster from `seeds`, which
-    may then be one DNS name for all nodes. Use the same value on all nodes. It has no effect
-    on a node that belongs to a cluster or finds one.
+    may then be one DNS name for all nodes. Use the same value on all nodes. The setting has
+    no effect on a node that already belongs to a cluster, or that finds an existing cluster.
     """
     breaker_cooldown: Duration | None
     """How long an open circuit breaker blocks requests to a member before it allows one trial
@@ -44,10 +44,10 @@ class NodeOptions(TypedDict, total=False):
     """
     breaker_cooldown_ms: int | None
     breaker_failures: int | None
-    """Number of consecutive requests or connection attempts without a response that opens a
-    member's circuit breaker. The member then receives no requests until it responds again.
-    Raft elections and replication bypass the breaker. The status lists these members in
-    `net.unreachable`.
+    """A member's circuit breaker opens after this many consecutive requests or connection
+    attempts get no response. The member then receives no requests until it responds again.
+    Raft elections and replication bypass the breaker. The status lists the members with an
+    open breaker in `net.unreachable`.
     """
     breaker_probe_interval: Duration | None
     """Interval between pings to members whose circuit breaker is open, so that requests resume
@@ -83,7 +83,9 @@ class NodeOptions(TypedDict, total=False):
     """
     election_max_ms: int | None
     election_min: Duration | None
-    """Minimum election timeout; see `election_max_ms`. Must be greater than `heartbeat_ms`."""
+    """Lower bound of the random part of the election timeout; see `election_max_ms`. Must be
+    greater than `heartbeat_ms`.
+    """
     election_min_ms: int | None
     etcd: Addresses | None
     """Endpoints of an etcd cluster that stores this node's locks. https:// endpoints use
@@ -94,8 +96,8 @@ class NodeOptions(TypedDict, total=False):
     first_token: int | None
     """For disaster recovery: the last known fencing token of a cluster that has lost all its
     data directories. The newly bootstrapped cluster issues tokens from this value plus
-    4294967296, so fenced resources accept them. 0 means there was no previous cluster. Must
-    be the same on all initial members.
+    4294967296 (2^32), so that fenced resources accept the new tokens. 0 means there was no
+    previous cluster. Must be the same on all initial members.
     """
     gate_clock: Literal["boottime", "tsc"] | None
     """Clock source for deadline checks on the write path. `tsc` is an unsafe option: it requires
@@ -108,9 +110,11 @@ class NodeOptions(TypedDict, total=False):
     """
     gate_drain_budget_ms: int | None
     gate_epoch_jump_max: int | None
-    """Maximum epoch increase in one heartbeat. A larger increase is rejected with an error. Keep
-    it above 549755813888, because `tenure recover` can raise epochs by that much. Epochs from
-    2^50 to 2^53, which follow `tenure snapshot restore`, are exempt.
+    """Maximum epoch increase in one heartbeat from a controller (your own service that sends
+    leases to gates). A larger increase is rejected with an error. Keep this setting above
+    549755813888 (2^39), because `tenure recover` can raise epochs by that much. The limit
+    does not apply to epochs from 2^50 to 2^53, which a cluster issues after `tenure snapshot
+    restore`.
     """
     gate_mode: Literal["disabled", "log-only", "block-write"] | None
     """How a closed gate treats writes. `block-write` rejects them. `disabled` and `log-only` are
@@ -118,28 +122,31 @@ class NodeOptions(TypedDict, total=False):
     """
     gate_on_expiry: Literal["none", "abort", "abort-always"] | None
     """Action when a lease expires without a switchover. `abort` terminates the process with
-    SIGABRT if writes are in flight; `abort-always` does so unconditionally.
+    SIGABRT if writes are in flight; `abort-always` terminates the process even if no write is
+    in flight.
     """
     gate_refresh_window: Duration | None
-    """The gate closes if the background thread does not refresh its deadline within this time."""
+    """The gate closes if the library's background thread does not refresh the gate's deadline
+    within this time.
+    """
     gate_refresh_window_ms: int | None
     gate_start_open: bool | None
     """Unsafe option: the gate admits writes from its creation until its first lease grant."""
     gate_trust_receipt: bool | None
     """Unsafe option: accept heartbeats without a nonce, and count their TTL from receipt. The
     nonce is a value that the gate issues so that it can tell how old a heartbeat is. Without
-    it, a delayed heartbeat extends the lease too far.
+    a nonce, a delayed heartbeat extends the lease too far.
     """
     gate_ttl_max: Duration | None
-    """Maximum lease TTL in a heartbeat. A heartbeat with a longer TTL is rejected."""
+    """Maximum lease TTL in a controller's heartbeat. A heartbeat with a longer TTL is rejected."""
     gate_ttl_max_ms: int | None
     gate_ttl_min: Duration | None
-    """Minimum lease TTL in a heartbeat. A heartbeat with a shorter TTL is rejected."""
+    """Minimum lease TTL in a controller's heartbeat. A heartbeat with a shorter TTL is rejected."""
     gate_ttl_min_ms: int | None
     gate_watchdog_device: Path | None
     """Hardware watchdog device, such as /dev/watchdog. The background thread feeds it while the
-    gate is open, and disarms it once the gate is closed and no write is in flight. Empty
-    disables it.
+    gate is open, and disarms it once the gate is closed and no write is in flight. If unset,
+    no hardware watchdog is used.
     """
     gate_watchdog_timeout: Duration | None
     """Maximum interval between the host's watchdog pings (`ping_watchdog`). If it is exceeded,
@@ -179,9 +186,9 @@ class NodeOptions(TypedDict, total=False):
     """
     gossip_suspicion_min_ms: int | None
     granter_trust_receipt: bool | None
-    """Unsafe option: a granter may issue leases without a nonce (see `gate.trust_receipt`),
-    whose TTL the holder counts from receipt. The holder's lease can then outlast the
-    granter's record of it by the message delay.
+    """Unsafe option: a granter may issue leases without a nonce (see `gate.trust_receipt`). The
+    holder counts the TTL of such a lease from receipt, so the lease can outlast the granter's
+    record by the message delay.
     """
     heartbeat: Duration | None
     """Raft heartbeat interval."""
@@ -218,8 +225,9 @@ class NodeOptions(TypedDict, total=False):
     max_waiters_per_key: int | None
     """Maximum length of one lock's wait queue."""
     memory_stripes: int | None
-    """Number of stripes in an in-memory node's lock table, rounded up to a power of two. More
-    stripes reduce contention between threads but use more CPU cache. 0 means 512 per CPU.
+    """Number of stripes (independently locked partitions) in an in-memory node's lock table,
+    rounded up to a power of two. More stripes reduce contention between threads but use more
+    CPU cache. 0 means 512 per CPU.
     """
     net_bytes: int | None
     """Maximum number of bytes that a member buffers for all clients together: requests,
@@ -242,9 +250,9 @@ class NodeOptions(TypedDict, total=False):
     """
     ops_token_file: Path | None
     """File that contains the bearer token for `ops_listen`: at least 16 bytes, inaccessible to
-    other users. The token is required for /health/drain, and for /status except on loopback
-    in a cluster without TLS, a secret or an ACL; see `docs/operations/probes.md`. The file is
-    read on each such request.
+    other users. /health/drain always requires the token. /status requires it too, except on
+    loopback in a cluster that has no TLS, no secret and no ACL; see
+    `docs/operations/probes.md`. The file is read on each such request.
     """
     peers: Addresses | None
     """Initial members of the cluster, including this node. The list must be the same on all of
@@ -258,8 +266,8 @@ class NodeOptions(TypedDict, total=False):
     request_timeout_ms: int | None
     secret_file: Path | None
     """File that contains a secret shared by all members and clients: at least 16 bytes,
-    inaccessible to other users. Without TLS, it prevents other users on the machine from
-    connecting.
+    inaccessible to other users. Without TLS, the secret prevents other users on the machine
+    from connecting.
     """
     seeds: Addresses | None
     """Addresses of members to join through. A DNS name stands for all its records. Nodes with
@@ -280,8 +288,8 @@ class NodeOptions(TypedDict, total=False):
     session_ttl_ms: int | None
     snapshot_bytes: int | None
     """Log growth, in bytes, after which a durable node writes a snapshot and truncates its log.
-    If the previous snapshot is larger than this value, its size is the threshold instead. A
-    node that is low on disk space writes a snapshot earlier.
+    If the previous snapshot is larger than this value, the snapshot's size is the threshold
+    instead. A node that is low on disk space writes a snapshot earlier.
     """
     take_over: Literal["off", "release", "keep"] | None
     """What a durable node does with the session left by its crashed predecessor, provided that
@@ -328,34 +336,39 @@ class GateOptions(TypedDict, total=False):
     """
     drain_budget_ms: int | None
     epoch_jump_max: int | None
-    """Maximum epoch increase in one heartbeat. A larger increase is rejected with an error. Keep
-    it above 549755813888, because `tenure recover` can raise epochs by that much. Epochs from
-    2^50 to 2^53, which follow `tenure snapshot restore`, are exempt.
+    """Maximum epoch increase in one heartbeat from a controller (your own service that sends
+    leases to gates). A larger increase is rejected with an error. Keep this setting above
+    549755813888 (2^39), because `tenure recover` can raise epochs by that much. The limit
+    does not apply to epochs from 2^50 to 2^53, which a cluster issues after `tenure snapshot
+    restore`.
     """
     on_expiry: Literal["none", "abort", "abort-always"] | None
     """Action when a lease expires without a switchover. `abort` terminates the process with
-    SIGABRT if writes are in flight; `abort-always` does so unconditionally.
+    SIGABRT if writes are in flight; `abort-always` terminates the process even if no write is
+    in flight.
     """
     refresh_window: Duration | None
-    """The gate closes if the background thread does not refresh its deadline within this time."""
+    """The gate closes if the library's background thread does not refresh the gate's deadline
+    within this time.
+    """
     refresh_window_ms: int | None
     start_open: bool | None
     """Unsafe option: the gate admits writes from its creation until its first lease grant."""
     trust_receipt: bool | None
     """Unsafe option: accept heartbeats without a nonce, and count their TTL from receipt. The
     nonce is a value that the gate issues so that it can tell how old a heartbeat is. Without
-    it, a delayed heartbeat extends the lease too far.
+    a nonce, a delayed heartbeat extends the lease too far.
     """
     ttl_max: Duration | None
-    """Maximum lease TTL in a heartbeat. A heartbeat with a longer TTL is rejected."""
+    """Maximum lease TTL in a controller's heartbeat. A heartbeat with a longer TTL is rejected."""
     ttl_max_ms: int | None
     ttl_min: Duration | None
-    """Minimum lease TTL in a heartbeat. A heartbeat with a shorter TTL is rejected."""
+    """Minimum lease TTL in a controller's heartbeat. A heartbeat with a shorter TTL is rejected."""
     ttl_min_ms: int | None
     watchdog_device: Path | None
     """Hardware watchdog device, such as /dev/watchdog. The background thread feeds it while the
-    gate is open, and disarms it once the gate is closed and no write is in flight. Empty
-    disables it.
+    gate is open, and disarms it once the gate is closed and no write is in flight. If unset,
+    no hardware watchdog is used.
     """
     watchdog_timeout: Duration | None
     """Maximum interval between the host's watchdog pings (`ping_watchdog`). If it is exceeded,
