@@ -11,8 +11,8 @@ pub(super) const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Wraps `R` and raises every relative timeout to at least [`VOTE_TIMEOUT`].
 ///
 /// By default openraft waits only `election_timeout_min` for votes, so a cluster with slow disks
-/// could never elect a leader. Requests other than votes are unaffected, because this crate applies
-/// its own timeout to each of those requests.
+/// could never elect a leader. The wrapper cannot single out votes, but other requests are still
+/// bounded by this crate's own timeouts.
 #[derive(Debug)]
 pub(super) struct VoteTimeoutRuntime<R>(R);
 

@@ -21,8 +21,9 @@ use crate::node::{Event, LossReason, WatchEvent};
 /// tenure_node_dispatch() and tenure_node_close(). `token` is 0 unless a lock was granted. `err` is
 /// never NULL, and is valid until the callback returns.
 ///
-/// Functions that block, close or dispatch return #TENURE_ERR_WOULD_DEADLOCK in a callback. A
-/// callback must not call longjmp or exit its thread. Exceptions are caught and logged.
+/// If a callback calls a blocking, close or dispatch function, that function returns
+/// #TENURE_ERR_WOULD_DEADLOCK. A callback must not call longjmp or exit its thread. Exceptions are
+/// caught and logged.
 pub type tenure_done_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,
@@ -39,7 +40,7 @@ pub type tenure_done_fn = Option<
 pub enum tenure_event_kind {
     /// A grant expires soon unless it is renewed: key, token, session, remaining_ms.
     AtRisk = 1,
-    /// A grant is lost: key, token, session, loss_reason. Sent once per grant.
+    /// A grant is lost: key, token, session, loss_reason, text (the reason). Sent once per grant.
     Lost = 2,
     /// The node is poisoned, which means that a fatal error has stopped it: text. The node can only
     /// report its status, be closed and be freed.
@@ -47,7 +48,8 @@ pub enum tenure_event_kind {
     /// The holder is requested to release a grant: key, token, session, name (the requester), text
     /// (the reason), remaining_ms (until the forced release, or TENURE_FOREVER).
     RevokeRequested = 4,
-    /// A watched lock is held: key, token, session, name (the first holder), text (its metadata).
+    /// A watched lock is held: key, token, session, name (the holder's node), text (its metadata).
+    /// For a shared lock, the fields describe the first holder.
     Held = 5,
     /// A watched lock has no holder: key. It may still be unavailable because of its lock delay.
     Freed = 6,

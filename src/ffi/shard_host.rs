@@ -26,7 +26,7 @@ pub struct tenure_shard_range {
     pub last: u32,
 }
 
-/// A copy of shards between two groups. Valid until the callback returns.
+/// Describes a transfer of shards from one group to another. Valid until the callback returns.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_shard_copy {
@@ -45,9 +45,9 @@ pub struct tenure_shard_copy {
     /// This node's epoch. Send the epoch with each batch of copied data. The target passes the
     /// epoch to tenure_shards_enter_copy().
     pub epoch: u64,
-    /// Target group.
+    /// Destination group.
     pub to: tenure_bytes,
-    /// Primary of the target group.
+    /// The target: the primary of the destination group.
     pub target: tenure_bytes,
     /// Address at which clients reach the target group's primary.
     pub address: tenure_bytes,
@@ -94,7 +94,7 @@ pub struct tenure_copy_progress {
 /// How a copy ended.
 #[repr(i32)]
 pub enum tenure_copy_outcome {
-    /// The target owns the shards.
+    /// The destination group owns the shards.
     Completed = 1,
     /// The migration was aborted, and the source keeps the shards.
     Aborted = 2,
@@ -143,7 +143,7 @@ pub struct tenure_shard_host {
     /// Passed to every callback.
     pub user: *mut c_void,
     /// See #tenure_position_fn. While the node belongs to no group, `group` is empty. In that case,
-    /// report #TENURE_POSITION_KIND_EMPTY only if a group may replace the node's data.
+    /// report #TENURE_POSITION_KIND_EMPTY only if it is safe to overwrite the node's data.
     pub position: tenure_position_fn,
     /// See #tenure_follow_fn.
     pub follow: tenure_follow_fn,
@@ -190,7 +190,7 @@ pub struct tenure_shard_host {
         ) -> i32,
     >,
     /// Deletes the data of shards that the group does not own. Write the deletion to the group's
-    /// log, so that the replicas apply it too. Called on the primary. No copy writes to these
+    /// log, so that the replicas apply it too. Called on the primary. No migration writes to these
     /// shards during the call.
     pub drop_shards: Option<
         unsafe extern "C-unwind" fn(
@@ -212,8 +212,8 @@ pub struct tenure_shard_host {
     >,
     /// Reports this node's load for the rebalancer, and calls `add` for each shard, or at least for
     /// the busiest shards. Pass the opaque pointer `loads` as the first argument of `add`. Called
-    /// every `balance_ms`, concurrently with other callbacks. NULL or #TENURE_ERR_UNSUPPORTED means
-    /// that the load is unknown.
+    /// every `balance_ms`, concurrently with other callbacks. The load is unknown if this callback
+    /// is NULL or returns #TENURE_ERR_UNSUPPORTED.
     pub load: Option<
         unsafe extern "C-unwind" fn(
             user: *mut c_void,
@@ -229,8 +229,8 @@ pub struct tenure_shard_host {
     pub reserved: [u64; 4],
 }
 
-// SAFETY: the header requires thread-safe callbacks, and `user` is only passed to them. Other
-// pointers are read before the struct is shared.
+// SAFETY: the header requires thread-safe callbacks, and `user` is only passed to them. The
+// struct contains no other data pointers.
 unsafe impl Send for tenure_shard_host {}
 
 // SAFETY: as above.

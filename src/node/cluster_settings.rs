@@ -90,7 +90,7 @@ fn initial_members(config: &Config, node: &NodeId) -> Result<Vec<(String, String
         members.push((name.to_owned(), address.to_owned()));
     }
     if !members.is_empty() && members.iter().all(|(name, _)| name != node.as_str()) {
-        return Err(Error::invalid("peers", format_args!("must include this node, {node}")));
+        return Err(Error::invalid("peers", format_args!("must include this node ({node})")));
     }
     Ok(members)
 }
@@ -117,29 +117,29 @@ fn timing(config: &Config) -> Result<ElectionTiming> {
         let (min, heartbeat_ms) = (timing.election_min.as_millis(), timing.heartbeat.as_millis());
         return Err(Error::invalid(
             "election_min_ms",
-            format_args!("{min} must be greater than heartbeat_ms = {heartbeat_ms}"),
+            format_args!("must be greater than heartbeat_ms ({heartbeat_ms}), but is {min}"),
         ));
     }
     if timing.election_max < timing.heartbeat * 3 {
         let (max, heartbeat_ms) = (timing.election_max.as_millis(), timing.heartbeat.as_millis());
         return Err(Error::invalid(
             "election_max_ms",
-            format_args!("{max} must be at least three times heartbeat_ms = {heartbeat_ms}"),
+            format_args!("must be at least 3 times heartbeat_ms ({heartbeat_ms}), but is {max}"),
         ));
     }
     if timing.election_max <= timing.election_min {
         let (max, min) = (timing.election_max.as_millis(), timing.election_min.as_millis());
         return Err(Error::invalid(
             "election_max_ms",
-            format_args!("{max} must be greater than election_min_ms = {min}"),
+            format_args!("must be greater than election_min_ms ({min}), but is {max}"),
         ));
     }
     let ttl = ms("session_ttl_ms")?;
     if ttl < timing.election_max * 4 {
         let (ttl, max) = (ttl.as_millis(), timing.election_max.as_millis());
         let message = format_args!(
-            "{ttl} must be at least four times election_max_ms = {max}, or sessions could expire \
-             during a leader election"
+            "must be at least four times election_max_ms ({max}), but is {ttl}; sessions could \
+             expire during a leader election"
         );
         return Err(Error::invalid("session_ttl_ms", message));
     }

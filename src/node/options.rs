@@ -182,7 +182,7 @@ fn metadata_too_large(len: usize) -> Error {
 
 #[cold]
 fn invalid_units(units: u32, limit: u32) -> Error {
-    let message = format_args!("{units} must be between 1 and the limit, {limit}").to_string();
+    let message = format!("must be between 1 and the limit ({limit}), but is {units}");
     Error::invalid("units", message)
 }
 

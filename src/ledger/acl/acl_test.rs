@@ -397,7 +397,7 @@ fn quotas_count_sessions_and_locks_by_name() {
     check_quota(&ledger, Some("web"), 0, &acquire(10)).unwrap();
     let full = check_quota(&ledger, Some("web"), 1, &acquire(10)).unwrap_err();
     assert_eq!(full.status(), Status::Limit);
-    assert!(full.message().contains("client web is using 10 of its quota of 10 (10%)"), "{full}");
+    assert!(full.message().contains("client web is using 10 of its quota of 10;"), "{full}");
     check_quota(&ledger, Some("batch"), 40, &acquire(10)).unwrap();
     check_quota(&ledger, None, 87, &acquire(10)).unwrap();
     let reserved = check_quota(&ledger, None, 88, &acquire(10)).unwrap_err();

@@ -51,8 +51,8 @@ fn quota_error(
 ) -> Error {
     let quota = quota_of(limit, percent);
     let message = format!(
-        "{resource}: client {client} is using {used} of its quota of {quota} ({percent}%); \
-         raise the quota with the ACL rule `{client} quota N%`"
+        "{resource}: client {client} is using {used} of its quota of {quota}; the quota is \
+         {percent}% of the limit of {limit}; raise it with the ACL rule `{client} quota N%`"
     );
     Error::new(Status::Limit, message)
 }

@@ -99,7 +99,7 @@ impl HostChecks {
         let mut pending = lock(&self.pending);
         let existing = pending.iter().position(|check| check.matches(change));
         if existing.map_or(pending.len(), |index| pending[index].callers.len()) >= MAX_PENDING {
-            return reject(format!("too many pending checks (limit {MAX_PENDING})"));
+            return reject(format!("cannot check the change: {MAX_PENDING} checks are pending"));
         }
         if let Some(index) = existing {
             pending[index].callers.push(done);

@@ -58,7 +58,7 @@ impl GossipSettings {
                 let sum = format_args!("gossip_direct_ms + gossip_indirect_ms = {probe_ms}");
                 return Err(Error::invalid(
                     name,
-                    format_args!("{ms} must be at least {min_ms}, because {sum}"),
+                    format_args!("is {ms}, but must be at least {min_ms}, because {sum}"),
                 ));
             }
         }

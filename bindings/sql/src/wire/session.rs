@@ -1,8 +1,8 @@
 //! The simple and extended query protocols.
 //!
 //! A *block* is a transaction block. A *command* is one of Tenure's own statements, such as `SHOW
-//! LOCKS`, which `Statements` executes. A *query slot* is one unit of the server's limit on
-//! concurrent queries.
+//! LOCKS`, which `Statements` executes. The server limits concurrent queries, and each running
+//! query holds one *query slot*.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -463,8 +463,8 @@ fn no_portal(name: &str) -> SqlError {
     SqlError::new("34000", format!("cannot find portal {name:?}"))
 }
 
-/// Applies the startup parameters. Invalid values of PostgreSQL's own parameters are ignored;
-/// `ParameterStatus` reports the effective values.
+/// Applies the startup parameters. An invalid value of one of PostgreSQL's own parameters is
+/// ignored, unless it is passed in `options`. `ParameterStatus` reports the effective values.
 fn apply_startup_parameters(
     statements: &Statements,
     parameters: BTreeMap<String, String>,
