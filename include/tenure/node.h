@@ -29,7 +29,7 @@ enum tenure_event_kind
    */
   TENURE_EVENT_KIND_AT_RISK = 1,
   /**
-   * A grant is lost: key, token, session, loss_reason. Sent once per grant.
+   * A grant is lost: key, token, session, loss_reason, text (the reason). Sent once per grant.
    */
   TENURE_EVENT_KIND_LOST = 2,
   /**
@@ -43,7 +43,8 @@ enum tenure_event_kind
    */
   TENURE_EVENT_KIND_REVOKE_REQUESTED = 4,
   /**
-   * A watched lock is held: key, token, session, name (the first holder), text (its metadata).
+   * A watched lock is held: key, token, session, name (the holder's node), text (its metadata).
+   * For a shared lock, the fields describe the first holder.
    */
   TENURE_EVENT_KIND_HELD = 5,
   /**
@@ -282,8 +283,9 @@ typedef void (*tenure_event_fn)(void *user, const struct tenure_event *event);
  * tenure_node_dispatch() and tenure_node_close(). `token` is 0 unless a lock was granted. `err` is
  * never NULL, and is valid until the callback returns.
  *
- * Functions that block, close or dispatch return #TENURE_ERR_WOULD_DEADLOCK in a callback. A
- * callback must not call longjmp or exit its thread. Exceptions are caught and logged.
+ * If a callback calls a blocking, close or dispatch function, that function returns
+ * #TENURE_ERR_WOULD_DEADLOCK. A callback must not call longjmp or exit its thread. Exceptions are
+ * caught and logged.
  */
 typedef void (*tenure_done_fn)(void *user, int32_t status, uint64_t token, const tenure_error *err);
 

@@ -120,7 +120,7 @@ enum tenure_copy_outcome
 #endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
  {
   /**
-   * The target owns the shards.
+   * The destination group owns the shards.
    */
   TENURE_COPY_OUTCOME_COMPLETED = 1,
   /**
@@ -188,7 +188,7 @@ typedef struct tenure_shard_range {
 } tenure_shard_range;
 
 /**
- * A copy of shards between two groups. Valid until the callback returns.
+ * Describes a transfer of shards from one group to another. Valid until the callback returns.
  */
 typedef struct tenure_shard_copy {
   /**
@@ -221,11 +221,11 @@ typedef struct tenure_shard_copy {
    */
   uint64_t epoch;
   /**
-   * Target group.
+   * Destination group.
    */
   tenure_bytes to;
   /**
-   * Primary of the target group.
+   * The target: the primary of the destination group.
    */
   tenure_bytes target;
   /**
@@ -326,7 +326,7 @@ typedef struct tenure_shard_host {
   void *user;
   /**
    * See #tenure_position_fn. While the node belongs to no group, `group` is empty. In that case,
-   * report #TENURE_POSITION_KIND_EMPTY only if a group may replace the node's data.
+   * report #TENURE_POSITION_KIND_EMPTY only if it is safe to overwrite the node's data.
    */
   tenure_position_fn position;
   /**
@@ -369,7 +369,7 @@ typedef struct tenure_shard_host {
                       tenure_error *err);
   /**
    * Deletes the data of shards that the group does not own. Write the deletion to the group's
-   * log, so that the replicas apply it too. Called on the primary. No copy writes to these
+   * log, so that the replicas apply it too. Called on the primary. No migration writes to these
    * shards during the call.
    */
   int32_t (*drop_shards)(void *user,
@@ -385,8 +385,8 @@ typedef struct tenure_shard_host {
   /**
    * Reports this node's load for the rebalancer, and calls `add` for each shard, or at least for
    * the busiest shards. Pass the opaque pointer `loads` as the first argument of `add`. Called
-   * every `balance_ms`, concurrently with other callbacks. NULL or #TENURE_ERR_UNSUPPORTED means
-   * that the load is unknown.
+   * every `balance_ms`, concurrently with other callbacks. The load is unknown if this callback
+   * is NULL or returns #TENURE_ERR_UNSUPPORTED.
    */
   int32_t (*load)(void *user,
                   struct tenure_node_load *out_load,
