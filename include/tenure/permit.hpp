@@ -104,7 +104,8 @@ class Permit {
 
 namespace detail {
 
-// A null GateRef points to a permanently disabled cell, so that the write path needs no null check.
+// A cell holds the gate state that the write path reads. A null GateRef points to this cell, so
+// that the write path needs no null check. Gating is disabled in this cell: it admits every write.
 inline constexpr tenure_gate_cell null_cell = [] {
   tenure_gate_cell cell{};
   cell.mode = TENURE_CELL_MODE_DISABLED;
@@ -171,9 +172,9 @@ class GateRef {
 /// scope, such as those of background work.
 ///
 /// A scope that names no WriteClass inherits the class of the enclosing scope. A scope that names a
-/// class never shares a Replication or Bootstrap permit, because those classes do not require the
-/// lease. Inside such a permit's scope, the nested scope takes its own permit and gets its own
-/// verdict.
+/// class shares the enclosing permit only if that permit requires the lease. Replication and
+/// Bootstrap permits do not require it, so in that case the nested scope takes its own permit and
+/// gets its own verdict.
 ///
 /// With shards, the outermost scope names every shard that the command may write. Neither a
 /// switchover nor a cutover can then interrupt the command. A nested scope for any other shard is
@@ -223,8 +224,9 @@ class Scope {
   uint64_t epoch() const noexcept { return permit().epoch(); }
   /// See Permit::precommit(). All scopes that share the permit get the same result.
   bool precommit() noexcept { return permit().precommit(); }
-  /// Finishes the scope. Only the scope that owns the permit releases it, and only its verdict
-  /// allows an acknowledgement. If nested(), Verdict::Held means that the caller may continue.
+  /// Finishes the scope. Only the scope that owns the permit releases the permit, and only that
+  /// scope's verdict allows an acknowledgement. In a nested scope, Verdict::Held means only that
+  /// the caller may continue.
   [[nodiscard]] Verdict finish() noexcept {
     if (outer_ != nullptr) return outer_->own_ ? Verdict::Held : Verdict::Uncertain;
     unlink();
@@ -234,8 +236,8 @@ class Scope {
  private:
   friend class Shards;
   friend struct detail::WriteFinisher;
-  // The shards that were passed to the constructor, if it took a RouteRef. `shards` is read only if
-  // `count` is above 1.
+  // The shards that were passed to the constructor, if it took a RouteRef. `shards` is unused
+  // unless `count` is above 1.
   struct Routed {
     const tenure_routes* routes;
     const uint32_t* shards;
@@ -267,8 +269,8 @@ class Scope {
   // Defined in tenure/route.hpp.
   inline Scope(const tenure_routes* routes, uint32_t first, const uint32_t* shards,
                size_t count) noexcept;
-  // Finds the innermost scope that has named the shard or was rejected. Returns the scope that owns
-  // that scope's permit.
+  // Finds the innermost scope that has named the shard or was rejected. If that scope shares an
+  // outer scope's permit, returns the outer scope. Otherwise returns the scope that was found.
   static inline Scope* find_routed_by_name(const tenure_routes* routes, uint32_t shard) noexcept;
   // Returns the scope whose permit or rejection covers the shard.
   static inline Scope* find_routed(const tenure_routes* routes, uint32_t shard) noexcept;

@@ -82,7 +82,7 @@ class Locks(GrantOwner):
         """Acquires the lock, waiting up to ``timeout``, and returns the grant.
 
         Waiters are served in FIFO order. ``timeout=None`` waits indefinitely. Ctrl-C interrupts the
-        wait and leaves no lock held.
+        wait; the lock is then not acquired.
 
         Raises ``LockTimeout`` if the lock is not acquired in time, and the same exceptions as
         :meth:`try_acquire`.

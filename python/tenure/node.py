@@ -437,7 +437,8 @@ class Node(LocksAndElections, BaseNode):
         Nothing happens until ``start()`` is called or the replica's ``with`` block is entered. The
         node then registers under its node ID, and an operator can create the group or add the node.
 
-        Raises ``MisuseError`` if the node already has a host or uses a lock service.
+        Raises ``MisuseError`` if the node already has a replica host or a shard host, or if it uses
+        a lock service.
         """
         return tenure.replica.open_replica(self, group, host, **options)
 
@@ -452,7 +453,8 @@ class Node(LocksAndElections, BaseNode):
         With a ``host``, the node stores replicas once ``start()`` is called or the service's
         ``with`` block is entered. Without a host, the node can only run commands and queries.
 
-        Raises ``MisuseError`` if the node already has a host or uses a lock service.
+        Raises ``MisuseError`` if the node already has a replica host or a shard host, or if it uses
+        a lock service.
         """
         return tenure.shards.open_shards(self, host, **options)
 
@@ -474,8 +476,9 @@ class Node(LocksAndElections, BaseNode):
           Blocking Tenure calls raise ``WouldDeadlockError`` inside ``apply``.
         - ``position``: the position that the host has stored, or ``None`` if it has no data.
         - ``check``: validates the steps of a change before they are submitted, and raises to reject
-          them. One host validates each change, including changes from clients and SQL statements:
-          the host on the member that receives the change, or else a host on another member.
+          them. Each change is validated by one host, even if it comes from a client or an SQL
+          statement. If the member that receives the change has a host with a ``check``, that host
+          validates the change. Otherwise a host on another member validates it.
           ``check`` may be called from several threads at once.
 
         Raises ``DataForeignError`` if ``position`` belongs to another catalog, ``UnsupportedError``

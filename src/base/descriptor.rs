@@ -27,7 +27,7 @@ pub struct Descriptor {
 /// Returns the device and inode of an open file. Async-signal-safe.
 pub(super) fn identity(fd: RawFd) -> io::Result<(u64, u64)> {
     let mut stat = MaybeUninit::<libc::stat>::uninit();
-    // SAFETY: `stat` is writable, and read only after success.
+    // SAFETY: `stat` is writable, and is not read unless the call succeeds.
     unsafe {
         if libc::fstat(fd, stat.as_mut_ptr()) != 0 {
             return Err(io::Error::last_os_error());

@@ -60,8 +60,8 @@ impl WorkerPool {
     /// Queues a job. A stopped pool silently drops it.
     ///
     /// # Errors
-    /// [`super::Status::Io`] if a thread cannot be created and the pool has no threads or is
-    /// unbounded; [`super::Status::Forked`] in a forked child.
+    /// [`super::Status::Io`] if a thread cannot be created. A bounded pool that already has a
+    /// thread queues the job instead of failing. [`super::Status::Forked`] in a forked child.
     pub fn submit(self: &Arc<WorkerPool>, job: PoolJob) -> Result<()> {
         process::check_generation(self.generation)?;
         let mut queue = self.lock();

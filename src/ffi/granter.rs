@@ -109,8 +109,8 @@ pub unsafe extern "C" fn tenure_granter_open(
 ///
 /// @param granter Granter handle.
 /// @param out_term Receives the term.
-/// @param out_is_leader Receives whether the granter still holds its lock, by its own clock. May be
-///   NULL.
+/// @param out_is_leader Receives whether the granter still holds its lock, according to this node's
+///   clock. May be NULL.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.
 /// @note Thread-safe. May be called from a callback.
@@ -223,8 +223,9 @@ pub unsafe extern "C" fn tenure_granter_heartbeat(
 /// @param key Lease key.
 /// @param epoch The epoch that has ended.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_NOT_HOLDER if the lease has another epoch (`err->token`); #TENURE_ERR_FENCED
-///   if the granter has lost its lock. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_NOT_HOLDER if `epoch` is not the lease's current epoch, which is returned in
+///   `err->token`; #TENURE_ERR_FENCED if the granter has lost its lock. Otherwise #TENURE_OK or a
+///   common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_granter_acknowledge(

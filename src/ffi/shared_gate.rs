@@ -3,8 +3,8 @@
 //! A shared gate lives in memory that the host maps into all its processes. One process, the owner,
 //! opens a node and a gate, obtains the lease, and calls tenure_gate_share(). The workers call
 //! tenure_shared_gate_enter() in tenure/permit.h, and need no node and no thread. Each worker
-//! counts its permits in its own slot. When the owner waits for the writes in flight, in a drain or
-//! a grace period, it also waits for the workers' permits. The owner's statistics include those
+//! counts its permits in its own slot. Whenever the owner waits for the writes in flight, for
+//! example in a drain, it also waits for the workers' permits. The owner's statistics include those
 //! permits too.
 //!
 //! The shared gate closes within `gate.refresh_window_ms` if its owner dies or is paused. The

@@ -29,7 +29,7 @@ fn all_files_are_served_within_the_size_budget() {
         assert_eq!(text, fs::read_to_string(&path).unwrap());
         bytes += text.len();
     }
-    assert!(bytes <= MAX_BYTES, "{bytes} bytes");
+    assert!(bytes <= MAX_BYTES, "the files exceed the size budget: {bytes} bytes");
 }
 
 #[test]

@@ -260,7 +260,7 @@ impl Disk for OsDisk {
     fn free_bytes(&self) -> io::Result<u64> {
         let dir = self.dir()?.as_raw_fd();
         let mut stats = std::mem::MaybeUninit::<libc::statvfs>::uninit();
-        // SAFETY: the directory is open and `stats` is writable; it is read only after success.
+        // SAFETY: the directory is open. `stats` is writable, and is not read if the call fails.
         let stats = unsafe {
             check_return_code(libc::fstatvfs(dir, stats.as_mut_ptr()))?;
             stats.assume_init()

@@ -7,6 +7,7 @@ use tenure::base::{Error, Status};
 use crate::errors::raise;
 
 pub fn to_json(py: Python<'_>, value: &impl Serialize) -> PyResult<String> {
-    serde_json::to_string(value)
-        .map_err(|e| raise(py, &Error::new(Status::Internal, e.to_string())))
+    serde_json::to_string(value).map_err(|e| {
+        raise(py, &Error::new(Status::Internal, format!("cannot encode the result as JSON: {e}")))
+    })
 }

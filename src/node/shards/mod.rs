@@ -94,8 +94,9 @@ impl Node {
     /// commands.
     ///
     /// # Errors
-    /// [`Status::Misuse`] if the node already has a host or runs on a lock service;
-    /// [`Status::InvalidArgument`] for invalid options; [`Status::Io`] if no thread can be spawned.
+    /// [`Status::Misuse`] if the node already has a replica host or a shard host, or runs on a lock
+    /// service; [`Status::InvalidArgument`] for invalid options; [`Status::Io`] if no thread can be
+    /// spawned.
     pub fn shards(
         &self,
         host: Option<Arc<dyn ShardHost>>,

@@ -163,7 +163,7 @@ def test_stale_clone_of_a_running_member_is_rejected(tmp_path: Path) -> None:
         with cloned_member(cluster, victim, tmp_path, stale=True) as clone:
             reason = wait_for_rejection(clone)
             assert (
-                "older than the cluster has recorded" in reason
+                "data directory was rolled back" in reason
                 or "its data directory is a copy" in reason
             )
         assert cluster[leader].holder("k")["token"] == token

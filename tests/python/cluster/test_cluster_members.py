@@ -229,8 +229,7 @@ def test_member_restored_from_an_old_backup_is_rejected_after_a_leader_change(tm
         old = cluster.restart(behind, wait=False)
         reason = wait_for_rejection(old)
         assert (
-            "older than the cluster has recorded" in reason
-            or "its data directory is a copy" in reason
+            "data directory was rolled back" in reason or "its data directory is a copy" in reason
         )
         holder = wait_until(lambda: cluster[leader].holder("k"), "the other members serve reads")
         assert holder["token"] == token

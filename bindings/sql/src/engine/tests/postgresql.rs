@@ -90,7 +90,7 @@ impl Drop for Server {
     }
 }
 
-/// Returns a script that creates and fills the cluster's tables.
+/// Returns a script that creates Tenure's tables in PostgreSQL and fills them with the test rows.
 fn tables() -> String {
     let mut script = "CREATE SCHEMA tenure; SET search_path = tenure, public;\n".to_owned();
     script += "ALTER SCHEMA public OWNER TO tenure;\n";
