@@ -120,6 +120,9 @@ pub struct MemberReportResult {
     /// `None` if the member is unreachable, runs a version without reports, or denies this client
     /// access.
     pub report: Option<Value>,
+    /// The Raft term, if the member reported to this client that it is the leader. This field needs
+    /// no permission, unlike `report`. Always `None` if the caller is a member.
+    pub leader_term: Option<u64>,
     /// Why the member is unreachable. Empty if it responded.
     pub error: String,
 }
@@ -464,7 +467,7 @@ impl From<MemberResponse> for MemberReportResult {
                 address,
                 round_trip: Some(round_trip),
                 report: serde_json::from_slice(&report).ok(),
-                error: String::new(),
+                ..MemberReportResult::default()
             },
             Err(error) => MemberReportResult {
                 name,
@@ -489,6 +492,8 @@ fn from_survey(surveyed: Vec<(String, Result<MemberReport>)>) -> Vec<MemberRepor
         .collect();
     let convert = |(address, result): (String, Result<MemberReport>)| match result {
         Ok(member) => MemberReportResult {
+            leader_term: (member.members.iter().any(|m| m.leader && m.name == member.name))
+                .then_some(member.term),
             name: member.name,
             address,
             round_trip: Some(member.round_trip),

@@ -73,6 +73,10 @@ pub fn status(node: &Node, whole_cluster: bool) -> Value {
 /// Returns up to `limit` locks whose names start with `prefix`, longest wait queue first. The JSON
 /// is `{"schema", "locks"}` on success and `{"schema", "error"}` on failure.
 pub fn locks(node: &Node, prefix: &str, limit: usize) -> Value {
+    if view(node, true).leader.is_none() {
+        let error = "cannot list the locks: no leader is known, so the local replica may be stale";
+        return json!({"schema": SCHEMA, "error": error});
+    }
     match node.busiest_locks(prefix.as_bytes(), limit.min(LOCKS_MAX)) {
         Ok(locks) => {
             json!({"schema": SCHEMA, "locks": locks.iter().map(lock_row).collect::<Vec<_>>()})
@@ -173,18 +177,13 @@ fn from_reports(
     let leader = match cluster {
         None => Some(own.status.node_id.clone()),
         Some(cluster) if responses.is_none() => cluster.leader.clone(),
-        Some(cluster) => {
-            let leaders = reports.iter().filter(|(_, (report, _))| report.is_leader());
-            let leader = leaders.max_by_key(|(_, (report, _))| term(report));
-            // Members send no report to a client that lacks read permission. In that case, fall
-            // back to the leader that the client knows.
-            let lacks_report = |response: &MemberReportResult| {
-                response.round_trip.is_some() && response.report.is_none()
-            };
-            let any_without_report = responses.unwrap_or_default().iter().any(lacks_report);
-            leader
-                .map(|(name, _)| name.clone())
-                .or_else(|| cluster.leader.clone().filter(|_| any_without_report))
+        Some(_) => {
+            let reported = reports.iter().filter(|(_, (report, _))| report.is_leader());
+            let reported = reported.map(|(name, (report, _))| (term(report), name));
+            // Members send no report to a client that lacks the read permission.
+            let surveyed = responses.unwrap_or_default().iter();
+            let surveyed = surveyed.filter_map(|member| Some((member.leader_term?, &member.name)));
+            reported.chain(surveyed).max().map(|(_, name)| name.clone())
         }
     };
     let mut members = members(own, &reports, responses, leader.as_deref());
@@ -282,7 +281,8 @@ fn members(
     let best = known.max_by_key(|report| (report.is_leader(), term(report)));
     let listed: &[ReportedMember] =
         best.and_then(|report| report.status.cluster.as_ref()).map_or(&[], |c| &c.members);
-    let newest = listed.iter().filter_map(|member| member.log_end).max();
+    let newest =
+        listed.iter().filter_map(|member| member.log_end).max().filter(|_| leader.is_some());
     let mut rows: Vec<MemberRow> = listed
         .iter()
         .map(|member| MemberRow {
@@ -311,7 +311,7 @@ fn members(
         let addresses = responses.unwrap_or_default().iter().map(|response| MemberRow {
             name: if response.name.is_empty() { &response.address } else { &response.name }.clone(),
             address: response.address.clone(),
-            role: "voter".to_owned(),
+            role: if leader == Some(&response.name) { "leader" } else { "voter" }.to_owned(),
             ..MemberRow::default()
         });
         rows = match (&own.status.cluster, own.status.engine.as_str()) {

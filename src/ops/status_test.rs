@@ -33,7 +33,7 @@ fn response(name: &str, report: Option<Value>) -> MemberReportResult {
         address: format!("{name}:1"),
         round_trip: report.as_ref().map(|_| Duration::from_micros(240)),
         report,
-        error: String::new(),
+        ..MemberReportResult::default()
     }
 }
 

@@ -18,6 +18,7 @@ import pytest
 import tenure
 from certs import TlsCluster
 from cluster import Cluster, free_address
+from machine import injected
 from shell import COMMAND, LONG_TIMEOUTS, STATUS_TIMEOUT, tenure_command, values
 from waiting import LIMIT, wait_until
 
@@ -119,12 +120,47 @@ def test_quorum_loss_leaves_the_gate_of_a_client_unknown(tmp_path: Path) -> None
         assert document["health"]["headline"] == "No quorum. Gates close when their leases expire."
         assert gates(document) == [("orders", "db-1", "unknown", "unknown")]
         assert not document["ledger_known"]
+        assert [member.get("behind") for member in document["members"]] == [None] * 3
+        assert "no leader is known" in json.loads(operator.ops("/status/locks").body)["error"]
 
         cluster.kill(0)
         wait_until(lambda: status(operator)["health"]["headline"] == "No member is reachable.")
         with pytest.raises(tenure.UnavailableError, match="cannot list the gates"):
             operator.admin.execute("SHOW GATES")
         cluster.restart_all()
+
+
+def test_client_without_the_read_permission_sees_the_leader_and_the_quorum(tmp_path: Path) -> None:
+    with TlsCluster(tmp_path, 3) as cluster:
+        leader = cluster.leader()
+        cluster[leader].admin.set_acl("admin * admin\nweb web/ lock")
+        cluster.converged()
+        with client(cluster, "web", **cluster.ca.client("web")) as web:
+            wait_until(lambda: status(web)["health"]["headline"] == "Health unknown.")
+            leader = cluster.leader()
+            for follower in cluster.others(leader):
+                cluster.kill(follower)
+            wait_until(lambda: status(web)["health"]["headline"].startswith("No quorum"))
+            cluster.restart_all()
+
+
+@pytest.mark.suite("faults")  # attaching strace to a running process may need root
+def test_member_that_responds_but_cannot_persist_is_lagging(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 3) as cluster, client(cluster, "operator") as operator:
+        follower = cluster[cluster.others(cluster.leader())[0]]
+
+        def state() -> str:
+            # A member can only fall behind while the log grows.
+            operator.acquire("traffic", timeout=LIMIT).release()
+            members = status(operator)["members"]
+            return next(member["state"] for member in members if member["name"] == follower.name)
+
+        wait_until(lambda: state() == "healthy", "the follower is healthy")
+        stall = f"delay_enter={int(2 * LIMIT)}s"
+        with injected(follower.process.pid, "fdatasync,fsync", stall, tmp_path / "strace"):
+            wait_until(lambda: state() == "lagging", "the follower is lagging")
+            assert "member_lagging" in [alert["id"] for alert in status(operator)["alerts"]]
+        wait_until(lambda: state() == "healthy", "the follower has caught up")
 
 
 def test_all_views_report_the_same_alerts_and_gates(tmp_path: Path) -> None:
