@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import abc
 import os
+import signal
 import subprocess
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -77,6 +78,14 @@ class Adapter(abc.ABC):
     def stop(self, process: subprocess.Popen[bytes]) -> None:
         """Kills a server as in a crash. Override it if the server has child processes."""
         process.kill()
+
+    def pause(self, process: subprocess.Popen[bytes]) -> None:
+        """Suspends a server with SIGSTOP. Override it if the server has child processes."""
+        process.send_signal(signal.SIGSTOP)
+
+    def resume(self, process: subprocess.Popen[bytes]) -> None:
+        """Resumes a server after :meth:`pause`."""
+        process.send_signal(signal.SIGCONT)
 
     @abc.abstractmethod
     def write(self, server: Server, key: str, value: str) -> None:

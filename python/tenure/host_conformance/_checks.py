@@ -14,6 +14,7 @@ import contextlib
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -32,6 +33,7 @@ _MIN_SHARDS = 8
 _GRACE_S = 2.0
 """How long a faulty host is given to misbehave."""
 _SHORT_DELAY_S = 0.3
+_QUEUED_WRITES = 8
 
 _Scenario = Callable[[Testbed, History], None]
 _Groups = Mapping[str, Sequence[str]]
@@ -123,17 +125,7 @@ def failover(bed: Testbed, history: History) -> None:
     bed.note(f"{old} acknowledged {acknowledged} of {len(tail)} writes that no replica received")
     bed.kill(old)
     bed.network.discard()
-
-    def has_successor() -> bool:
-        return bed.status("g1")["primary"] not in (None, old)
-
-    def needs_old_primary() -> bool:
-        # In `async` mode, the old primary may have become the only in-sync replica.
-        replicas = bed.status("g1")["replicas"]
-        return not any(replica["in_sync"] and replica["node"] != old for replica in replicas)
-
-    bed.wait(lambda: has_successor() or needs_old_primary(), "a failover")
-    if has_successor():
+    if bed.wait_failover(old):
         # Make the new primary's log longer than the old primary's. A host that compares only
         # offsets then cannot detect that the old primary's log has diverged.
         history.write(len(tail) + 5)
@@ -152,6 +144,30 @@ def failover(bed: Testbed, history: History) -> None:
             evidence = f"{key} was discarded by the failover, but has reappeared on {server}"
             raise bed.failure(Mistake.DIVERGED_LOG, evidence)
     history.verify(Mistake.DIVERGED_LOG)
+
+
+@_scenario(g1="abc")
+def paused_primary(bed: Testbed, history: History) -> None:
+    """The primary is paused until it has been replaced, and resumes with writes waiting for it."""
+    history.write()
+    old = history.protect("g1", Mistake.WRONG_POSITION)
+    keys = [history.new_key() for _ in range(_QUEUED_WRITES)]
+    with ThreadPoolExecutor(len(keys)) as pool, bed.paused(old):
+        is_replaced = bed.wait_failover(old)
+        epoch = bed.status("g1")["epoch"]
+        # Tenure detaches the server soon after it resumes. Queue the writes in its sockets first,
+        # so that they reach a host that still considers itself the primary.
+        writes = {key: pool.submit(history.try_write, old, key) for key in keys}
+        time.sleep(_SHORT_DELAY_S)
+    acknowledged = [key for key, write in writes.items() if write.result()]
+    bed.note(f"{old} acknowledged {len(acknowledged)} of {len(keys)} writes sent during the pause")
+    lost = [key for key, (_, value) in history.read(acknowledged).items() if value is None]
+    status = bed.status("g1")
+    # After another election, `old` may have acknowledged the writes under a new lease.
+    if lost and is_replaced and status["epoch"] == epoch and status["primary"] not in (None, old):
+        evidence = f"{old} acknowledged {lost[0]} after {status['primary']} had become the primary"
+        raise bed.failure(Mistake.UNGATED_WRITE, evidence)
+    _rejoin(bed, history, old, Mistake.WRONG_POSITION)
 
 
 @_scenario(g1="abc")

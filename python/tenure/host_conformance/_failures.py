@@ -15,6 +15,11 @@ class Mistake(enum.Enum):
         "finish each permit with finish_at(offset) and acknowledge only after it has succeeded; "
         "call confirmed() only with a position that the replica has persisted",
     )
+    UNGATED_WRITE = (
+        "a deposed primary acknowledges writes without checking its lease",
+        "get a permit from the group's gate for every write, and acknowledge the write only if "
+        "its verdict is held; the role from the last promote() call may be out of date",
+    )
     WRONG_POSITION = (
         "position() does not describe the data that the replica has",
         "return the epoch and offset of the last stored record, covering every acknowledged write "

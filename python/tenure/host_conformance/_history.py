@@ -26,6 +26,7 @@ from tenure.host_conformance._testbed import Testbed
 
 _LOAD_INTERVAL_S = 0.02
 _EXAMPLES = 3
+_NO_CONFIRMATIONS = "the primary does not report its replicas' confirmations with confirmed()"
 
 
 @dataclass
@@ -100,7 +101,8 @@ class History:
             self._write(self.new_key(shards))
 
     def _write(self, key: str) -> None:
-        self._bed.wait(lambda: self._try_primary(key), "a write to be acknowledged")
+        hint = _NO_CONFIRMATIONS if self._bed.mode == "sync" else ""
+        self._bed.wait(lambda: self._try_primary(key), "a write to be acknowledged", hint)
 
     @contextlib.contextmanager
     def load(self, shards: Container[int] | None = None) -> Iterator[None]:
@@ -149,6 +151,9 @@ class History:
             return self._primaries() == before
 
         bed.wait(attempt, "the primary to serve reads")
+        for _, value in results.values():
+            if not isinstance(value, str | None):
+                raise bed.inconclusive(f"Adapter.read must return a str or None, not {value!r}")
         return results
 
     def verify(self, blame: Blame) -> None:

@@ -140,7 +140,7 @@ class Testbed:
         lines = [headline, "steps:", *self._steps]
         with contextlib.suppress(Error):
             for group in self.shards.groups():
-                lines.append(f"group {group['name']}: primary {group['primary']}")
+                lines.append(f"group {group['name']}: primary {group['primary'] or 'none'}")
                 lines += [f"  {problem}" for problem in group["problems"]]
                 lines += [f"  {_describe(replica)}" for replica in group["replicas"]]
             for rows in self.shards.migrations().values():
@@ -155,8 +155,11 @@ class Testbed:
         """Returns the exception for a check that cannot continue."""
         return Inconclusive(self._report(f"cannot complete the check: {reason}"))
 
-    def wait(self, condition: Callable[[], T | None], what: str) -> T:
-        """Polls until ``condition`` returns a true value. Retries if it raises a Tenure error."""
+    def wait(self, condition: Callable[[], T | None], what: str, hint: str = "") -> T:
+        """Polls until ``condition`` returns a true value. Retries if it raises a Tenure error.
+
+        ``hint`` is a mistake of the host that would explain a timeout.
+        """
         deadline = now() + self._timeout
         while True:
             try:
@@ -174,6 +177,7 @@ class Testbed:
                 raise self.inconclusive(
                     f"timed out after {self._timeout:g} s waiting for {what}; on a slow machine, "
                     f"raise the timeout\nlast error: {self.last_error}"
+                    + (f"\npossible cause: {hint}" if hint else "")
                 )
             time.sleep(_POLL_INTERVAL_S)
 
@@ -183,7 +187,10 @@ class Testbed:
         """Starts servers, without waiting for them."""
         self.note(f"started {', '.join(names)}")
         for name in names:
-            self._processes[name] = self.adapter.start(self.servers[name])
+            try:
+                self._processes[name] = self.adapter.start(self.servers[name])
+            except OSError as error:
+                raise self.inconclusive(f"cannot start server {name}: {error}") from error
 
     def kill(self, *names: str) -> None:
         """Crashes servers."""
@@ -198,6 +205,17 @@ class Testbed:
             self.adapter.stop(self._processes[name])
         for name in names:
             self._processes.pop(name).wait()
+
+    @contextlib.contextmanager
+    def paused(self, name: str) -> Iterator[None]:
+        """Suspends a server for the duration of the block."""
+        self.note(f"paused {name}")
+        self.adapter.pause(self._processes[name])
+        try:
+            yield
+        finally:
+            self.adapter.resume(self._processes[name])
+        self.note(f"resumed {name}")
 
     def back_up(self, name: str) -> Path:
         """Crashes a server, copies its data directory, and restarts it. Returns the copy."""
@@ -303,6 +321,21 @@ class Testbed:
 
         return self.wait(running, f"a primary of group {group}")
 
+    def wait_failover(self, old: str) -> bool:
+        """Waits until the failed primary ``old`` is replaced. Returns false if it cannot be."""
+        group = self.servers[old].group
+
+        def has_successor() -> bool:
+            return self.status(group)["primary"] not in (None, old)
+
+        def needs_old_primary() -> bool:
+            # In `async` mode, the old primary may have become the only in-sync replica.
+            replicas = self.status(group)["replicas"]
+            return not any(replica["in_sync"] and replica["node"] != old for replica in replicas)
+
+        self.wait(lambda: has_successor() or needs_old_primary(), f"a failover from {old}")
+        return has_successor()
+
     def wait_healthy(self, group: str) -> Mapping[str, Any]:
         """Waits until all replicas are in sync with the current primary. Returns the status."""
 
@@ -370,5 +403,5 @@ def position_of(replica: Mapping[str, Any]) -> tuple[int, int]:
 def _describe(replica: Mapping[str, Any]) -> str:
     position = "{}:{}".format(*position_of(replica)) if replica["position"] else replica["data"]
     state = "in sync" if replica["in_sync"] else "not in sync"
-    errors = "".join(f"; {json.dumps(error)}" for error in replica["errors"])
+    errors = "".join("; {callback}() failed: {message}".format(**e) for e in replica["errors"])
     return f"{replica['node']}: position {position}, {state}{errors}"

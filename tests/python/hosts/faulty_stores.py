@@ -65,6 +65,19 @@ class NotDetached(Store):
         super().promote(group, epoch)
 
 
+class UngatedWrite(Store):
+    """Accepts writes without a permit, once it has been a primary."""
+
+    def promote(self, group, epoch):
+        self.epoch = epoch
+        super().promote(group, epoch)
+
+    def on_set(self, key, value):
+        with self.lock, self.db:
+            self.db.execute("INSERT INTO log VALUES (NULL, ?, ?, ?)", (self.epoch, key, value))
+            self.lock.notify_all()
+
+
 class WrongPosition(Store):
     """Always reports offset 0 to Tenure."""
 

@@ -82,6 +82,7 @@ def test_silent_mistake_is_named_and_not_confused_with_another(host, scenario, t
         ("IncompleteCopy", SLOTS, "migration_cleanup", Mistake.INCOMPLETE_COPY),
         ("DivergedLog", 0, "failover", Mistake.DIVERGED_LOG),
         ("NotDetached", 0, "detached_start", Mistake.NOT_DETACHED),
+        ("UngatedWrite", 0, "paused_primary", Mistake.UNGATED_WRITE),
         ("WrongPosition", 0, "lagging_switchover", Mistake.WRONG_POSITION),
         ("NoReplicaWait", SLOTS, "failover", None),
     ],
@@ -119,6 +120,27 @@ def test_program_reports_mistake_evidence_and_remedy(tmp_path, monkeypatch):
 def test_server_that_exits_is_inconclusive(tmp_path):
     adapter = StoreAdapter("-c", "raise SystemExit('no license key')")
     with pytest.raises(Inconclusive, match="exited with status 1\nno license key"):
+        run(adapter, Check("failover", "sync"), tmp_path, timeout=LIMIT)
+
+
+@pytest.mark.suite("slow")
+def test_missing_program_is_inconclusive(tmp_path):
+    class Missing(StoreAdapter):
+        def start(self, server):
+            return server.spawn(tmp_path / "missing")
+
+    with pytest.raises(Inconclusive, match=r"cannot start server a: .*missing"):
+        run(Missing(), Check("failover", "sync"), tmp_path, timeout=LIMIT)
+
+
+@pytest.mark.suite("slow")
+def test_adapter_that_reads_bytes_is_inconclusive(tmp_path):
+    class Bytes(StoreAdapter):
+        def read(self, server, key):
+            return super().read(server, key).encode()
+
+    adapter = Bytes(EXAMPLES / "replicated_store.py")
+    with pytest.raises(Inconclusive, match="must return a str or None"):
         run(adapter, Check("failover", "sync"), tmp_path, timeout=LIMIT)
 
 
