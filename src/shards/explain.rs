@@ -106,6 +106,9 @@ pub fn explain_group(
     for replica in group.replicas.iter().filter(|_| has_primary) {
         let cause = match (replica.session.0, progress.position(&replica.node)) {
             (0, _) => "it is down".to_owned(),
+            (_, Some(position)) if progress.position(&group.primary) == Some(position) => {
+                format!("it has the primary's position ({position}), but that is not confirmed yet")
+            }
             (_, Some(position)) => format!("it is behind the primary (position: {position})"),
             (_, None) => "it has not reported its position".to_owned(),
         };
