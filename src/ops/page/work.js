@@ -73,7 +73,7 @@ const step = (migration, name, i, current) => {
 
 function migrationRow(migration) {
   const plan = PLANS.find((names) => names.includes(migration.step)) ?? [];
-  const subject = migration.shard === "replica" ? "Replica" : `Shard ${migration.shard}`;
+  const subject = migration.shard === "replica" ? "Replica" : `Shard ${migration.shard ?? ""}`;
   const end = (word, name) => name ? html` ${word} <bdi>${name}</bdi>` : nothing;
   return html`<div class="move"><div class="head">
     <h3>${subject} migrating${end("from", migration.from)}${end("to", migration.to)}</h3>
