@@ -157,31 +157,34 @@ impl MemberCore {
     }
 
     /// Records that a peer rejected this node. A single peer may have stale state, so this node
-    /// stops only when the leader or a majority of the other members reject it.
+    /// stops only when the leader or a majority of the other voters reject it. A learner's
+    /// rejection does not count: a learner that replays the log sees every former roster.
     pub fn record_rejection(self: &Arc<MemberCore>, by: &SenderIdentity, reason: &Error) {
+        let voters = self.voter_names();
         let mut rejections = self.rejections();
         rejections.insert(by.name.clone(), reason.clone());
-        let rejecting = rejections.len();
+        let counts = |name: &&String| voters.is_empty() || voters.contains(name);
+        let rejecting = rejections.keys().filter(counts).count();
         drop(rejections);
+        // While the membership is unknown, the peers are the other initial members or the seeds.
+        let peers = match (voters.len(), self.options.initial_members.len()) {
+            (0, 0) => self.options.seeds.len(),
+            (0, members) | (members, _) => members - 1,
+        };
         let leader = self.role() == RaftRole::Follower { leader: raft_id_of(by.instance.disk_id) };
-        if leader || rejecting * 2 > self.peer_count() {
+        if leader || rejecting * 2 > peers {
             self.stop(reason);
         }
     }
 
-    /// Returns the number of peers whose rejections count: the other voters or, while the
-    /// membership is unknown, the other initial members or the seeds.
-    fn peer_count(&self) -> usize {
-        let members = self.raft().map_or(0, |raft| {
-            let metrics = raft.server_metrics();
-            let metrics = metrics.borrow_watched();
-            metrics.membership_config.membership().voter_ids().count()
-        });
-        match (members, self.options.initial_members.len()) {
-            (0, 0) => self.options.seeds.len(),
-            (0, initial_count) => initial_count - 1,
-            (members, _) => members - 1,
-        }
+    /// Returns the names of the voters, which are unknown until this node has a membership.
+    fn voter_names(&self) -> Vec<String> {
+        let Ok(raft) = self.raft() else { return Vec::new() };
+        let metrics = raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+        let voters = membership.voter_ids().filter_map(|id| membership.get_node(&id));
+        voters.map(|voter| voter.name.clone()).collect()
     }
 
     /// Checks the sender against the roster.
@@ -248,10 +251,12 @@ impl MemberCore {
         drop(live);
         if let Err(rejection) = checked {
             // The sender may have rejoined with a new disk while this member was offline, which
-            // makes the local roster stale. Query the other members before rejecting the sender.
+            // makes the local roster stale. The local membership may already show the new disk,
+            // because it takes effect before it is applied. Otherwise, query the other members.
             let replaced = rejection == NodeRejection::DiskMismatch
                 && term.is_none()
-                && is_vouched_for(self, sender);
+                && (self.is_member(&sender.name, sender.instance.disk_id)
+                    || is_vouched_for(self, sender));
             if !replaced {
                 return Err(rejection.error(&sender.name));
             }

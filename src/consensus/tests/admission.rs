@@ -275,3 +275,16 @@ async fn returning_member_follows_a_leader_with_a_replaced_disk() {
     .await;
     assert!(rig.is_leader(new), "the stale roster does not stop the leader");
 }
+
+#[tokio::test(start_paused = true)]
+async fn rejection_stops_a_leader_only_if_it_comes_from_the_voters() {
+    let rig = ClusterRig::start(2, 29).await;
+    let leader = rig.leader().await;
+    let (core, voter) = (rig.core(leader), &rig.core(1 - leader).me);
+    let reason = Error::new(Status::DataForeign, "the peer's roster has another disk");
+    let learner = SenderIdentity { name: "learner".into(), ..voter.clone() };
+    core.record_rejection(&learner, &reason);
+    assert!(core.check_running().is_ok());
+    core.record_rejection(voter, &reason);
+    assert!(core.check_running().is_err());
+}
