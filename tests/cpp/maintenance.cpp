@@ -175,7 +175,7 @@ int main() {
   CHECK(contains(a, "\"cron_expression\":\"0 2 * * 0\"") && contains(a, "\"enforce_window\":true"));
   auto again =
       o.createSchedule("a", R"({"id": "a", "name": "A", "tasks": ["storage_compaction"]})");
-  CHECK(!again && again.error().status() == tenure::Status::Fenced);
+  CHECK(!again && again.error().status() == tenure::Status::Conflict);
   auto replaced = o.updateSchedule(
       "a",
       R"({"id": "ignored", "name": "B", "tasks": ["storage_compaction"], )"
