@@ -78,9 +78,12 @@ pub(super) fn ticks() -> u64 {
 
 /// Returns whether the CPU reports an invariant TSC (`constant_tsc` and `nonstop_tsc`). The gate
 /// also requires the kernel to use the TSC: see [`super::GateSetup::kernel_uses_tsc`].
+// `__cpuid` is unsafe in the minimum supported Rust version, and safe in later ones.
+#[allow(unsafe_code, unused_unsafe)]
 pub fn tsc_is_invariant() -> bool {
     #[cfg(target_arch = "x86_64")]
-    {
+    // SAFETY: every x86-64 processor has the instruction.
+    unsafe {
         const LEAF: u32 = 0x8000_0007;
         core::arch::x86_64::__cpuid(0x8000_0000).eax >= LEAF
             && core::arch::x86_64::__cpuid(LEAF).edx & (1 << 8) != 0
