@@ -11,6 +11,7 @@
 #   LIBDIR   library directory inside PREFIX, such as lib/x86_64-linux-gnu (default: lib)
 #   STRIP    program that removes debug information (default: strip); if empty, nothing is stripped
 #   COMMAND  if set and empty, the command is not installed
+#   EMULATOR program that runs a cross-compiled command, which generates its own man pages
 #   DESTDIR  staging directory for packagers, prepended to every installed path
 set -eu
 
@@ -36,16 +37,18 @@ soname=$(readelf -d "$artifacts/libtenure.so" | sed -n 's/.*(SONAME).*\[\(.*\)\]
 
 to=${DESTDIR:-}$prefix
 lib=$to/$libdir
-# Usage: install_binary MODE FROM TO STRIP-OPTION
+# Usage: install_binary MODE FROM TO STRIP-OPTIONS
 # Strips a temporary copy and renames it, so that no program loads a partially written file.
 install_binary() {
   install -m "$1" "$2" "$3.new"
-  [ -z "$strip" ] || $strip "$4" "$3.new"
+  [ -z "$strip" ] || $strip $4 "$3.new"
   mv -f "$3.new" "$3"
 }
 install -d "$lib/pkgconfig" "$lib/cmake/tenure" "$to/include/tenure/rocksdb"
 install_binary 755 "$artifacts/libtenure.so" "$lib/libtenure.so.$version" --strip-unneeded
-install_binary 644 "$artifacts/libtenure.a" "$lib/libtenure.a" --strip-debug
+# Rust's standard library embeds LLVM bitcode, which the linker plugin of an older LLVM rejects.
+install_binary 644 "$artifacts/libtenure.a" "$lib/libtenure.a" \
+  "--strip-debug --enable-deterministic-archives -R .llvmbc -R .llvmcmd"
 ln -sf "libtenure.so.$version" "$lib/$soname"
 ln -sf "$soname" "$lib/libtenure.so"
 # -p: unchanged headers keep their timestamps, so that programs are not recompiled.
@@ -66,7 +69,7 @@ expand_template tenureConfigVersion.cmake.in "$lib/cmake/tenure/tenureConfigVers
 # Usage: install_completions SHELL FILE
 install_completions() {
   install -d "$(dirname "$2")"
-  "$to/bin/tenure" completions "$1" >"$2"
+  ${EMULATOR:-} "$to/bin/tenure" completions "$1" >"$2"
   chmod 644 "$2"
 }
 if [ -z "${COMMAND-yes}" ]; then
@@ -74,7 +77,7 @@ if [ -z "${COMMAND-yes}" ]; then
 elif [ -e "$artifacts/tenure" ]; then
   install -d "$to/bin" "$to/share/man/man1"
   install_binary 755 "$artifacts/tenure" "$to/bin/tenure" --strip-all
-  "$to/bin/tenure" man "$to/share/man/man1"
+  ${EMULATOR:-} "$to/bin/tenure" man "$to/share/man/man1"
   chmod 644 "$to"/share/man/man1/tenure*.1
   install_completions bash "$to/share/bash-completion/completions/tenure"
   install_completions zsh "$to/share/zsh/site-functions/_tenure"
