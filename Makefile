@@ -258,3 +258,23 @@ install-minimal: ## install a library with only the gate, the epoch fence and in
 wheel: ## build the Python wheel into dist/
 	@$(SETUP)
 	@$(VENV)/bin/maturin build --profile $(or $(PROFILE),release) --strip -o dist
+
+##@ Release (needs micromamba; PROFILE=dev is quicker, and tests only the packaging)
+
+.PHONY: dist release-tools release-check
+dist: ## build the wheels, tarballs, Debian packages, sdist and crate into dist/
+	@$(SETUP) dist
+	@scripts/release/tools.sh compilers
+	@scripts/release/dist.sh $(VENV) $(or $(PROFILE),dist)
+
+release-tools: ## install the tools that test the artifacts (as root)
+	@$(SETUP) release
+	@scripts/release/tools.sh checkers pythons debian
+
+# The test helpers import tenure. They get it from the wheel, so no development build is needed.
+release-check: HELPERS := $(CARGO_TARGET_DIR)/packaging/helpers
+release-check: release-tools dist ## `dist`, then test each artifact as installed (as root)
+	@rm -rf $(HELPERS)
+	@$(PY) -m zipfile -e dist/*_x86_64.whl $(HELPERS)
+	@PYTHONPATH=$(HELPERS) $(PY) -m pytest -v -p no:tenure --suite release tests/python/release
+	@echo "make release-check: passed"

@@ -2,8 +2,8 @@
 # Installs missing Debian packages (as root) and the Python tools (into VENV).
 # Usage: setup.sh VENV [GROUP ...]
 #
-# A package for the build or for the `native` group that cannot be installed is an error. Missing
-# packages of the other groups only cause tests to be skipped.
+# A package for the build or for the groups `native`, `dist` and `release` that cannot be installed
+# is an error. Missing packages of the other groups only cause tests to be skipped.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 venv=$1
@@ -32,6 +32,17 @@ if [[ " $* " = *" native "* ]]; then
   need_command openssl openssl
   need_file /usr/include/rocksdb/db.h librocksdb-dev
 fi
+if [[ " $* " = *" dist "* ]]; then
+  need_command dpkg-deb dpkg
+  need_command qemu-aarch64 qemu-user # The Arm command generates its own man pages.
+fi
+if [[ " $* " = *" release "* ]]; then
+  need_command abidiff abigail-tools
+  need_command cmake cmake
+  need_command debootstrap debootstrap
+  need_command lintian lintian
+  need_command pkg-config pkg-config
+fi
 if [ ${#missing[@]} -gt 0 ] && ! can_install; then
   echo "setup: cannot install the Debian packages ${missing[*]}; install them, or run as root" >&2
   exit 1
@@ -39,7 +50,7 @@ fi
 
 for group in "$@"; do
   case $group in
-    native) ;;
+    native | dist | release) ;;
     celery) pip_packages+=(celery==5.7.0) ;;
     kubernetes) pip_packages+=(kubernetes-validate==1.37.0) ;;
     web) pip_packages+=(django==5.2.20 fastapi==0.168.5 uvicorn==0.58.0 uvicorn-worker==0.4.0) ;;

@@ -7,6 +7,7 @@
 #   zig         zig/: Zig and cargo-zigbuild, which compile the dependencies' C code for macOS
 #   checkers    checkers/ and actionlint/: the programs that check wheels and workflows
 #   pythons     python-VERSION-CPU/: the oldest and the newest supported CPython
+#   debian      debian/: a minimal Debian root with a C++ compiler and no Python (needs root)
 #
 # The Linux artifacts are linked with GCC instead of Zig. Zig would link its own unwinder into the
 # library, and the library must use the host's to catch C++ exceptions from callbacks.
@@ -59,6 +60,15 @@ for group in "$@"; do
       conda_environment python-3.14-x86_64 python=3.14
       CONDA_OVERRIDE_GLIBC=2.17 conda_environment python-3.14-aarch64 \
         --platform linux-aarch64 --no-pyc python=3.14
+      ;;
+    debian)
+      options=(--variant=minbase --include=g++,pkgconf bookworm)
+      ! is_current debian "${options[@]}" || continue
+      echo "setup: installing a Debian root"
+      rm -rf --one-file-system "$tools/debian"
+      PATH=$PATH:/usr/sbin debootstrap "${options[@]}" "$tools/debian" | sed -n '/^[EW]:/p'
+      rm "$tools"/debian/var/cache/apt/archives/*.deb
+      echo "${options[*]}" >"$tools/debian/.content"
       ;;
     *)
       echo "tools.sh: unknown group '$group'" >&2

@@ -25,6 +25,7 @@ SUITES = {
     "valgrind": "needs valgrind (make test-valgrind)",
     "asan": "needs the instrumented build (make test-asan)",
     "dist": "needs the dist build (make test-dist)",
+    "release": "tests the artifacts in dist/ as installed (make release-check)",
     "upgrade": "needs a build of an older revision (make test-upgrade)",
 }
 PROCESS_FIXTURES = {"member", "prefix", "program", "service", "start", "start_server"}

@@ -1,0 +1,75 @@
+"""Checksums, notices and build paths of all artifacts, and the workflow that builds them."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+
+import pytest
+
+from artifacts import ARTIFACTS, BINARY_ARTIFACTS, CPUS, DIST, SLOW, TOOLS, artifact
+from native import run
+from paths import ROOT, TARGET
+
+pytestmark = pytest.mark.suite("release")
+
+NOTICES = "LICENSE-THIRD-PARTY"
+
+
+def files(folder: Path) -> list[Path]:
+    return [path for path in folder.rglob("*") if path.is_file() and not path.is_symlink()]
+
+
+def notices(folder: Path) -> str:
+    (path,) = folder.rglob(NOTICES)
+    return path.read_text()
+
+
+@pytest.fixture(scope="module")
+def linked_crates() -> set[str]:
+    """Name and version of each third-party crate in the library, the command or the wheel."""
+    packages = [f"--package={name}" for name in ("tenure", "tenure-cli", "tenure-python")]
+    targets = [f"--target={cpu}-unknown-linux-gnu" for cpu in CPUS]
+    options = ["--edges=normal,no-proc-macro", "--prefix=none"]
+    tree = run(["cargo", "tree", "--locked", *packages, *targets, *options], cwd=ROOT).stdout
+    crates = re.findall(r"^(?!tenure)(\S+) v(\S+)", tree, re.MULTILINE)
+    assert "openraft" in dict(crates)
+    return {f"{name} {version}" for name, version in crates}
+
+
+def test_checksums_cover_every_file():
+    assert {path.name for path in DIST.iterdir()} == {*ARTIFACTS, NOTICES, "SHA256SUMS"}
+    report = run(["sha256sum", "--check", "--strict", artifact("SHA256SUMS")], cwd=DIST).stdout
+    assert set(report.splitlines()) == {f"{name}: OK" for name in [*ARTIFACTS, NOTICES]}
+
+
+@pytest.mark.parametrize("name", ARTIFACTS)
+def test_notices_name_every_linked_crate(unpacked, linked_crates, name):
+    named = set(re.findall(r"^(.+?) \(.+\)$", notices(unpacked(name)), re.MULTILINE))
+    assert linked_crates | {"lit-html"} <= named
+
+
+@pytest.mark.parametrize("name", [name for cpu in CPUS for name in (cpu.wheel, cpu.tarball)])
+def test_notices_name_the_crates_in_panic_messages(unpacked, name):
+    """Checks the notices against the binaries themselves, independently of ``cargo tree``."""
+    source_path = re.compile(rb"/cargo/registry/src/[\w.-]+/([\w-]+?)-(\d+\.\d+\.[\w.+-]+)/")
+    folder = unpacked(name)
+    found = {match for path in files(folder) for match in source_path.findall(path.read_bytes())}
+    assert found
+    text = notices(folder)
+    assert not [crate for crate in found if f"\n{b' '.join(crate).decode()} (" not in text]
+
+
+@pytest.mark.parametrize("name", BINARY_ARTIFACTS)
+def test_no_build_paths(unpacked, name):
+    cargo_home = Path(os.environ.get("CARGO_HOME", Path.home() / ".cargo"))
+    for path in files(unpacked(name)):
+        content = path.read_bytes()
+        leaks = [p for p in (ROOT, TARGET, cargo_home) if os.fsencode(f"{p}/") in content]
+        assert not leaks, path
+
+
+def test_workflows_are_valid():
+    workflows = sorted((ROOT / ".github/workflows").glob("*.yml"))
+    run([TOOLS / "actionlint/bin/actionlint", *workflows], SLOW, cwd=ROOT)

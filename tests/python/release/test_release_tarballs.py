@@ -1,0 +1,134 @@
+"""The C and C++ tarballs. Programs run with glibc 2.17, and Arm programs run under QEMU."""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from artifacts import CPUS, SLOW, VERSION, X86_64, Cpu, write_readme_programs
+from native import WARNINGS, run
+from paths import ROOT
+
+pytestmark = [pytest.mark.suite("release"), pytest.mark.timeout(2 * SLOW)]
+
+PIC = "-fPIC"
+"""Avoids copy relocations, which the loader of glibc 2.17 skips when it is run as a command."""
+
+
+@dataclasses.dataclass(frozen=True)
+class Installation:
+    """An unpacked tarball."""
+
+    cpu: Cpu
+    prefix: Path
+
+    def compile(self, source: Path, folder: Path, *, static: bool = False) -> Path:
+        """Builds a program with the flags that pkg-config reports."""
+        query = ["pkg-config", "--cflags", "--libs", *(["--static"] if static else []), "tenure"]
+        environment = os.environ | {"PKG_CONFIG_PATH": str(self.prefix / "lib/pkgconfig")}
+        flags = run(query, env=environment).stdout.split()
+        if static:
+            flags[flags.index("-ltenure")] = "-l:libtenure.a"
+        program = folder / f"{source.name}.out"
+        options = ["-O2", PIC, "-pthread", *WARNINGS, "-o", program]
+        run([self.cpu.compiler(source), source, *options, *flags], SLOW)
+        return program
+
+    def run(self, *command: str | Path) -> str:
+        """Runs a program, and returns its output."""
+        return run([*self.cpu.launcher(self.prefix / "lib"), *command], SLOW).stdout
+
+
+@pytest.fixture(params=CPUS, ids=str)
+def installed(request, unpacked) -> Installation:
+    return Installation(request.param, unpacked(request.param.tarball))
+
+
+@pytest.mark.parametrize("static", [False, True], ids=["shared", "static"])
+def test_readme_programs_run(installed, tmp_path, static):
+    for source in write_readme_programs(tmp_path):
+        assert installed.run(installed.compile(source, tmp_path, static=static)), source.name
+
+
+def test_cmake_finds_the_package(installed, tmp_path):
+    source = ROOT / "tests/consumer/find_package"
+    compiler = installed.cpu.compiler(source / "../main.cpp")
+    settings = [
+        f"-DCMAKE_PREFIX_PATH={installed.prefix}",
+        f"-DCMAKE_CXX_COMPILER={compiler}",
+        f"-DCMAKE_CXX_FLAGS={PIC}",
+        "-DCMAKE_SYSTEM_NAME=Linux",
+    ]
+    run(["cmake", "-S", source, "-B", tmp_path, *settings], SLOW)
+    run(["cmake", "--build", tmp_path], SLOW)
+    for kind in ("shared", "static"):
+        assert installed.run(tmp_path / f"with_{kind}").strip() == VERSION
+
+
+def test_command_runs_and_has_man_pages(installed):
+    assert installed.run(installed.prefix / "bin/tenure", "version").startswith(f"tenure {VERSION}")
+    assert "TENURE_LOCK_TOKEN" in (installed.prefix / "share/man/man1/tenure-lock.1").read_text()
+
+
+def test_alerts_link_to_the_runbook_of_this_version(installed):
+    alerts = (installed.prefix / "share/doc/tenure/examples/alerts.yml").read_text()
+    assert '&runbook_url "https://' in alerts
+    assert f"/v{VERSION}/docs/" in alerts
+
+
+def test_readme_and_replica_examples_are_included(installed):
+    documents = installed.prefix / "share/doc/tenure"
+    assert "](../" not in (documents / "README.md").read_text()
+    assert (documents / "examples/replica/conformance.py").is_file()
+
+
+def test_library_exports_exactly_the_c_api(installed):
+    library = installed.prefix / "lib/libtenure.so"
+    exported = run(["nm", "-D", "--defined-only", "--format=just-symbols", library]).stdout
+    assert sorted(exported.split()) == sorted((ROOT / "tests/abi/symbols.txt").read_text().split())
+    assert "NODELETE" in run(["readelf", "-d", library]).stdout
+
+
+def test_library_catches_exceptions_from_callbacks(installed, tmp_path):
+    """This works only if the library and the C++ program use the same unwinder."""
+    installed.run(installed.compile(ROOT / "tests/cpp/throws.cpp", tmp_path), tmp_path / "stderr")
+
+
+def test_drain_excludes_writers(installed, tmp_path):
+    """QEMU runs the Arm instructions, but with the host's stronger memory ordering.
+
+    A pass therefore does not prove that the gate's barriers are sufficient on Arm hardware.
+    """
+    installed.run(installed.compile(ROOT / "tests/c/gate_ordering.c", tmp_path))
+
+
+def compare_abi(headers: Path) -> subprocess.CompletedProcess[str]:
+    command = [ROOT / "scripts/release/abi.sh", headers]
+    return subprocess.run(command, capture_output=True, text=True, timeout=SLOW, check=False)
+
+
+def test_headers_match_the_abi_baseline(unpacked):
+    result = compare_abi(unpacked(X86_64.tarball) / "include")
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "report"),
+    [
+        ("tenure_status_name(", "tenure_renamed(", "1 Removed variable"),
+        ("} tenure_bytes;", "int added; } tenure_bytes;", "'int added'"),
+    ],
+    ids=["removed_function", "changed_struct"],
+)
+def test_abi_check_detects_a_change(unpacked, tmp_path, old, new, report):
+    headers = shutil.copytree(unpacked(X86_64.tarball) / "include", tmp_path / "include")
+    for header in headers.rglob("*.h"):
+        header.write_text(header.read_text().replace(old, new))
+    result = compare_abi(headers)
+    assert result.returncode != 0
+    assert report in result.stdout, result.stderr
