@@ -16,6 +16,7 @@ pytestmark = pytest.mark.suite("integration")
 
 # Linking the static development library takes several seconds per program.
 SLOW = pytest.mark.suite("slow")
+BUILD_TIMEOUT_S = 900
 VERSION = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.MULTILINE).group(1)
 CONSUMER = ROOT / "tests/consumer"
 
@@ -31,7 +32,7 @@ def moved(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def configure_and_build(source: Path, build: Path, *settings: str) -> None:
     run(["cmake", "-S", source, "-B", build, *settings])
-    run(["cmake", "--build", build])
+    run(["cmake", "--build", build], seconds=BUILD_TIMEOUT_S)
 
 
 def assert_prints_version(program: Path) -> None:
@@ -39,6 +40,7 @@ def assert_prints_version(program: Path) -> None:
 
 
 @SLOW
+@pytest.mark.timeout(BUILD_TIMEOUT_S)
 @pytest.mark.parametrize("static", ["OFF", "ON"])
 def test_find_package(moved, tmp_path, static):
     configure_and_build(
@@ -64,6 +66,7 @@ def test_find_package_rejects_incompatible_versions(moved, tmp_path):
 
 
 @SLOW
+@pytest.mark.timeout(BUILD_TIMEOUT_S)
 def test_add_subdirectory(tmp_path):
     configure_and_build(CONSUMER / "subdirectory", tmp_path, f"-DTENURE_LIBRARY_DIR={DEV_BUILD}")
     for kind in ("shared", "static", "tenure"):
