@@ -173,7 +173,8 @@ def test_position_and_lag_are_shown_everywhere(group):
 
     rejected = group.run("group", "switchover", "orders", "--to", "c")
     assert (rejected.returncode, "not in sync" in rejected.stderr) == (1, True)
-    assert "cannot roll a: c is not in sync" in group.run("server", "roll", "true", "{node}").stderr
+    rolled = group.run("server", "roll", "true", "{node}")
+    assert "cannot roll a: c is not confirmed to be in sync" in rolled.stderr
     group.servers["c"].is_paused = False
     group.wait_for_alerts()
 
