@@ -273,7 +273,8 @@ fn members_and_clients_report_unreachable_members() {
     members.remove(1).close(*LIMIT).unwrap();
     for node in [&members[0], &client] {
         let alone = wait_for_status(node, "there is no leader", |status| {
-            states(status) == ["healthy", "unreachable", "unreachable"]
+            // Only a leader knows whether a member that responds is replicating.
+            states(status) == ["unknown", "unreachable", "unreachable"]
                 && status["leader"].is_null()
                 && alert_ids(status).starts_with(&["no_quorum", "member_unreachable"])
         });
