@@ -241,7 +241,7 @@ def test_suggested_commands_work_with_tls(tmp_path: Path) -> None:
                 )
 
 
-def test_peer_with_the_wrong_protocol_is_told_which_to_use(tmp_path: Path) -> None:
+def test_protocol_mismatch_error_names_the_right_protocol(tmp_path: Path) -> None:
     def wait_for_error(address: str, text: str, **files: str) -> None:
         def is_explained() -> bool:
             with pytest.raises(tenure.Error) as error:
