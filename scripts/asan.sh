@@ -20,6 +20,8 @@ fi
 site() { "$1/bin/python" -c 'import sysconfig; print(sysconfig.get_path("purelib"))'; }
 
 echo "asan: building"
+# The sanitizer's reports need source locations.
+export CARGO_PROFILE_DEV_DEBUG=line-tables-only
 CARGO_TARGET_DIR=$target RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zsanitizer=address" scripts/progress.sh \
   cargo build --target "$triple" -p tenure -p tenure-python --lib --features inject
 built=$target/$triple/debug

@@ -12,6 +12,8 @@ if ! runtime=$(ls "$(rustc --print sysroot)/lib/rustlib/$triple/lib/"librustc-*_
   echo "SKIPPED ThreadSanitizer: its runtime or rust-src is missing; install Rust with rustup"
   exit 0
 fi
+# The sanitizer's reports need source locations.
+export CARGO_PROFILE_DEV_DEBUG=line-tables-only
 (cd "$root" && RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zsanitizer=thread" CARGO_TARGET_DIR="$target" \
   scripts/progress.sh cargo rustc -p tenure -Zbuild-std --target "$triple" --lib \
   --crate-type staticlib --features inject)

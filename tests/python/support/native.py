@@ -56,7 +56,7 @@ def history_checker() -> Path:
 
 
 def install(prefix: Path, build: Path = DEV_BUILD) -> Path:
-    """Installs a private copy of the library under ``prefix``, with debug information."""
+    """Installs a private copy of the library under ``prefix``, without stripping it."""
     run(
         [ROOT / "bindings/cpp/install.sh", prefix, build],
         env={**os.environ, "STRIP": "", "COMMAND": ""},
@@ -76,7 +76,7 @@ def compile_program(
     run(
         [
             compiler,
-            "-g",
+            "-g1",
             *WARNINGS,
             *flags,
             *files,
