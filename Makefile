@@ -6,6 +6,8 @@ SHELL := /bin/bash
 MAKEFLAGS += --no-print-directory
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
 export CARGO_TERM_COLOR ?= never
+# The tests start hundreds of interpreters. Without bytecode files, each would compile the package.
+unexport PYTHONDONTWRITEBYTECODE
 
 PREFIX ?= /usr/local
 LIBDIR ?= lib
