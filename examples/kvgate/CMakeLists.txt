@@ -56,6 +56,6 @@ add_executable(kvgate
   src/storage.cpp)
 # Tenure's C++ headers require neither exceptions nor RTTI.
 target_compile_options(kvgate PRIVATE -Wall -Wextra -Wpedantic -fno-exceptions -fno-rtti)
-# Parsing these two headers takes most of the time of each translation unit.
-target_precompile_headers(kvgate PRIVATE <rocksdb/db.h> <tenure.hpp>)
+# Headers and templates take most of the compile time, so compile the sources in two large batches.
+set_target_properties(kvgate PROPERTIES UNITY_BUILD ON UNITY_BUILD_BATCH_SIZE 19)
 target_link_libraries(kvgate PRIVATE tenure::tenure RocksDB::rocksdb-shared Threads::Threads)

@@ -9,8 +9,8 @@ namespace kvgate {
 
 namespace {
 
-constexpr int kSendTimeoutMs = 10'000;
-constexpr int kIdleMs = 200;
+constexpr int kAckSendTimeoutMs = 10'000;
+constexpr int kFramePollMs = 200;
 // Bounds the time for which one permit is held, because a switchover of this group waits for it.
 // A limit on the number of batches would fall behind small writes when the replicas are slow.
 constexpr size_t kMaxBytesPerRound = 1 << 20;
@@ -24,7 +24,7 @@ SlotReceiver::SlotReceiver(Server& server, int socket, ImportRequest request,
     : server_(server),
       request_(std::move(request)),
       former_(std::move(previous)),
-      link_(socket, kSendTimeoutMs) {
+      link_(socket, kAckSendTimeoutMs) {
   thread_ = std::thread([this] { run(); });
   pthread_setname_np(thread_.native_handle(), "kv-slots-in");
 }
@@ -40,7 +40,7 @@ void SlotReceiver::run() {
   std::string reason = begin();
   Args frame;
   while (reason.empty() && !stopping_.load()) {
-    const Link::Received received = link_.receive(frame, kIdleMs);
+    const Link::Received received = link_.receive(frame, kFramePollMs);
     if (received == Link::Received::kBroken) break;
     if (received == Link::Received::kFrame) reason = write_batches(frame);
   }

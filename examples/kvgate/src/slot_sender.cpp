@@ -18,7 +18,7 @@ using Clock = std::chrono::steady_clock;
 
 constexpr int kConnectTimeoutMs = 1'000;
 constexpr int kReplyTimeoutMs = 10'000;
-constexpr int kIdleMs = 10;
+constexpr int kReplyPollMs = 10;
 constexpr std::chrono::milliseconds kReconnectDelay{100};
 // The target counts as unreachable if sent data stays unacknowledged for this long.
 constexpr std::chrono::seconds kAckTimeout{3};
@@ -147,7 +147,7 @@ bool SlotSender::handshake(Link& link) {
   Args reply;
   Link::Received received = Link::Received::kNothing;
   while (received == Link::Received::kNothing && !stopping_.load() && Clock::now() < end)
-    received = receive(link, reply, kIdleMs);
+    received = receive(link, reply, kReplyPollMs);
   if (received != Link::Received::kFrame) return false;
   if (reply.size() != 3 || reply[0] != "from" || !parse_uint(reply[1], mark_.position)) {
     std::string message;
@@ -230,7 +230,7 @@ bool SlotSender::send_changes(Link& link) {
       unconfirmed_.emplace_back(sent_, mark_.position);
       advance_confirmed();
     }
-    if (!read_acks(link, more ? 0 : kIdleMs)) return false;
+    if (!read_acks(link, more ? 0 : kReplyPollMs)) return false;
   }
 }
 
@@ -249,7 +249,7 @@ bool SlotSender::send(Link& link) {
   last_sent_position_ = mark_.position;
   for (bool throttled = true; throttled;) {
     throttled = must_throttle();
-    if (!read_acks(link, throttled ? kIdleMs : 0)) return false;
+    if (!read_acks(link, throttled ? kReplyPollMs : 0)) return false;
   }
   return true;
 }
