@@ -40,10 +40,17 @@ skip() {
 }
 
 filters=()
+build=(--tests)
+profile=test
 case $1 in
   check) for name in "${real_time[@]}" "${sweeps[@]}"; do filters+=(--skip "$name"); done ;;
   test) for name in "${slow[@]}"; do filters+=(--skip "$name"); done ;;
-  slow) filters=("${slow[@]}") ;;
+  slow)
+    # These tests are CPU-bound, so they use the optimized build of `make sim`.
+    filters=("${slow[@]}")
+    build+=(--features mutants)
+    profile=sim
+    ;;
   etcd)
     command -v etcd >/dev/null || skip "the Rust tests of the etcd backend: etcd is not installed"
     filters=(--ignored etcd::)
@@ -64,13 +71,14 @@ case $1 in
     ;;
 esac
 
-scripts/progress.sh cargo test --no-run --tests
+scripts/progress.sh cargo test --no-run --profile $profile "${build[@]}"
 if ! command -v cargo-nextest >/dev/null; then
   echo "SKIPPED per-test timeouts and the report of slow tests: cargo-nextest is not installed"
-  exec cargo test -q --tests -- "${filters[@]}"
+  exec cargo test -q --profile $profile "${build[@]}" -- "${filters[@]}"
 fi
 # Many tests wait more than they compute, so two of them share each core.
-cargo nextest run --cargo-quiet --tests -j "$((2 * $(nproc)))" -- "${filters[@]}"
+cargo nextest run --cargo-quiet --cargo-profile $profile "${build[@]}" -j "$((2 * $(nproc)))" \
+  -- "${filters[@]}"
 # nextest writes this report below the workspace, regardless of CARGO_TARGET_DIR.
 echo "slowest Rust tests:"
 sed -n 's/.*<testcase name="\([^"]*\)".* time="\([0-9.]*\)".*/\2 s  \1/p' \
