@@ -24,7 +24,8 @@ mod implementation;
 pub(crate) use implementation::*;
 
 /// Whether the host can create a child process without running the `pthread_atfork` handlers.
-pub(crate) const HAS_RAW_CLONE: bool = cfg!(target_os = "linux");
+/// The `portable` feature imitates macOS, where it cannot.
+pub(crate) const HAS_RAW_CLONE: bool = cfg!(all(target_os = "linux", not(feature = "portable")));
 
 /// The signature of clock_gettime(2).
 pub(crate) type ClockFn =
