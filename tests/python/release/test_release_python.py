@@ -113,6 +113,9 @@ def test_sdist_installs(build, description, monkeypatch, tmp_path):
     # Optimization would take much longer, and does not depend on the sdist's contents.
     monkeypatch.setenv("MATURIN_PEP517_ARGS", "--profile=dev")
     python = fresh_environment("3.14", tmp_path / "venv")
+    # The sdist's files have the time of the commit, so cargo could reuse a build of other sources.
+    packages = ("tenure", "tenure-cli", "tenure-python", "tenure-sql")
+    build(["cargo", "clean", "-q", *(f"--package={name}" for name in packages)], ROOT)
     build([python, "-m", "pip", "install", "-q", "--no-cache-dir", artifact(SDIST)], tmp_path)
     assert run([python.with_name("tenure"), "version"]).stdout.startswith(f"tenure {VERSION} ")
     run_example(python, description)
