@@ -1,4 +1,4 @@
-//! Ledger parameters, which are fixed at creation and identical on all replicas.
+//! Ledger parameters, which are fixed at creation and identical on all members.
 
 use super::bounds::{KEYS_MAX, METADATA_MAX};
 use crate::base::codec::{Decode, Encode};

@@ -282,7 +282,7 @@ impl Drop for OpenNode {
             self.context.begin_close();
             self.context.wake.stop();
         } else if let Err(error) = self.close(DROP_TIMEOUT) {
-            tracing::warn!(node = %self.context.id, %error, "cannot close a dropped node");
+            tracing::warn!(node = %self.context.id, %error, "cannot close the node on drop");
         }
     }
 }

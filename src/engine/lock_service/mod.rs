@@ -146,6 +146,7 @@ impl LockServiceEngineCore {
         };
         let (this, id, operation) = (self.clone(), call.id, call.operation);
         if let Err(error) = self.pools.submit(kind, Box::new(move || this.execute_call(&call))) {
+            tracing::debug!(%error, "cannot start a thread to call the lock service");
             let failed = match operation {
                 ServiceOperation::TryAcquire { .. } | ServiceOperation::Acquire { .. } => {
                     LockServiceResult::Attempt(Err(error))
@@ -154,9 +155,9 @@ impl LockServiceEngineCore {
                     LockServiceResult::Done(Err(error))
                 }
             };
-            let result =
+            // `step` fails only after a panic has poisoned the adapter.
+            let _ =
                 self.step(|locks, now, effects| locks.on_response(id, now, failed, now, effects));
-            tracing::debug!(?result, "cannot start a thread to call the lock service");
         }
     }
 
@@ -389,8 +390,8 @@ impl LedgerReader for LockServiceEngine {
             Query::Held { .. } | Query::Grants(_) => Err(unsupported("inherited")),
             Query::Component(_) => Err(Error::new(
                 Status::Misuse,
-                "cannot query issued leases, schedules or the ACL: this node uses an external \
-                 lock service, which stores only locks",
+                "cannot query the ledger: this node uses an external lock service, which stores \
+                 only locks",
             )),
         }
     }

@@ -66,7 +66,7 @@ impl Dialect for Interruptible {
 /// Splits a text at semicolons, and drops empty statements and leading comments.
 pub fn split(text: &str) -> Result<Vec<&str>> {
     if text.len() > MAX_TEXT_BYTES {
-        let message = format!("cannot parse statement: it exceeds {MAX_TEXT_BYTES} bytes");
+        let message = format!("cannot parse query: its text exceeds {MAX_TEXT_BYTES} bytes");
         return Err(SqlError::new("54000", message));
     }
     // pgwire replaces invalid UTF-8 with U+FFFD before the text arrives here.
