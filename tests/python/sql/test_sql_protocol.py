@@ -14,8 +14,8 @@ import psycopg
 import pytest
 
 import tenure
-from certs import CertificateAuthority
-from cluster import Cluster
+from certs import CertificateAuthority, TlsCluster
+from cluster import PATIENT, Cluster
 from sqlserver import PASSWORD, SERVE, SqlServer, user
 from tenure import _core
 from waiting import LIMIT, scaled, wait_until
@@ -336,6 +336,30 @@ def test_cluster_with_a_secret_requires_a_user_file(cluster, tmp_path):
     secret.chmod(0o600)
     with pytest.raises(AssertionError, match="exited without another line"):
         SqlServer(cluster, f"--set=secret_file={secret}")
+
+
+@pytest.mark.suite("slow")
+def test_owner_is_limited_by_the_acl_of_the_server_certificate(tmp_path):
+    users = tmp_path / "users"
+    users.write_text(user("ada", "owner"))
+    users.chmod(0o600)
+    with TlsCluster(tmp_path / "cluster", 1, **PATIENT) as cluster:
+        cluster[0].admin.set_acl("app * lock admin\nsql web/ revoke ddl\nsql tenure/catalog read")
+        certificate = [f"--set={name}={path}" for name, path in cluster.ca.client("sql").items()]
+        with (
+            tenure.connect(
+                cluster.addresses, node_id="app", **PATIENT, **cluster.ca.client("app")
+            ) as app,
+            app.acquire("pay/lock", timeout=LIMIT),
+            app.acquire("web/lock", timeout=LIMIT),
+            SqlServer(cluster, "--users", users, "--set=node_id=sql", *certificate) as server,
+            server.connect(user="ada") as ada,
+        ):
+            assert ada.execute("SELECT key FROM tenure.locks").fetchall() == [("web/lock",)]
+            assert sqlstate_of(ada.execute, "RELEASE LOCK 'pay/lock'") == "42501"
+            assert sqlstate_of(ada.execute, "CREATE COLLECTION pay/t AS ''") == "42501"
+            ada.execute("CREATE COLLECTION web/t AS ''")
+            assert [row["name"] for row in app.admin.execute("SHOW OBJECTS").dicts()] == ["web/t"]
 
 
 def test_one_user_cannot_take_all_connections(cluster, tmp_path):
