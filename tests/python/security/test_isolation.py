@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import re
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -209,11 +210,19 @@ def test_ddl_needs_permission_on_parents_and_children(admin: tenure.Node, web: t
     web.admin.execute("DROP collection web/t CASCADE")
 
 
-def test_schedule_needs_permission_on_its_budgets(web: tenure.Node) -> None:
+def test_schedule_needs_permission_on_its_budgets(
+    cluster: GuardedCluster, web: tenure.Node
+) -> None:
+    def forbidden_operations() -> int:
+        sample = r'^tenure_client_operations_rejected_total\{reason="forbidden"\} (\d+)$'
+        return sum(map(int, re.findall(sample, get(cluster.ops, "/metrics", TOKEN)[1], re.M)))
+
+    before = forbidden_operations()
     with web.orchestrator(drive=False) as orchestrator:
         orchestrator.schedule("web/s", "task", scope="singleton", budgets={"web/io": 1})
         with pytest.raises(tenure.ForbiddenError, match='"pay/io"'):
             orchestrator.schedule("web/s", "task", scope="singleton", budgets={"pay/io": 1})
+    wait_until(lambda: forbidden_operations() > before, "the rejection is counted")
 
 
 def test_watch_stops_when_the_acl_forbids_it(cluster: GuardedCluster, admin: tenure.Node) -> None:
