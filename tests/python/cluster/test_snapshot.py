@@ -310,14 +310,13 @@ def configuration(addresses):
             lambda: sum(member.voter for member in client.admin.members()) == 3,
             "the cluster has three voters",
         )
-
-        def column(statement, name):
-            result = client.admin.execute(statement)
-            return [row[result.columns.index(name)] for row in result.rows]
-
         with client.shards() as shards:
             owners = wait_until(lambda: [shards.locate(n).group for n in (0, HALF, HALF + 1)])
-        schedules, objects = column("SHOW SCHEDULES", "id"), column("SHOW OBJECTS", "name")
+        with client.orchestrator(drive=False) as orchestrator:
+            definitions = [schedule["definition"] for schedule in orchestrator.schedules()]
+        schedules = {definition["id"]: definition["cron"] for definition in definitions}
+        rows = client.admin.execute("SHOW OBJECTS").dicts()
+        objects = {row["name"]: row["payload"] for row in rows}
         return client.admin.acl(), schedules, objects, owners
 
 
@@ -341,7 +340,7 @@ def test_cluster_is_restored_twice_by_its_help_text_after_all_disks_are_destroye
     procedure = help_text[help_text.index("To restore a cluster") :]
     commands = "\n".join(line for line in procedure.splitlines() if line.startswith("    "))
     addresses = [f"{host()}:{port}" for port in (17001, 17002, 17003)]
-    expected = (ACL, ["nightly"], ["orders"], ["g1", "g1", "g2"])
+    expected = (ACL, {"nightly": "0 3 * * *"}, {"orders": "id int"}, ["g1", "g1", "g2"])
 
     def destroy_and_restore():
         shell.kill()
@@ -352,6 +351,11 @@ def test_cluster_is_restored_twice_by_its_help_text_after_all_disks_are_destroye
     def assert_restored():
         assert configuration(addresses) == expected
         assert {key: db.get(key) for key in writers.written} == writers.written
+        # A later write would hide a lost one, so look for each in the primary's log.
+        for key, last in writers.written.items():
+            owner = wait_until(lambda k=key: (o := db["s1"].shards.locate(k)).node and o)
+            log = db[owner.node].snapshot()[owner.group]
+            assert {record.values.get(key) for record in log.records} >= set(range(1, last + 1))
 
     shell.run(BOOTSTRAP)
     with Database(addresses, ["s1", "s2", "s3", "s4"]) as db:
@@ -365,10 +369,11 @@ def test_cluster_is_restored_twice_by_its_help_text_after_all_disks_are_destroye
                 # The snapshot lacks this epoch, and the writes in it.
                 db["s1"].shards.switchover("g1", timeout=LIMIT)
                 writers.wait_for_progress()
-            first.wait_for_progress()
-            destroy_and_restore()
-            # The client and the database servers follow the cluster without a restart.
-            first.wait_for_progress()
+                first.wait_for_progress()
+                destroy_and_restore()
+                # The client and the database servers follow the cluster without a restart.
+                first.wait_for_progress()
+                writers.wait_for_progress()
             assert_restored()
             # They are now pinned to an incarnation that the snapshot does not know.
             disks = {name: db.crash(name)[0] for name in list(db.servers)}
