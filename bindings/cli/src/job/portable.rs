@@ -43,6 +43,6 @@ mod tests {
     fn supervision_is_unsupported() {
         let policy = StopPolicy { on_loss: OnLoss::Kill, grace: Duration::ZERO };
         let result = supervise(policy, |_| Ok(Exit::SUCCESS));
-        assert_eq!(result.err().map(|error| error.code()), Some("unsupported"));
+        assert_eq!(result.err().map(|error| error.code()), Some("UNSUPPORTED"));
     }
 }
