@@ -537,16 +537,26 @@ class Node(LocksAndElections, BaseNode):
             return
         services = self._services.copy()
         try:
-            self._open.close(timeout)
+            self._close_core(timeout)
         except ForkedError:
             # The node belongs to the parent process. There is nothing to close in a forked child.
-            self._closed = True
             return
+        except OperationTimeout:
+            # The core is closed despite the timeout, and a second `close` does nothing.
+            self._stop_callbacks(services, timeout)
+            raise
+        self._stop_callbacks(services, timeout)
+
+    def _close_core(self, timeout: Duration) -> None:
+        try:
+            self._open.close(timeout)
         finally:
             self._closed = True
             self._unpin_grants()
             for service in self._services.copy():
                 mark_closed(self, service)
+
+    def _stop_callbacks(self, services: Iterable[object], timeout: Duration) -> None:
         if self._runner is not None:
             self._runner.close()
         if inbox().on_inbox_thread():

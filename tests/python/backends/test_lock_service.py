@@ -5,6 +5,7 @@ from __future__ import annotations
 import textwrap
 import threading
 import time
+import weakref
 
 import pytest
 
@@ -167,6 +168,22 @@ def test_close_does_not_wait_for_a_hung_call(stuck):
         node.close(timeout=0.2)
     assert not grant.held
     stuck.resume.set()
+
+
+def test_close_that_times_out_still_cleans_up(stuck):
+    def listener(event):
+        pass
+
+    node = open_node(stuck)
+    node.on_event(listener)
+    subscribed = weakref.ref(listener)
+    del listener
+    grant = node.acquire("k", ttl=600)
+    stuck.hang_at = ("release", b"k")
+    with pytest.raises(tenure.OperationTimeout, match="closing the sessions"):
+        node.close(timeout=0.2)
+    assert grant.lost.wait(LIMIT)
+    wait_until(lambda: subscribed() is None, "the node drops its listener")
 
 
 @pytest.mark.parametrize(
