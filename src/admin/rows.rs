@@ -66,9 +66,10 @@ pub(super) fn rows(
             let name = row.get(at);
             matches!(name, Some(SqlValue::Text(name)) if name.as_bytes().starts_with(prefix))
         };
-        // Skip this filter for `locks` and `waiters`, whose keys the ledger has already filtered. A
-        // binary key is hex-encoded in its row, so it would not match the prefix here.
-        rows.retain(|row| matches!(table, Table::Locks | Table::Waiters) || has_prefix(row));
+        // Skip this filter for the tables whose keys the ledger has already filtered. A binary key
+        // is hex-encoded in its row, so it would not match the prefix here.
+        let is_filtered = matches!(table, Table::Leases | Table::Locks | Table::Waiters);
+        rows.retain(|row| is_filtered || has_prefix(row));
     }
     rows.truncate(limit);
     if rows.len() > ROWS_MAX {

@@ -98,6 +98,20 @@ def test_every_table_is_shown(member):
     assert (peer["node"], peer["peer"], peer["address"]) == ("b", "a", address)
 
 
+def test_like_matches_a_binary_lease_key(member):
+    node, _ = member
+    with node.granter("controller", ttl=600, timeout=LIMIT) as granter:
+        for key in (b"other", b"primary", b"p\xff", b"q\xff"):
+            granter.promote(key, "a")
+
+        def keys(statement):
+            return [row["lease_key"] for row in node.admin.execute(statement).dicts()]
+
+        assert keys("SHOW LEASES") == ["other", "primary", r"\x70ff", r"\x71ff"]
+        assert keys("SHOW LEASES LIKE 'o%'") == ["other"]
+        assert keys("SHOW LEASES LIKE 'p%'") == ["primary", r"\x70ff"]
+
+
 def test_host_that_cannot_apply_a_change_is_named_with_its_error(member):
     node, _ = member
 
