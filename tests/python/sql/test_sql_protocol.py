@@ -362,6 +362,22 @@ def test_owner_is_limited_by_the_acl_of_the_server_certificate(tmp_path):
             assert [row["name"] for row in app.admin.execute("SHOW OBJECTS").dicts()] == ["web/t"]
 
 
+def test_oversized_user_file_is_rejected(cluster, tmp_path):
+    users = tmp_path / "users"
+    largest = (user("ada", "viewer") + "#").ljust(1 << 20)
+    users.write_text(largest)
+    users.chmod(0o600)
+    with SqlServer(cluster, "--users", users) as server:
+        server.connect(user="ada").close()
+        users.write_text(largest + "\n")
+        with pytest.raises(psycopg.OperationalError):
+            server.connect(user="ada").close()
+    command = [*SERVE, f"--connect={cluster.addresses[0]}", "--users", users]
+    rejected = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT, check=False)
+    assert rejected.returncode != 0
+    assert f"cannot read {users}: the user file exceeds the limit of 1 MiB" in rejected.stderr
+
+
 def test_one_user_cannot_take_all_connections(cluster, tmp_path):
     users = tmp_path / "users"
     users.write_text(user("ada", "viewer") + user("bob", "viewer"))

@@ -14,7 +14,7 @@ use ring::{digest, hmac};
 use tenure::admin::UserClass;
 use tenure::base::permissions::{self, Protection};
 
-/// Maximum number of bytes read from the user file.
+/// Maximum size of the user file.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 /// Default salt length.
 const SALT_BYTES: usize = 16;
@@ -77,7 +77,8 @@ impl Users {
     /// Validates the file and remembers its path.
     ///
     /// # Errors
-    /// Fails if the file is unreadable, malformed or accessible to other operating system users.
+    /// Fails if the file is unreadable, malformed, larger than 1 MiB or accessible to other
+    /// operating system users.
     pub fn open(path: PathBuf) -> Result<Users, String> {
         let users = Users { path };
         users.read().map(|_| users)
@@ -110,8 +111,19 @@ impl Users {
         let read_error = |error: std::io::Error| format!("cannot read {path}: {error}");
         let file = permissions::open(&self.path, Protection::Secret)
             .map_err(|error| error.message().to_owned())?;
-        let mut text = String::new();
-        file.take(MAX_FILE_BYTES).read_to_string(&mut text).map_err(read_error)?;
+        // Read one extra byte to detect an oversized file. Decode only after the size check,
+        // because the read may stop inside a UTF-8 sequence.
+        let mut bytes = Vec::new();
+        file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(read_error)?;
+        if bytes.len() as u64 > MAX_FILE_BYTES {
+            return Err(format!(
+                "cannot read {path}: the user file exceeds the limit of {} MiB; remove unused \
+                 entries",
+                MAX_FILE_BYTES >> 20
+            ));
+        }
+        let text =
+            String::from_utf8(bytes).map_err(|error| format!("cannot read {path}: {error}"))?;
         let mut users = BTreeMap::new();
         for (number, line) in (1..).zip(text.lines()) {
             let line = line.trim();
