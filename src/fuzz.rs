@@ -2,9 +2,9 @@
 //! unit tests run each one briefly with a seeded generator.
 //!
 //! A target must handle every input, by either accepting or rejecting it. A panic, an infinite loop
-//! or a disproportionate allocation is a bug (I-30). Where a checksum would reject random bytes,
-//! the target wraps the bytes in a valid *envelope* (the header with the message kind, length and
-//! checksum), so that the bytes reach the decoder.
+//! or a disproportionate allocation is a bug (invariant I-30 in docs/internals/testing.md). Where a
+//! checksum would reject random bytes, the target wraps the bytes in a valid *envelope* (the header
+//! with the message kind, length and checksum), so that the bytes reach the decoder.
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
 

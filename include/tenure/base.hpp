@@ -4,7 +4,8 @@
 /// Objects own their handles and are move-only. Any thread may use an object, as long as no other
 /// thread moves or destroys it. Only Result::value() throws, and the headers compile with
 /// -fno-exceptions and -fno-rtti. Durations are rounded up to milliseconds, and a negative one
-/// counts as zero. For errors and thread rules, see the C function of the same name.
+/// counts as zero. For errors and thread rules, see the corresponding C function: for example,
+/// tenure_gate_drain() for Gate::drain().
 #ifndef TENURE_BASE_HPP
 #define TENURE_BASE_HPP
 

@@ -150,9 +150,10 @@ class Catalog {
       return detail::call(tenure_catalog_change_add, handle_.get(), &step);
     }
     /// Commits the change and waits for it to converge: all hosts have applied it, and no
-    /// transaction uses an older version. After Status::Unavailable the outcome is unknown: commit
-    /// again. The outcome may also be unknown after Status::Closed and Status::Poisoned. After any
-    /// other error, nothing was committed.
+    /// transaction uses an older version. If the change has not converged within `wait`, the call
+    /// still succeeds, with `converged` false. After Status::Unavailable the outcome is unknown:
+    /// call commit() again, which is idempotent. The outcome may also be unknown after
+    /// Status::Closed and Status::Poisoned. After any other error, nothing was committed.
     Result<CommittedChange> commit(milliseconds wait) {
       tenure_catalog_committed done = TENURE_CATALOG_COMMITTED_INIT;
       tenure_error err;
@@ -195,8 +196,9 @@ class Catalog {
                                           index, out, e);
       });
     }
-    /// Returns whether an object read through the lease has changed. That object cannot change
-    /// again until this lease ends, so finish the transaction soon.
+    /// Returns whether an object read through the lease has changed since the lease was opened. If
+    /// so, the lease stays valid, but it blocks further changes of that object, so finish the
+    /// transaction soon.
     bool replaced() const noexcept {
       bool replaced = false;
       tenure_catalog_lease_replaced(handle_.get(), &replaced, nullptr);

@@ -89,8 +89,8 @@ class Admin {
   Result<std::string> gate_leases() const {
     return detail::get_text(tenure_node_gate_leases, node_);
   }
-  /// Transfers a gate's lease to the node `to`, or to the next candidate if `to` is empty. Returns
-  /// the new epoch.
+  /// Transfers a gate's lease to the node `to`, or to the next candidate if `to` is empty. `gate`
+  /// is a lease key or a gate name. Returns the new epoch.
   Result<uint64_t> switchover(std::string_view gate, std::string_view to,
                               milliseconds timeout) const {
     uint64_t epoch = 0;
@@ -133,7 +133,8 @@ class Admin {
     return Subscription::open(std::move(f), tenure_node_unwatch, tenure_node_watch_peers, node_,
                               deliver);
   }
-  /// Changes the gossip keys, and returns the ID of the affected key.
+  /// Changes the keys that protect gossip traffic, and returns the ID of the affected key. `key` is
+  /// the ID of the key to use or remove, and 0 for other actions.
   Result<uint32_t> gossip_key(GossipKey action, uint32_t key = 0) const {
     return detail::get<uint32_t>(tenure_node_gossip_key, node_, static_cast<int32_t>(action), key);
   }

@@ -109,8 +109,8 @@ class InProcessLock final : public detail::SessionLock {
 ///     auto node = tenure::connect("db1:7000,db2:7000").value();
 ///     orchestrator.setDistributedLock(tenure::ClusterLock::open(node, "db7").value()).value();
 ///
-/// A lock stays held for its TTL even if its holder crashes or is partitioned, so it never has two
-/// holders. release() and the destructor free the lock before its TTL expires.
+/// If the holder crashes or is partitioned, nobody else can acquire the lock until its TTL expires.
+/// release() and the destructor free the lock without waiting for the TTL.
 class ClusterLock final : public detail::SessionLock {
  public:
   /// @param node Must outlive the lock.

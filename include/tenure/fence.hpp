@@ -20,7 +20,8 @@ struct EpochAdmission {
   }
 };
 
-/// Decides whether a transactional resource may accept a write.
+/// Decides whether a transactional resource may accept a write. Read `stored` and store the new
+/// record in the same transaction as the write, or under a lock that every writer takes.
 /// @param stored The last stored record; empty if there is none.
 /// @param epoch Epoch of the write.
 /// @return Status::Fenced, with the higher epoch as its token, if the write must be rejected.

@@ -100,7 +100,7 @@ class Gate : public GateRef {
   Result<void> campaign(std::string_view key, milliseconds ttl, std::string_view metadata = {}) {
     return detail::call(tenure_gate_campaign, get(), key, ttl, metadata);
   }
-  /// Waits until a grant of campaign() is pending. Returns nothing after the timeout.
+  /// Waits until a grant of campaign() is pending. Returns std::nullopt after the timeout.
   Result<std::optional<PendingGrant>> wait_for_grant(milliseconds timeout = forever) const {
     return detail::get_optional(&grant_from_c, tenure_gate_wait_for_grant, get(), timeout);
   }
@@ -151,8 +151,8 @@ class Gate : public GateRef {
   /// Issues a nonce for the controller to echo in its next heartbeat. That heartbeat's TTL counts
   /// from now, so a delayed heartbeat cannot extend the lease.
   Result<uint64_t> next_nonce() { return detail::get<uint64_t>(tenure_gate_next_nonce, get()); }
-  /// Reports that the host is alive. With the `watchdog_timeout_ms` setting, the host must call
-  /// this function at least that often.
+  /// Reports that the host is alive. If `gate.watchdog_timeout_ms` is not 0, the gate closes unless
+  /// the host calls this function at least that often.
   void ping_watchdog() noexcept { tenure_gate_ping_watchdog(get(), nullptr); }
   /// Reports another node's epoch. The gate closes if that epoch is higher than the gate's epoch.
   Result<void> observe(uint64_t epoch, std::string_view holder) {

@@ -47,12 +47,14 @@ class Granter {
     bool held = false;
     return tenure_granter_term(get(), &term, &held, nullptr) == TENURE_OK && held;
   }
-  /// Assigns a lease under `epoch`, or under the next epoch if `epoch` is 0. Returns the epoch
-  /// used. Fails with Status::TooEarly while the previous holder may still act.
+  /// Assigns the lease `key` to `holder` under `epoch`, or under the next epoch if `epoch` is 0.
+  /// Returns the epoch used. Fails with Status::TooEarly while the previous holder may still admit
+  /// writes.
   Result<uint64_t> promote(std::string_view key, std::string_view holder, uint64_t epoch = 0) {
     return detail::get<uint64_t>(tenure_granter_promote, get(), key, holder, epoch);
   }
-  /// Records that the holder may act for another TTL, and returns the heartbeat to send.
+  /// Records in the ledger that the holder may admit writes for another `ttl`, and returns the
+  /// heartbeat to send to the holder.
   Result<LeaseGrant> heartbeat(std::string_view key, milliseconds ttl,
                                std::optional<uint64_t> nonce) {
     detail::Owned<tenure_lease_grant> out;

@@ -228,7 +228,9 @@ class Session {
   Result<uint64_t> release_all() {
     return detail::get<uint64_t>(tenure_session_release_all, get());
   }
-  /// Releases another holder's lock by force. Returns whether it was held.
+  /// Releases another holder's lock by force. The lock then stays unavailable for `delay`. Mutual
+  /// exclusion is guaranteed only if `delay` is at least the holder's TTL. Returns whether the lock
+  /// was held.
   Result<bool> force_release(std::string_view key, milliseconds delay) {
     return detail::get<bool>(tenure_session_force_release, get(), key, delay);
   }

@@ -143,7 +143,7 @@ class Subscription {
 class Node {
  public:
   /// Opens a node, as in `Node::open({{"node_id", "a"}, {"data_dir", "/var/lib/a"}})`.
-  /// @param settings Settings, applied after `config`. Without any, the node is in memory.
+  /// @param settings Settings, applied after `config`. If both are empty, the node is in memory.
   /// @param config Settings as `name = value` lines.
   static Result<Node> open(const Settings& settings = {}, std::string_view config = {}) {
     return detail::with_node_opts(settings, config, [](const tenure_node_opts* opts) {
@@ -212,7 +212,8 @@ class Node {
         convert, tenure_node_locks, get(), prefix, after, limit);
   }
   /// Claims one tick of a job and returns a fencing token. Only one caller can claim a tick; all
-  /// other callers get Status::Busy.
+  /// other callers get Status::Busy. The call also fails with Status::Busy if a later tick has been
+  /// claimed.
   /// @param job Job name.
   /// @param tick Scheduled time, which must be the same for all callers.
   Result<uint64_t> once(std::string_view job, std::chrono::system_clock::time_point tick) const {

@@ -183,8 +183,8 @@ class Orchestrator {
   Result<void> unpause(std::string_view id) {
     return detail::call(tenure_orchestrator_unpause, get(), id);
   }
-  /// Restarts a schedule. Call it after correcting a clock that ran ahead. Otherwise the schedule
-  /// stays idle until the time that the wrong clock showed.
+  /// Restarts a schedule from the current time. Call it after correcting a clock that ran ahead.
+  /// Otherwise the schedule stays idle until the time that the wrong clock showed.
   Result<void> reset(std::string_view id) {
     return detail::call(tenure_orchestrator_reset, get(), id);
   }

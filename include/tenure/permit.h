@@ -4,8 +4,8 @@
  *
  * Guarantee. If the host acknowledges a write only after tenure_gate_finish() returns
  * #TENURE_VERDICT_HELD, every acknowledged write completed while the lease was provably valid. A
- * write that arrives after the lease has expired carries the old epoch, and is rejected wherever
- * the new epoch is known; see tenure_gate_check_epoch().
+ * write can still reach storage or a replica after the lease has expired. Such a write carries the
+ * old epoch, and is rejected wherever the new epoch is known; see tenure_gate_check_epoch().
  *
  * @code
  *   tenure_gate_permit permit;
@@ -24,8 +24,8 @@
  *
  * Threads. Any thread may use any cell. No function blocks, locks or allocates. After a thread's
  * first use of a gate, the fast path calls only the kernel's clock. A permit belongs to one thread
- * at a time; releasing it on another thread costs one atomic addition. No function is async-
- * signal-safe.
+ * at a time; releasing it on another thread costs one atomic addition. No function is
+ * async-signal-safe.
  *
  * Layout. Every inline function references a symbol whose name contains the layout version, so a
  * translation unit compiled for another layout fails to link or load.
@@ -122,7 +122,7 @@ typedef struct tenure_gate_permit {
   const tenure_gate_cell *cell;
   /**
    * The epoch to store with the write. 0 if the write was admitted without a lease: by an unsafe
-   * option, as replication, or as an empty batch.
+   * option, as a replication or bootstrap write, or as an empty batch.
    */
   uint64_t epoch;
   uint32_t slot;

@@ -51,9 +51,9 @@ class Permit {
   /// Returns the epoch to store with the write, or 0 if the write was admitted without a lease. In
   /// that case store no epoch. Do not reuse an earlier epoch: replicas would reject it as stale.
   uint64_t epoch() const noexcept { return raw_.epoch; }
-  /// Returns whether an irrevocable step may proceed; call it before each such step. Once true, the
-  /// result stays true, because stopping would leave a partial transaction. A false result releases
-  /// the permit.
+  /// Returns whether an irrevocable step may proceed; call it before each such step. Only the first
+  /// call checks the lease. If that call returns true, so do later calls, because stopping halfway
+  /// would leave a partial transaction. A false result releases the permit.
   bool precommit() noexcept {
     if (!*this || committed_) return bool(*this);
     committed_ = tenure_gate_precommit(&raw_) == TENURE_VERDICT_HELD;
@@ -114,7 +114,7 @@ inline constexpr tenure_gate_cell null_cell = [] {
 
 }  // namespace detail
 
-/// A copyable reference to a gate. It never dangles: after the gate has been permanently closed or
+/// A copyable reference to a gate. It never dangles: after the gate has been shut down or
 /// destroyed, the reference rejects all writes.
 ///
 /// A null GateRef admits every write, with epoch 0 and Verdict::Held, so a server can run without
@@ -138,8 +138,9 @@ class GateRef {
   bool check(uint64_t* epoch = nullptr) const noexcept {
     return tenure_gate_check(cell_, epoch) == TENURE_REASON_NONE;
   }
-  /// Checks the epoch of a received record. Returns 0 if that epoch is current. Otherwise returns
-  /// the highest epoch seen, and the caller must reject the record.
+  /// Checks the epoch of a received log record. Returns 0 if that epoch is at least the highest
+  /// epoch that the gate has seen. Otherwise returns that highest epoch, and the caller must reject
+  /// the record.
   uint64_t check_epoch(uint64_t epoch) const noexcept {
     return tenure_gate_check_epoch(cell_, epoch);
   }
@@ -173,8 +174,8 @@ class GateRef {
 ///
 /// A scope that names no WriteClass inherits the class of the enclosing scope. A scope that names a
 /// class shares the enclosing permit only if that permit requires the lease. Replication and
-/// Bootstrap permits do not require it, so in that case the nested scope takes its own permit and
-/// gets its own verdict.
+/// Bootstrap permits do not require the lease, so under such a permit that nested scope takes its
+/// own permit and gets its own verdict.
 ///
 /// With shards, the outermost scope names every shard that the command may write. Neither a
 /// switchover nor a cutover can then interrupt the command. A nested scope for any other shard is

@@ -72,8 +72,8 @@ class ReplicaHost {
   virtual ~ReplicaHost() = default;
   /// Returns the end of the local log.
   virtual Result<Position> position(std::string_view group) = 0;
-  /// Starts replicating from `primary`. If `primary` is empty, stops receiving and sending log
-  /// records.
+  /// Starts replicating from `primary`. If `primary` is std::nullopt, stops receiving and sending
+  /// log records.
   virtual Result<void> follow(std::string_view group, const std::optional<Upstream>& primary,
                               uint64_t epoch) = 0;
   /// Applies everything received, writes a record in `epoch` and starts serving replicas.

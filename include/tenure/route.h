@@ -165,9 +165,9 @@ TENURE_GATE_INLINE void tenure_route_leave(tenure_route_permit *permit) {
 }
 
 /**
- * Tests whether this process may serve a read as the shard's primary. It returns a stamp that
- * identifies the shard's routing state and the gate's epoch. Call it before and after the read. The
- * read is valid if both calls succeed with the same stamp.
+ * Tests whether this process may serve a read as the shard's primary. `out_stamp` receives a number
+ * that identifies the shard's routing state and the gate's epoch. Call the function before and
+ * after the read. The read is valid if both calls succeed with the same stamp.
  *
  * @param routes Routing table from tenure_shards_routes().
  * @param shard Shard number.

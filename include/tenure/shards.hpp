@@ -2,8 +2,9 @@
 /// Shards that migrate between replica groups. See docs/guides/shards.md, and tenure/replica.hpp
 /// for failover without shards.
 ///
-/// A migration copies shards to another group, and ends with a cutover: a short write pause during
-/// which ownership changes.
+/// A shard is a subset of the keys. A group is a primary and its replicas. A migration copies
+/// shards to another group, and ends with a cutover, which makes that group the owner. Writes to
+/// those shards pause briefly for the cutover.
 ///
 /// @warning Experimental: this API may change in any release.
 #ifndef TENURE_SHARDS_HPP
@@ -306,7 +307,8 @@ class Shards {
     permit.group_ = std::move(*group);
     return permit;
   }
-  /// Returns a group's gate, for the host's own writes with WriteClass::Deferrable.
+  /// Returns a group's gate, for writes to shards that the group does not own, such as deleting
+  /// their data. Request those permits with WriteClass::Deferrable.
   Result<GateRef> gate(std::string_view group) const {
     return detail::get<GateRef, const tenure_gate_cell*>(
         tenure_shards_gate_abi, TENURE_GATE_LAYOUT_ID, get(), group);
@@ -379,7 +381,7 @@ class Shards {
   Result<void> wait(uint64_t migration, milliseconds timeout) const {
     return detail::call(tenure_shards_wait, get(), migration, timeout);
   }
-  /// Waits until an evacuated node has no primaries, or a decommissioned node is gone.
+  /// Waits until an evacuated node has no primaries, or until a node's decommission is complete.
   Result<void> wait_node(std::string_view node, milliseconds timeout) const {
     return detail::call(tenure_shards_wait_node, get(), node, timeout);
   }
@@ -426,11 +428,13 @@ class Shards {
     return ReadDecision{static_cast<ReadAction>(action), {position.epoch, position.offset}};
   }
   /// Builds a read-index request, which queries how far the log of the primary `peer` extends. Send
-  /// such a request every 200 ms over the host's replication link.
+  /// such a request every 200 ms over the host's replication link, and whenever may_read() calls
+  /// for a new one.
   Result<std::string> read_index_request(std::string_view peer) const {
     return detail::get_text(tenure_shards_read_index_request, get(), peer);
   }
-  /// Builds the primary's response to a read-index request.
+  /// Builds the primary's response to a read-index request. Calls ReplicaHost::position() on the
+  /// caller's thread.
   Result<std::string> read_index_respond(std::string_view request) const {
     return detail::get_text(tenure_shards_read_index_respond, get(), request);
   }
@@ -438,8 +442,8 @@ class Shards {
   Result<void> read_index_receive(std::string_view response) {
     return detail::call(tenure_shards_read_index_receive, get(), response);
   }
-  /// Returns a group's closed timestamp in Unix ms: no write at or before that time is still in
-  /// flight. Returns 0 if the timestamp is unknown.
+  /// Returns a group's closed timestamp in Unix ms: all writes that started before that time have
+  /// finished. Returns 0 if the timestamp is unknown.
   Result<uint64_t> closed_time(std::string_view group) const {
     return detail::get<uint64_t>(tenure_shards_closed_time, get(), group);
   }

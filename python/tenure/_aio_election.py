@@ -133,9 +133,9 @@ class Election(NonCopyable):
     ) -> None:
         """Campaigns until elected, awaits ``work(leadership)``, and then resigns.
 
-        ``work`` is cancelled on loss of leadership and on shutdown. SIGTERM is handled only on the
-        main thread, and only if the application has no handler of its own; otherwise use ``stop``.
-        Cancelling ``run`` also resigns. See :meth:`tenure.Election.run`.
+        ``work`` is cancelled on loss of leadership and on shutdown. ``run`` handles SIGTERM only if
+        it is called on the main thread and the application has no SIGTERM handler. Otherwise use
+        ``stop``. Cancelling ``run`` also resigns. See :meth:`tenure.Election.run`.
         """
         if stop is not None and not inspect.iscoroutinefunction(stop.wait):
             # Waiting for a `threading.Event` would block the event loop.

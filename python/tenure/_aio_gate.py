@@ -129,7 +129,7 @@ class Gate(NonCopyable):
         await to_thread(self._sync.observe, epoch, holder)
 
     async def reset(self) -> None:
-        """Drops and releases the lease, for a server that is becoming a replica.
+        """Gives up the lease and closes the gate. Call it when the server becomes a replica.
 
         See :meth:`tenure.Gate.reset`.
         """
@@ -150,7 +150,7 @@ class Gate(NonCopyable):
         await to_thread(self._sync.campaign, key, ttl=ttl, metadata=metadata)
 
     async def wait_for_grant(self, *, timeout: Duration | None = None) -> PendingGrant | None:
-        """Waits until a grant is pending. See :meth:`tenure.Gate.wait_for_grant`."""
+        """Waits for :meth:`campaign` to win a grant. See :meth:`tenure.Gate.wait_for_grant`."""
         return await _wait_in_slices(self._sync.wait_for_grant, timeout)
 
     async def accept(self, epoch: int, record: Key) -> None:
@@ -235,7 +235,7 @@ class Gate(NonCopyable):
         return self._sync.status()
 
     async def close(self) -> None:
-        """Closes the gate permanently. See :meth:`tenure.Gate.close`."""
+        """Shuts the gate down permanently. See :meth:`tenure.Gate.close`."""
         await to_thread(self._sync.close)
 
     async def __aenter__(self) -> Self:

@@ -55,7 +55,7 @@ class Task(_SyncTask):
     async def pace(self, byte_count: int = 0) -> bool:  # type: ignore[override]
         """Sleeps as required by the schedule's throttle, after processing ``byte_count`` bytes.
 
-        See :meth:`tenure.orchestrator.Task.pace`.
+        Returns ``False`` if the handler must stop. See :meth:`tenure.orchestrator.Task.pace`.
         """
         return await to_thread(super().pace, byte_count)
 

@@ -39,7 +39,7 @@ class BasePermit(NonCopyable):
 
     @property
     def epoch(self) -> int:
-        """The epoch to store with the write. It is 0 for an empty transaction."""
+        """The epoch to store with the write. It is 0 for ``replica.write(empty=True)``."""
         return self._sync.epoch
 
     async def finish_at(
@@ -173,7 +173,10 @@ class Replica(NonCopyable):
         return await to_thread(self._sync.resign, to, timeout=timeout)
 
     async def close(self, *, timeout: Duration = 5.0) -> None:
-        """Leaves the group gracefully. See :meth:`tenure.replica.Replica.close`."""
+        """Shuts down this replica gracefully. No callback runs after this returns.
+
+        See :meth:`tenure.replica.Replica.close`.
+        """
         await to_thread(self._sync.close, timeout=timeout)
 
     async def __aenter__(self) -> Self:

@@ -87,10 +87,10 @@ class Shards(NonCopyable):
         self._sync.confirmed(group, replica_id, position)
 
     def check(self, shard: int) -> int:
-        """Returns a version that stays constant while this node may serve reads of the shard.
+        """Checks that this node is the primary that serves a shard, and returns an opaque number.
 
-        Call it before and after a read, and compare the two versions. See
-        :meth:`tenure.shards.Shards.check`.
+        Call it before and after a read. If the two numbers are equal, this node served the shard
+        throughout the read. See :meth:`tenure.shards.Shards.check`.
         """
         return self._sync.check(shard)
 
@@ -153,10 +153,10 @@ class Shards(NonCopyable):
         return await to_thread(self._sync.may_read, read, shard, applied)
 
     async def read_index_request(self, peer: str) -> bytes:
-        """Builds a read-index request, which queries how far the primary ``peer``'s log extends.
+        """Builds a read-index request, which asks the primary ``peer`` for its log position.
 
-        ``peer`` passes the request to :meth:`read_index_respond`. See
-        :meth:`tenure.shards.Shards.read_index_request`.
+        Send the request to ``peer`` over the application's own connection. ``peer`` passes it to
+        :meth:`read_index_respond`. See :meth:`tenure.shards.Shards.read_index_request`.
         """
         return await to_thread(self._sync.read_index_request, peer)
 
@@ -169,7 +169,7 @@ class Shards(NonCopyable):
         await to_thread(self._sync.read_index_receive, response)
 
     async def closed_time(self, group: str) -> datetime | None:
-        """Returns the group's closed timestamp: no write at or before it is still in flight.
+        """Returns the group's closed timestamp: all writes that started before it have finished.
 
         See :meth:`tenure.shards.Shards.closed_time`.
         """
@@ -217,7 +217,7 @@ class Shards(NonCopyable):
     async def evacuate(self, node: str, *, timeout: Duration | None = 60.0) -> None:
         """Moves all primaries off a node and waits for completion. :meth:`restore` undoes it.
 
-        See :meth:`tenure.shards.Shards.evacuate`.
+        The node keeps its replicas. See :meth:`tenure.shards.Shards.evacuate`.
         """
         await to_thread(self._sync.evacuate, node, timeout=timeout)
 
@@ -265,7 +265,7 @@ class Shards(NonCopyable):
         return await to_thread(self._sync.explain, name, migration)
 
     async def close(self, *, timeout: Duration = 5.0) -> None:
-        """Leaves the groups gracefully. No callback runs after this returns.
+        """Shuts down this node's replicas gracefully. No callback runs after this returns.
 
         See :meth:`tenure.shards.Shards.close`.
         """

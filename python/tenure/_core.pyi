@@ -354,8 +354,9 @@ class CatalogChange:
 class CatalogLease:
     """The catalog lease of one transaction, returned by ``catalog.lease()``. It is thread-safe.
 
-    The lease reads objects in the versions that were current when it was opened. An object can
-    change at most once while the lease is open: a second change waits for the lease's release.
+    The lease reads objects in the versions that were current when it was opened. After the lease
+    has read an object, that object can change at most once: a second change waits for the lease's
+    release.
 
     As a context manager, it calls :meth:`finish` on exit. If the block raises, the lease is
     released without validation.
@@ -365,8 +366,8 @@ class CatalogLease:
         """Returns an object: ``lease["collection", "orders"]``.
 
         Raises ``NotFoundError`` if it does not exist, and ``ExpiredError`` if the session has
-        expired. Raises ``ReplacedError`` if the object has changed since the lease was opened:
-        restart the transaction in that case.
+        expired. Raises ``ReplacedError`` if the object changed after the lease was opened but
+        before the lease first read it. Restart the transaction in that case.
         """
 
     @property

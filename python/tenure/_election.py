@@ -167,8 +167,9 @@ class Election(NonCopyable):
         campaigns again.
 
         ``run`` returns once ``work`` has returned without a loss of leadership. It also returns
-        when ``stop`` is set, on SIGTERM, or when the node is closed. SIGTERM is handled only on the
-        main thread, and only if the application has no handler of its own; otherwise use ``stop``.
+        when ``stop`` is set, on SIGTERM, or when the node is closed. ``run`` handles SIGTERM only
+        if it is called on the main thread and the application has no SIGTERM handler. Otherwise use
+        ``stop``.
 
         If ``work`` raises, the leader resigns and the exception propagates. In a server, use
         :meth:`start`, which campaigns again instead.

@@ -349,8 +349,8 @@ class BaseGrant(NonCopyable):
         """Seconds until the grant expires, according to the holder's local deadline.
 
         It is 0 if the grant was lost or released, its session was closed, or the time cannot be
-        determined. For an automatically renewed grant, reading the property sends no request. With
-        ``renew="manual"`` it may query the ledger, which in a cluster takes a network round trip.
+        determined. Reading the property sends no network request. For a ``renew="manual"`` grant on
+        an in-memory or durable node, it queries the ledger in this process.
         """
         return 0.0 if self._released else self._owner._core.remaining(self._key, self._token)
 
@@ -362,8 +362,8 @@ class BaseGrant(NonCopyable):
     def require_ttl(self, minimum: Duration) -> float:
         """Returns the remaining seconds, or raises ``ExpiredError`` if they are below ``minimum``.
 
-        Call it before a step that takes up to ``minimum``. It uses the holder's local deadline and
-        sends no request.
+        Call it before a step that takes up to ``minimum``. Like :attr:`remaining`, it sends no
+        network request.
         """
         with self._operation("use", ExpiredError):
             return self._owner._core.require_ttl(self._key, self._token, minimum)

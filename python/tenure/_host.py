@@ -58,7 +58,7 @@ class HostRunner(CallRunner):
     def __init__(self, host: object, methods: Iterable[str]) -> None:
         found = {name: getattr(host, name, None) for name in methods}
         if missing := [name for name, method in found.items() if not callable(method)]:
-            raise TypeError(f"host: missing {', '.join(missing)}")
+            raise TypeError(f"host: missing callback methods: {', '.join(missing)}")
         for method in found.values():
             check_function("call", method)
         self._host = host

@@ -337,7 +337,10 @@ class BaseLock(NonCopyable, Generic[G]):
         caller = self._caller()
         held = sum(grant._owner_id in (0, caller) for grant in self._held.copy())
         if held < n:
-            message = f"cannot release lock {self._key!r} {n} times: the caller holds {held}"
+            message = (
+                f"cannot release lock {self._key!r} {n} times: "
+                f"the caller holds only {held} of its grants"
+            )
             raise NotHolderError(message, key=self._key)
 
     def cancel(self) -> None:
@@ -375,8 +378,8 @@ class Lock(BaseLock[Grant]):
 
         With ``blocking=False`` the call does not wait for other holders. ``timeout`` defaults to
         the one passed to ``node.lock()``; -1 waits indefinitely. :attr:`grant` has the fencing
-        token. Raises ``CancelledError`` after :meth:`cancel`, and the exceptions of
-        ``Node.try_acquire``.
+        token. Raises ``CancelledError`` if :meth:`cancel` interrupts the wait, and the exceptions
+        of ``Node.try_acquire``.
         """
         try:
             self._acquire(self._wait_limit(blocking, timeout))
@@ -404,8 +407,9 @@ class Lock(BaseLock[Grant]):
     def release(self, n: int = 1) -> None:
         """Undoes ``n`` acquisitions made through this object, starting with the caller's latest.
 
-        Any thread may release the lock unless it is re-entrant. Raises ``NotHolderError`` (a
-        subclass of ``RuntimeError``) if the lock is not held or was lost.
+        A re-entrant lock can be released only by the thread that acquired it; any thread may
+        release other locks. Raises ``NotHolderError`` (a subclass of ``RuntimeError``) if the lock
+        is not held or was lost.
         """
         self._check_release_count(n)
         for _ in range(n):

@@ -51,7 +51,7 @@ def due(
     Raises ``InvalidArgumentError`` if the schedule is invalid or no tick has occurred yet.
     """
     if (every is None) == (cron is None):
-        raise InvalidArgumentError("due: expected either every or cron")
+        raise InvalidArgumentError("due: expected exactly one of every and cron")
     period = 0 if every is None else milliseconds("every", every)
     if every is not None and period == 0:
         raise InvalidArgumentError("every: the interval is shorter than a millisecond")

@@ -61,15 +61,16 @@ class BasePermit(NonCopyable):
 
     @property
     def epoch(self) -> int:
-        """The epoch to store with the write. It is 0 for an empty transaction."""
+        """The epoch to store with the write. It is 0 for ``replica.write(empty=True)``."""
         return self._epoch
 
     def finish_at(self, offset: int, *, timeout: Duration = FINISH_TIMEOUT_S) -> None:
         """Ends the write, and waits until it may be acknowledged. Ctrl-C interrupts the wait.
 
-        The write must be in the local log up to ``offset``, and on disk if the group is durable. In
-        a ``sync`` group, the call waits until every in-sync replica has confirmed that offset. In
-        an ``async`` group, the call waits only if the write is a batch copied by a migration.
+        ``offset`` is where the write ends in the log. Before the call, the write must be in the
+        local log, and on disk if the group is durable. In a ``sync`` group, the call waits until
+        every in-sync replica has confirmed that offset. In an ``async`` group, the call waits only
+        if the write is a batch copied by a migration.
 
         Raises ``UncertainError`` after ``timeout``, or if the lease was lost. The write may then
         have taken effect, but must not be acknowledged. Raises ``MisuseError`` on a second call.
@@ -245,7 +246,10 @@ class WritePermit(BasePermit):
 
     def _require(self, verdict: Verdict) -> None:
         if not verdict:
-            message = "the lease ended or changed during the write; do not acknowledge it"
+            message = (
+                "outcome unknown: the lease expired, was lost or changed during the write; "
+                "the write may still take effect, but do not acknowledge it"
+            )
             raise UncertainError(message, token=self._epoch)
 
 

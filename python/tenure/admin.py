@@ -39,7 +39,7 @@ class Admin(NonCopyable):
         self._node._open.transfer_leader(to)
 
     def gate_leases(self) -> list[GateLease]:
-        """Returns the leases for which gates on any node are campaigning, sorted by name.
+        """Returns the leases that gates on any node hold or campaign for, sorted by name.
 
         Raises ``MisuseError`` if the node uses a lock service.
         """
@@ -69,7 +69,7 @@ class Admin(NonCopyable):
         - ``InvalidArgumentError``: no gate holds the lease, or ``to`` is not a candidate.
         - ``UnsafeError``: there are no candidates.
         - ``BusyError``: another switchover is in progress.
-        - ``MisuseError``: the lease belongs to a shard group.
+        - ``MisuseError``: the lease belongs to a replica group.
         - ``ForbiddenError``: the client lacks the ``admin`` permission.
 
         ``CancelledError`` means that the holder kept the lease. Its message gives the reason.
@@ -130,7 +130,8 @@ class Admin(NonCopyable):
         compromised.
 
         ``install`` adds a new key, ``use`` makes ``key`` the active key, and ``remove`` deletes
-        ``key``. ``rotate`` performs all three steps for a new key within a day.
+        ``key``. ``rotate`` creates a new key, which becomes the active key after one minute. The
+        old keys are removed after one day.
 
         Raises ``InvalidArgumentError`` if the key does not exist, ``UnsafeError`` if the key to
         remove is in use, ``LimitError`` if there are already 4 keys, and ``ForbiddenError`` if the

@@ -193,7 +193,7 @@ class Node(LocksAndElections):
 
     @property
     def closed(self) -> bool:
-        """``True`` unless the node is open."""
+        """``True`` before the node has been opened, and after it has been closed."""
         return self._opened is None or self._opened.closed
 
     async def wait_ready(self, *, timeout: Duration = 30.0) -> None:
@@ -228,7 +228,7 @@ class Node(LocksAndElections):
         return self._sync.watch_peers(on_loop(asyncio.get_running_loop(), on_change))
 
     async def session(self, name: str, *, ttl: Duration = DEFAULT_TTL) -> Session:
-        """Opens a further session. See :meth:`tenure.Node.session`."""
+        """Opens an additional session. See :meth:`tenure.Node.session`."""
         return Session(await self._run(self._sync.session, name, ttl=ttl))
 
     def locks(self, prefix: Key = b"") -> AsyncIterator[LockInfo]:
@@ -423,7 +423,7 @@ class Admin(NonCopyable):
         await self._node._run(self._node._sync.admin.transfer_leader, to)
 
     async def gate_leases(self) -> list[GateLease]:
-        """Returns the leases for which gates on any node are campaigning, sorted by name.
+        """Returns the leases that gates on any node hold or campaign for, sorted by name.
 
         See :meth:`tenure.admin.Admin.gate_leases`.
         """

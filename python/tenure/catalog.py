@@ -2,9 +2,9 @@
 
 A *host* is a process that keeps its own copy of the schema and applies each change to it. The
 host's *position* is an opaque value that records which changes it has applied. A transaction reads
-definitions through a *catalog lease*, and an object can change at most once while that lease is
-open. A change has *converged* once all hosts have applied it and no transaction uses an older
-version.
+definitions through a *catalog lease*. An object that the lease has read can change at most once
+until the lease is released. A change has *converged* once all hosts have applied it and no
+transaction uses an older version.
 
 Changes are atomic, and a transaction is never more than one version behind::
 

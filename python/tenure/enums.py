@@ -52,7 +52,8 @@ class LossReason(_StrEnum):
     - ``RESTORED``: the virtual machine was restored or cloned.
     - ``REVOKED``: the holder did not release the lock in time after a revocation request.
     - ``FORCED``: the lock was released by ``force_release()``.
-    - ``SUPERSEDED``: another process took over the session.
+    - ``SUPERSEDED``: another process took over the session, or the session did not release a
+      revoked gate lease in time.
     - ``CLOSED``: the session or its node was closed.
     - ``POISONED``: an earlier failure disabled the node.
     - ``FORKED``: the grant belongs to the parent process.
@@ -171,7 +172,7 @@ class HeartbeatRejection(_StrEnum):
 
     - ``NO_NONCE``: the heartbeat had no nonce.
     - ``UNKNOWN_NONCE``: the gate does not recognize the nonce.
-    - ``EXPIRED``: the lease had expired by the time the heartbeat arrived.
+    - ``EXPIRED``: the heartbeat's TTL, counted from its nonce, had elapsed when it arrived.
     - ``DRAINING``: the gate is draining.
     - ``WATCHDOG_EXPIRED``: the host did not call ``ping_watchdog()`` in time.
     """
@@ -188,8 +189,8 @@ class EventKind(_StrEnum):
 
     - ``AT_RISK``: a grant's renewal is overdue, and the grant expires in ``remaining`` seconds.
     - ``LOST``: a lock was lost; ``reason`` is a :class:`LossReason`.
-    - ``REVOKE_REQUESTED``: the session ``by`` requests the lock, giving ``reason``. If
-      ``remaining`` is set, the lock is forcibly released after that time.
+    - ``REVOKE_REQUESTED``: the session named in ``by`` asks the holder to release the lock, giving
+      ``reason``. If ``remaining`` is set, the lock is forcibly released after that time.
     - ``POISONED``: a failure disabled the node.
     - ``GATE_GRANTED``: a gate obtained a lease.
     - ``GATE_AT_RISK``: the renewal of a gate's lease is overdue, but the lease is still valid.
@@ -200,7 +201,8 @@ class EventKind(_StrEnum):
     - ``GATE_CLOCK_FALLBACK``: a gate stopped using the CPU's time-stamp counter (TSC), and now
       reads ``CLOCK_BOOTTIME``.
     - ``GATE_REJECTED``: a periodic count of rejected writes.
-    - ``SHARD_MIGRATION_RESUMED``: a new primary resumed the migration with ID ``token``.
+    - ``SHARD_MIGRATION_RESUMED``: a new primary resumed a migration; ``token`` is the migration's
+      ID.
     - ``SHARD_MIGRATION_CLEANED_UP``: a migration completed.
     - ``SHARD_MIGRATION_ABORTED``: a migration was rolled back; ``reason`` has the details.
     - ``ROUTING_CHANGED``: a shard was paused, resumed or migrated, a group changed its primary, or
@@ -261,7 +263,7 @@ class StopReason(_StrEnum):
     """Why a task handler must stop.
 
     - ``CANCELLED``: the run was cancelled.
-    - ``TIMED_OUT``: the run exceeded ``max_runtime``.
+    - ``TIMED_OUT``: the run exceeded ``max_runtime``, or one of its tasks exceeded its own limit.
     - ``WINDOW_CLOSED``: the schedule's window closed.
     - ``LOST``: the run's lease was lost.
     - ``CLOSING``: the orchestrator is closing.

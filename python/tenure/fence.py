@@ -33,7 +33,8 @@ def admit_epoch(stored: bytes | None, epoch: int) -> EpochAdmission:
     """Checks whether a transactional resource may accept a write in ``epoch``.
 
     ``stored`` is the resource's epoch record, or ``None`` or ``b""`` if no record was ever stored.
-    Read the record in the same transaction as the write.
+    Read the record in the same transaction as the write. No other writer may change the record
+    before that transaction commits, so lock it, for example with ``SELECT ... FOR UPDATE``.
 
     Raises ``FencedError``, with the higher epoch as ``token``, if the write must be rejected.
     Raises ``DataCorruptError`` if ``stored`` is invalid.

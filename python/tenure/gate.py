@@ -80,8 +80,8 @@ class SharedGate:
 class Gate(NonCopyable):
     """A write gate. Leaving a ``with gate:`` block shuts the gate down permanently.
 
-    The gate rejects writes until it obtains a lease through :meth:`heartbeat` or :meth:`hold`. It
-    is thread-safe. :meth:`write` and :meth:`check` never block.
+    The gate rejects writes until it obtains a lease through :meth:`heartbeat`, :meth:`hold` or
+    :meth:`campaign`. It is thread-safe. :meth:`write` and :meth:`check` never block.
     """
 
     def __init__(self, node: BaseNode, core: _core.Gate) -> None:
@@ -152,9 +152,9 @@ class Gate(NonCopyable):
 
         ``nonce`` is a value that this gate issued earlier, through :meth:`next_nonce` or a
         heartbeat reply. The lease expires ``ttl`` after the nonce was issued, so a delayed
-        heartbeat cannot extend the lease too far. A heartbeat without a nonce is accepted only with
-        the unsafe option ``trust_receipt``. If a valid heartbeat does not renew the lease, the
-        reply gives the reason.
+        heartbeat cannot extend the lease too far. A heartbeat without a nonce does not grant or
+        renew the lease, unless the unsafe option ``trust_receipt`` is set. If the call returns
+        without renewing the lease, the reply gives the reason.
 
         Raises ``FencedError`` if the gate has seen a higher epoch, and ``InvalidArgumentError`` if
         ``ttl`` is out of range or the epoch jumps too far ahead.
@@ -217,11 +217,11 @@ class Gate(NonCopyable):
         self._core.hold(key, ttl, metadata, requires_accept=True)
 
     def wait_for_grant(self, *, timeout: Duration | None = None) -> PendingGrant | None:
-        """Blocks until a grant of :meth:`campaign` is pending. Returns ``None`` after ``timeout``.
+        """Waits for :meth:`campaign` to win a grant. Returns ``None`` after ``timeout``.
 
-        The same grant is returned until it is accepted, declined or lost. The lease is renewed
-        meanwhile. Before accepting, the application therefore has time to replay its log up to the
-        position in the handover record.
+        The grant is *pending* until it is accepted, declined or lost, and repeated calls return the
+        same grant. The lease is renewed meanwhile. Before accepting, the application therefore has
+        time to replay its log up to the position in the handover record.
         """
         fields = self._core.wait_for_grant(timeout)
         return None if fields is None else PendingGrant(*fields)

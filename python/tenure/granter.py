@@ -62,8 +62,9 @@ class Granter(NonCopyable):
 
     Leaving a ``with`` block calls :meth:`resign`, which releases the granter's own lock.
 
-    Once the granter has lost or released its own lock, its methods raise ``FencedError``. Issued
-    leases are recorded in the ledger, and the next granter honors them. A granter is thread-safe.
+    Once the granter has lost or released its own lock, :meth:`promote`, :meth:`heartbeat` and
+    :meth:`acknowledge` raise ``FencedError``. Issued leases are recorded in the ledger, and the
+    next granter honors them. A granter is thread-safe.
     """
 
     def __init__(self, node: BaseNode, core: _core.Granter) -> None:
@@ -85,10 +86,10 @@ class Granter(NonCopyable):
     def promote(self, key: Key, holder: str, epoch: int | None = None) -> int:
         """Assigns the lease ``key`` to ``holder`` in a new epoch, and returns the epoch.
 
-        ``epoch`` defaults to the previous epoch plus one. The promotion alone does not let the new
-        holder write: its lease starts with the first :meth:`heartbeat`. Raises ``TooEarlyError``
-        while the previous holder's lease may still be valid. The error's ``retry_after`` is the
-        maximum wait in seconds.
+        ``epoch`` defaults to the previous epoch plus one. After a recovery or a restore, it can
+        increase by more. The promotion alone does not let the new holder write: its lease starts
+        with the first :meth:`heartbeat`. Raises ``TooEarlyError`` while the previous holder's lease
+        may still be valid. The error's ``retry_after`` is the maximum wait in seconds.
         """
         return self._core.promote(key, holder, epoch)
 

@@ -363,7 +363,7 @@ class Node(LocksAndElections, BaseNode):
         ``secret`` is the :attr:`secret` of the old session, and proves ownership of it. The old
         session is closed, and its further requests are rejected. With ``keep``, the new session
         inherits the locks, each with a new, higher token; see ``session.inherited()``. Otherwise
-        the locks are lost and become available after their lock delays.
+        the locks are lost and become available after their lock-delays.
 
         Raises ``ExpiredError`` if the old session no longer exists, and ``LimitError`` if it holds
         more than 4096 locks.

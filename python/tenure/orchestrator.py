@@ -497,11 +497,13 @@ class Orchestrator(NonCopyable):
         self._core.reset(schedule_id)
 
     def set_distributed_lock(self, lock: LockService | BaseNode | None) -> None:
-        """Sets where this node acquires the additional lock that it holds during each run.
+        """Makes each run on this node hold a lock from ``lock`` while it executes.
 
-        ``lock`` is a :class:`tenure.plug.LockService`, a node whose locks are used, or ``None``. A
-        run that cannot acquire the lock is skipped, and its history entry names the holder. Each
-        tick still starts once in the cluster, unless the orchestrator uses ``lock_only``.
+        ``lock`` is a :class:`tenure.plug.LockService` or a node. ``None`` turns the locking off. If
+        the lock is already held, the run is skipped, and its history entry names the holder.
+
+        The lock is an additional requirement: the ledger still ensures that each tick starts only
+        once in the cluster, unless the orchestrator uses ``lock_only``.
         """
         runner, self._runner = self._runner, None
         self._lock_source = lock  # Keeps a node alive.

@@ -123,8 +123,8 @@ class Runner(CallRunner):
         for method, claimed in (("renew", caps.renew), ("acquire", caps.wait)):
             if claimed and not callable(getattr(service, method, None)):
                 raise TypeError(
-                    f"lock_service: {type(service).__name__} claims {method} in its capabilities, "
-                    "but has no such method"
+                    f"lock_service: {type(service).__name__} has no method {method}(), which its "
+                    "capabilities require (renew requires renew(); wait requires acquire())"
                 )
         self._service: Any = service
         self.plug = _core.Plug(
@@ -161,7 +161,9 @@ class Runner(CallRunner):
             plug.failed(number, UnavailableError.code, f"{method}: {error!r}")
         except NotImplementedError:
             plug.failed(
-                number, UnsupportedError.code, f"{method}: not supported by the lock service"
+                number,
+                UnsupportedError.code,
+                f"{method}: this operation is not supported by the lock service",
             )
         except BaseException as error:
             # This thread serves other calls too, so it must survive even sys.exit().

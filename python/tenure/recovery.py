@@ -69,8 +69,8 @@ def recover(
     either unchanged or recovered.
 
     Raises ``MisuseError`` if the member needs no recovery or was already recovered. The same error
-    is raised if another member responds at the address recorded for that member.
-    ``skip_member_check`` skips this last check; use it if the addresses have been reassigned.
+    is raised if another member's address accepts connections, because that member may still be
+    running. If those addresses now belong to unrelated processes, pass ``skip_member_check=True``.
     """
     survivor: Survivor = json.loads(
         _core.recover_member(os.fspath(data_dir), tokens_above, skip_member_check)

@@ -1,11 +1,12 @@
 """Automatic failover for a database that replicates its own log.
 
-A replica *group* is a *primary* and its *replicas*. A *position* is a place in the database's own
-replication log, not in the Raft log. The *in-sync set* contains the replicas that keep up with the
-primary. The *host* is the application's :class:`ReplicaHost` object.
+A *group* is a set of servers, its *replicas*, one of which is the *primary*. A replica's *position*
+is the end of the database's own replication log, not of the Raft log. The *in-sync set* contains
+the primary and the replicas that keep up with it. The *host* is the application's
+:class:`ReplicaHost` object.
 
-The host reports its position, and Tenure elects the replica with the longest log, tells the others
-to follow it, and admits writes only on the primary::
+Each host reports its position. Tenure elects the replica with the highest position as the primary,
+has the others follow it, and admits writes only on the primary::
 
     with node.replica("orders", host, address="10.0.0.1:6379") as replica:
         ...
@@ -18,7 +19,8 @@ An operator creates the group once its replicas are running: ``tenure group crea
 ``node.shards().execute(group="orders", replicas=["a", "b", "c"], mode="async")``.
 
 A ``sync`` group loses no acknowledged write. An ``async`` group loses none in a *switchover* (a
-planned change of primary), and at most ``max_loss_ms`` of writes in a failover.
+planned change of primary), but a failover can lose the writes of the last ``max_loss_ms``
+milliseconds; see :class:`GroupStatus`.
 """
 
 from __future__ import annotations
@@ -212,15 +214,16 @@ class ReplicaHost(Protocol):
     Raise ``tenure.errors.AgainError`` for "not yet": the callback is called again within
     milliseconds. Any other exception is logged and shown in the group's status, and the call is
     retried after a backoff. A callback that has not finished within ``callback_timeout`` is treated
-    in the same way.
+    as if it had raised such an exception.
     """
 
     def position(self, group: str) -> Position | NoPosition:
         """Returns the end of the local log, or ``EMPTY``, ``RESYNCING`` or ``UNKNOWN``.
 
         Offsets must be comparable between the replicas. Store the epoch where clients cannot delete
-        it, and replicate it with the log. The position must cover every write that was acknowledged
-        or confirmed here. In a durable group, it must cover only what has been persisted.
+        it, and replicate it with the log. The position must cover every write that this node has
+        acknowledged to a client or confirmed to the primary. In a durable group, the position must
+        cover only what has been persisted.
 
         This method is called several times a second, so it must be cheap. Raise an exception if the
         storage is unusable. A primary steps down once this method has failed for one lease TTL.
@@ -352,7 +355,7 @@ class Replica(NonCopyable):
         return self._shards.resign(self.group, to, timeout)
 
     def close(self, *, timeout: Duration = 5.0) -> None:
-        """Leaves the group gracefully. No callback runs after this returns.
+        """Shuts down this replica gracefully. No callback runs after this returns.
 
         A primary first switches over, so keep serving replicas during the call. If no replica
         catches up within ``timeout``, the primary records its final position and releases its

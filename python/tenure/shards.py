@@ -255,7 +255,8 @@ class ShardHost(ReplicaHost, Protocol):
     def copy_end(self, copy: ShardCopy, outcome: CopyOutcome) -> None:
         """Stops sending, and releases the source's resources for a copy.
 
-        Whatever the outcome, Tenure takes care of deleting data on either side.
+        Delete no data here, whatever the outcome. Tenure calls :meth:`drop_shards` on the source or
+        the target when that group's copy of the shards must be deleted.
         """
 
     def drop_shards(self, group: str, shards: tuple[range, ...]) -> None:
@@ -394,10 +395,10 @@ class Shards(NonCopyable):
         self._core.confirmed(group, replica_id, position)
 
     def check(self, shard: int) -> int:
-        """Returns a version that stays constant while this node may serve reads of the shard.
+        """Checks that this node is the primary that serves a shard, and returns an opaque number.
 
-        Call it before and after a read. If the versions are equal, this node owned the shard
-        throughout. Raises the same exceptions as :meth:`enter`.
+        Call it before and after a read. If the two numbers are equal, this node served the shard
+        throughout the read. Raises the same exceptions as :meth:`enter`.
         """
         return self._core.check(shard)
 
@@ -496,7 +497,7 @@ class Shards(NonCopyable):
         self._core.read_index_receive(response)
 
     def closed_time(self, group: str) -> datetime | None:
-        """Returns the group's closed timestamp: no write at or before it is still in flight.
+        """Returns the group's closed timestamp: all writes that started before it have finished.
 
         The timestamp is measured on the primary's clock, and is intended for multi-version storage.
         Returns ``None`` if the timestamp is unknown.
@@ -573,8 +574,8 @@ class Shards(NonCopyable):
         """Removes nodes permanently, and waits until their replicas have moved to other nodes.
 
         Dead nodes can be decommissioned too. Raises ``UnsafeError`` with the affected groups, and
-        changes nothing, if too few nodes would remain. Raises ``OperationTimeout`` with the
-        remaining work; the decommission then continues.
+        changes nothing, if too few nodes would remain. After ``timeout``, the call raises
+        ``OperationTimeout``, which lists the remaining work. The decommission then continues.
         """
         names = [nodes] if isinstance(nodes, str) else list(nodes)
         self.execute(decommission=names)
@@ -620,7 +621,7 @@ class Shards(NonCopyable):
         return self._query("explain", name, migration)
 
     def close(self, *, timeout: Duration = 5.0) -> None:
-        """Leaves the groups gracefully. No callback runs after this returns.
+        """Shuts down this node's replicas gracefully. No callback runs after this returns.
 
         Each primary on this node first switches over; see :meth:`tenure.replica.Replica.close`.
         """

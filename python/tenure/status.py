@@ -1,7 +1,7 @@
 """Types of the results of ``status()``. They have the same keys as the JSON status.
 
-A *feature level* is a number that identifies which features of the ledger, Tenure's replicated
-state machine, a release supports.
+The *ledger* is Tenure's replicated state machine. A *feature level* is a number that identifies
+which of the ledger's features a release supports.
 """
 
 from __future__ import annotations
@@ -111,7 +111,7 @@ class MemberStatus(TypedDict):
 
 
 class LogStatus(TypedDict):
-    """Positions in the Raft log. Each is the index after the last entry."""
+    """Indexes in the Raft log. Each is the index after the last entry."""
 
     end: int
     applied_end: int
@@ -130,7 +130,7 @@ class ClusterStatus(TypedDict):
     log: LogStatus
     pending: dict[str, int]
     rejected_by: dict[str, str]
-    """Maps each member that rejects this member to the reason. Normally empty."""
+    """The members that reject this node, each mapped to its reason. Normally empty."""
     persisted_log_ends: dict[str, int]
     waiting_reason: str | None
     """Why this node has not yet bootstrapped or joined a cluster."""

@@ -1,7 +1,7 @@
 """Types of arguments and results: keys, durations, options, holders, events.
 
 The *ledger clock* is the monotonic clock by which leases expire; it stands still during a Raft
-election. A *lock delay* is a period after a grant is lost during which nobody can acquire the lock.
+election. A *lock-delay* is a period after a grant is lost during which nobody can acquire the lock.
 An *epoch* is the fencing token of a gate's lease. ``docs/concepts/index.md`` defines the other
 terms.
 """
@@ -106,7 +106,7 @@ class Contenders:
     waiters: tuple[Waiter, ...]
     """Waiters in the order in which they will be served."""
     delay: float
-    """Remaining lock delay in seconds, or 0."""
+    """Remaining lock-delay in seconds, or 0."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -126,7 +126,7 @@ class LockState:
 
     key: bytes
     held: bool
-    """``False`` if the lock is free or in its lock delay. The fields below are then empty."""
+    """``False`` if the lock is free or in its lock-delay. The fields below are then empty."""
     node: str = ""
     """Name of the holder's session."""
     session: int = 0
@@ -267,7 +267,7 @@ class LockInfo:
 
     key: bytes
     holders: tuple[Holder, ...]
-    """Holders. Shared locks and semaphores can have several; a lock in its lock delay has none."""
+    """Holders. Shared locks and semaphores can have several; a lock in its lock-delay has none."""
 
 
 @dataclasses.dataclass(frozen=True)

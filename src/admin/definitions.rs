@@ -210,7 +210,7 @@ pub(super) fn commit(
         })?;
     if converged {
         let unvalidated = creates && node.catalog_hosts().is_ok_and(|hosts| hosts.is_empty());
-        let text = "committed, but no host is running to validate this object kind";
+        let text = "committed, but no catalog host is running to validate this object kind";
         return Ok(unvalidated.then(|| text.to_owned()));
     }
     let lagging = match pending_hosts.is_empty() {

@@ -105,7 +105,8 @@ impl StatementState {
     }
 }
 
-/// A session that executes statements and holds their parameter and transaction state. Thread-safe.
+/// An SQL session: it executes statements, and keeps parameters and the open transaction between
+/// them. It is unrelated to the ledger sessions that hold locks. Thread-safe.
 pub struct Statements {
     node: WeakNode,
     class: UserClass,

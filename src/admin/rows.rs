@@ -15,7 +15,8 @@ use crate::node::{LevelReader, Node, NodeCallbackError, PeerState, RangeOverview
 use crate::ops;
 
 /// Page size range for lock scans. The page size follows the statement's `LIMIT`. A lock may yield
-/// no rows, so without a minimum page size, a small `LIMIT` could need many tiny pages.
+/// no rows: `SHOW WAITERS` skips the locks that have no waiters. Without a minimum page size,
+/// `LIMIT 1` could then fetch thousands of locks one at a time.
 const LOCK_PAGE_SIZE: std::ops::RangeInclusive<usize> = 64..=1_024;
 /// Page size for schedule scans.
 const SCHEDULE_PAGE_SIZE: u32 = 200;

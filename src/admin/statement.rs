@@ -225,7 +225,8 @@ pub enum AdminStatement {
     },
     /// `ABORT MIGRATION id`.
     AbortMigration(u64),
-    /// `DECOMMISSION NODE n [DRY RUN]`: migrates the node's shards away and removes the node.
+    /// `DECOMMISSION NODE n [DRY RUN]`: moves the node's replicas to other nodes, and then removes
+    /// the node.
     DecommissionNode {
         /// The node.
         node: String,

@@ -48,7 +48,7 @@ pub enum EnvelopeKind {
     EpochFence = 7,
     /// A message between a client and a member.
     Client = 8,
-    /// A request or response about a shard group's log, transported by the host.
+    /// A read-index request or response between replicas of a group, transported by the host.
     ShardReads = 9,
     /// An RPC request or response between nodes.
     NodeCall = 10,

@@ -29,7 +29,7 @@ impl NodeId {
         if name.is_empty() || name.len() > NODE_ID_MAX {
             return Err(Error::invalid(
                 argument,
-                format_args!("length {} is not in 1..={NODE_ID_MAX} bytes", name.len()),
+                format_args!("length {} is not in the range 1 to {NODE_ID_MAX} bytes", name.len()),
             ));
         }
         if let Some(c) = name.chars().find(|c| !c.is_ascii_graphic()) {

@@ -99,7 +99,7 @@ impl Key {
 
     #[cold]
     fn length_error(len: usize) -> Error {
-        Error::invalid("key", format_args!("length {len} is not in 1..={KEY_MAX} bytes"))
+        Error::invalid("key", format_args!("length {len} is not in the range 1 to {KEY_MAX} bytes"))
     }
 
     /// Unpacks a key from the result of [`KeyRef::words`].
@@ -318,7 +318,10 @@ mod tests {
     fn invalid_length_is_rejected_before_reading() {
         for len in [0, KEY_MAX as u64 + 1] {
             let error = decoded::<Key>(&encoded(len)).unwrap_err().to_string();
-            assert!(error.contains(&format!("key: length {len} is not in 1..=1024")), "{error}");
+            assert!(
+                error.contains(&format!("key: length {len} is not in the range 1 to 1024")),
+                "{error}"
+            );
         }
         for len in [LIMIT as u64 + 1, u64::MAX] {
             assert!(matches!(decoded::<Key>(&encoded(len)), Err(DecodeError::LimitExceeded)));

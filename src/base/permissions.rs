@@ -2,8 +2,9 @@
 //!
 //! The checks protect against other local users. They trust root, the process's user and the
 //! process's groups. Groups must be trusted because of Kubernetes: with `fsGroup`, the kubelet
-//! assigns a volume to one of the pod's groups and adds group permissions to everything in it,
-//! again at every mount. The rules for secrets extend PostgreSQL's rules for its private key.
+//! assigns a volume to one of the pod's groups and adds group permissions to everything in it. The
+//! kubelet repeats this at every mount, so a chmod would not last. The rules for secrets extend
+//! PostgreSQL's rules for its private key.
 //!
 //! Each check examines an open file, not a path. The check therefore sees the target of a symbolic
 //! link. This matters because the files in a Kubernetes Secret volume are symbolic links. Also, the
@@ -75,9 +76,9 @@ fn read_error(path: &Path, cause: &std::io::Error) -> Error {
 /// Checks the data directory at the canonical `path`.
 ///
 /// A world-writable directory is accepted only if it looks like a volume, such as a Kubernetes
-/// `emptyDir`. Root must own the directory. In addition, the directory must be a mount point, or
-/// this process must be unable to change its mode. The caller must also check the directory's files
-/// with [`check_data_file`].
+/// `emptyDir`. Root must own the directory. If this process runs as root, and so could fix the
+/// mode, the directory must also be a mount point. In every case, the caller must check the
+/// directory's files with [`check_data_file`].
 ///
 /// # Errors
 /// [`Status::InvalidArgument`], naming the directory and the remedy.

@@ -8,7 +8,7 @@ use super::{Error, Result, Status};
 
 /// Allowed secret length, in bytes.
 const LENGTHS: std::ops::RangeInclusive<usize> = 16..=4096;
-/// One byte more than the longest secret followed by CR LF.
+/// The longest secret, plus two bytes for CR LF, plus one byte to detect a file that is too long.
 const READ_LIMIT: usize = *LENGTHS.end() + 3;
 
 /// Reads a secret, stripping trailing newlines.

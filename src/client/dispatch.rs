@@ -13,10 +13,10 @@
 //! - A non-idempotent operation without a session is sent at most once. If that attempt fails, the
 //!   caller gets [`Status::Unavailable`] and the outcome is unknown.
 //!
-//! Retryable operations are resent to the next member after a connection failure or an
-//! `Unavailable` result, and are *hedged* (also sent to a second member) if a member is slow (see
-//! [`super::hedging`]). The first conclusive result completes the operation, and later results are
-//! ignored. An operation that reaches its deadline fails with `Unavailable`, and its outcome is
+//! Operations in the first two groups are resent to the next member after a connection failure or
+//! an `Unavailable` result, and are *hedged* (also sent to a second member) if a member is slow
+//! (see [`super::hedging`]). The first conclusive result completes the operation, and later results
+//! are ignored. An operation that reaches its deadline fails with `Unavailable`, and its outcome is
 //! unknown.
 //!
 //! Before the client uses a connection, it *attaches* its sessions to that connection by presenting
@@ -435,7 +435,8 @@ impl RequestDispatcher {
                 Progress::Connected(connection) => {
                     self.reject_unsupported(&mut batch, &connection);
                     // Never resend an operation that is unsafe to retry. Such an operation keeps
-                    // waiting for the response to its first attempt.
+                    // waiting for the response to its first attempt. (`is_idempotent` is also true
+                    // for an operation with a sequence number.)
                     let selected = batch.iter().enumerate().filter_map(|(position, pending)| {
                         let pending =
                             pending.as_ref().filter(|p| !was_sent || p.request.is_idempotent())?;

@@ -76,7 +76,7 @@ pub enum ClientQuery {
     Local(Key),
     /// An idempotent call to the member's node, with an opaque payload. Needs no quorum.
     Call(Vec<u8>),
-    /// Reads the responding member's local ledger replica, which may be stale. Needs no quorum.
+    /// Reads the responding member's local copy of the ledger, which may be stale. Needs no quorum.
     LocalLedger(Query),
 }
 

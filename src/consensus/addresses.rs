@@ -43,8 +43,8 @@ use crate::base::sync::lock;
 /// Interval between searches for members that do not respond.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a copy of a running member is rejected before the original is probed again. The copy
-/// stops only when most members have rejected it, so a rejection must last until the copy has
-/// contacted those members.
+/// stops only when the leader or a majority of the other voters have rejected it. One member's
+/// rejection must therefore last until the copy has contacted the other members.
 const COPY_REJECTION_TTL: Duration = Duration::from_secs(5);
 
 /// State of the probe of a member's old address.

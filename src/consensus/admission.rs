@@ -112,9 +112,9 @@ impl MemberCore {
             // because a removal is committed and irreversible. Waiting for more reports is unsafe.
             // After a recovery from quorum loss (see `recovery`), only the recovered member knows
             // of the removal. The removed members would never get a second report, and would keep
-            // running as a separate cluster. The responder is not checked against the roster first.
-            // A responder that was restored from a snapshot has a new data directory and would fail
-            // that check.
+            // running as a separate cluster. The report is accepted without checking the responder
+            // against the roster, because a responder that was restored from a snapshot has a new
+            // data directory and would fail that check.
             let error = Error::from(failure);
             self.shared.observer.removed(&error);
             self.stop(&error);
@@ -158,7 +158,8 @@ impl MemberCore {
 
     /// Records that a peer rejected this node. A single peer may have stale state, so this node
     /// stops only when the leader or a majority of the other voters reject it. A learner's
-    /// rejection does not count: a learner that replays the log sees every former roster.
+    /// rejection does not count: while a learner replays the log, its roster may be far out of
+    /// date.
     pub fn record_rejection(self: &Arc<MemberCore>, by: &SenderIdentity, reason: &Error) {
         let voters = self.voter_names();
         let mut rejections = self.rejections();
@@ -252,7 +253,8 @@ impl MemberCore {
         if let Err(rejection) = checked {
             // The sender may have rejoined with a new disk while this member was offline, which
             // makes the local roster stale. The local membership may already show the new disk,
-            // because it takes effect before it is applied. Otherwise, query the other members.
+            // because a membership entry takes effect as soon as it is appended to the log. If the
+            // membership does not show the new disk, query the other members.
             let replaced = rejection == NodeRejection::DiskMismatch
                 && term.is_none()
                 && (self.is_member(&sender.name, sender.instance.disk_id)

@@ -1,5 +1,5 @@
 //! [`DiskSpace`]: keeps a member running on a full disk. The member rejects new sessions and locks,
-//! and its writes block until space is available.
+//! and its disk writes block until space is available.
 //!
 //! A write that fails for lack of space, file descriptors or memory has not started, so retrying
 //! it is safe. The failure must not be fatal: the disks of all members tend to fill up together,

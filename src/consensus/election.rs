@@ -274,7 +274,7 @@ pub(super) async fn run(core: Arc<MemberCore>) {
                 }
                 send_keepalives(&core);
             }
-            // Wake the proposer task, which appends entries to the log. It may be waiting to
+            // Wake the proposer task, which appends entries to the log. The task may be waiting to
             // propose a non-urgent entry that only advances the ledger clock. That entry then goes
             // out together with this heartbeat, so followers wake once instead of twice.
             core.queue.wakeup.notify_one();

@@ -1,8 +1,8 @@
 //! Member health: whether a member responds, and whether it replicates the log.
 //!
-//! A member is *failing* from a failed request until its next response, and *unreachable* once it
-//! has been failing for [`unreachable_after`]. Every member tracks both states for the peers that
-//! it contacts.
+//! When a request to a member fails, the member counts as *failing* until it responds again. The
+//! member is *unreachable* once it has been failing for [`unreachable_after`]. Every member tracks
+//! both states for the peers that it contacts.
 //!
 //! A response does not show that a member can take part in a quorum: it may acknowledge heartbeats
 //! but receive no entries, or be far behind. So the leader repeatedly notes the index at which its

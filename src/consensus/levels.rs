@@ -37,9 +37,9 @@ pub(super) fn check_node(core: &MemberCore, name: &str, level: FeatureLevel) -> 
     ))
 }
 
-/// `readers` returns the members that must decode `batch`. If any of these members is disconnected
-/// or does not support a new feature level, this function rejects the operations that would raise
-/// the ledger to that level.
+/// Rejects each operation in `batch` that would raise the ledger's feature level, unless all
+/// `readers` are connected and support the new level. `readers` returns the members that must
+/// decode the batch.
 pub(super) fn reject_unsupported(
     core: &MemberCore,
     batch: &mut OperationBatch,

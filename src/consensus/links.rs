@@ -104,9 +104,9 @@ impl Links {
     }
 
     /// Sets the *relay*, the peer that forwards requests to `member`. Sets no relay if the direct
-    /// link has responded in the meantime, because that relay might never be cleared. Only a direct
-    /// response clears a relay. But while a relay is set, only probes use the direct link, and a
-    /// link that has responded is not probed.
+    /// link has responded in the meantime, because requests would then stay on the relay
+    /// indefinitely. While a relay is set, only a probe can detect that the direct link works, and
+    /// a link is probed only while it has an unanswered request.
     pub fn set_relay(&self, member: u64, relay: Option<u64>) {
         self.with(member, |link| link.relay = relay.filter(|_| link.waiting_since.is_some()));
     }

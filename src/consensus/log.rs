@@ -112,8 +112,8 @@ fn to_io(e: &Error) -> io::Error {
 
 impl RaftLog {
     /// Loads the log and starts its writer thread. If the disk is full, the writer uses
-    /// `disk_space` to wait for space and retry the write. With `inline`, jobs run on the calling
-    /// thread instead.
+    /// `disk_space` to wait for space and retry the write. With `inline`, no writer thread is
+    /// started, and jobs run on the calling thread.
     pub fn open(
         store: Box<dyn LogStore>,
         disk_space: DiskSpace,

@@ -468,8 +468,9 @@ impl Consensus {
         body(&self.core.shared.live().state.ledger)
     }
 
-    /// Returns the time since this member last applied an entry. This age bounds the staleness of
-    /// the local state, except that entries in flight at the time of that apply may be missing.
+    /// Returns the time since this member last applied an entry. This is an estimate of how stale
+    /// the local state is, not an upper bound: the leader may already have committed later entries
+    /// when this member applied that entry.
     pub fn applied_age(&self) -> Duration {
         let at = self.core.shared.live().applied_at;
         now().saturating_duration_since(at)

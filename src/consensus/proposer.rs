@@ -6,7 +6,7 @@
 //!
 //! The ledger clock advances only with the timestamps (*stamps*) on log entries; see
 //! [`super::stamper`]. So that leases also expire in an idle cluster, the leader proposes *ticks*:
-//! entries that do nothing except carry a stamp.
+//! entries that do nothing except carry a stamp. They are unrelated to the ticks of a job schedule.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -119,8 +119,8 @@ pub(super) async fn run(core: Arc<MemberCore>) {
                 super::members::propose_bootstrap(&core)
             }
             _ if backoff_end.is_some() => wake = backoff_end.map_or(wake, |end| wake.min(end)),
-            // Catch up before proposing any operation: downtime that preceded a grant must not
-            // count against its TTL.
+            // Add the downtime to the ledger clock before proposing any operation: downtime that
+            // preceded a grant must not count against its TTL.
             RaftRole::Leader { term } if clock != ClockCatchUp::Done => {
                 match catch_up(&core, term, clock).await {
                     Some(next) => {

@@ -444,7 +444,10 @@ impl ProposalQueue {
             .collect();
         inner.in_flight.values().filter_map(OperationBatch::deadline).for_each(&mut track_deadline);
         drop(inner);
-        let unsent = unavailable("timed out waiting for a leader; the operation was not applied");
+        let unsent = unavailable(
+            "timed out waiting for a leader, or behind queued operations; the operation was not \
+             applied",
+        );
         let error = unavailable("outcome unknown: timed out waiting for a quorum");
         let mut failed = expired.len() as u64;
         for QueuedProposal { waiter, .. } in expired {

@@ -102,9 +102,9 @@ impl Survivor {
         }
     }
 
-    /// Closes the log cleanly. Must not be called after a state store failure. After a clean close,
-    /// the next start assumes that the state store is fully on disk too, and does not rewrite the
-    /// store.
+    /// Closes the log cleanly. A clean close makes the next start assume that the state store is
+    /// fully on disk too, so that start does not rewrite the store. This method must therefore not
+    /// be called after a state store failure.
     ///
     /// # Errors
     /// See [`LogStore::close`].

@@ -77,8 +77,8 @@ impl NodeRejection {
             NodeRejection::Stale { actual, required } => Error::new(
                 Status::DataLost,
                 format!(
-                    "node {name}: its data directory was rolled back: a counter in the directory \
-                     is {actual}, but the cluster has recorded {required}; \
+                    "node {name}: its data directory was rolled back: its open count or Raft log \
+                     end is {actual}, but the cluster has recorded {required}; \
                      remove the member and rejoin with an empty directory"
                 ),
             ),

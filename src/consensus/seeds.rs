@@ -32,8 +32,8 @@ struct Wait {
 
 impl MemberCore {
     /// Records why this node is not a member yet, and logs the reason if the wait persists. Does
-    /// nothing once the node has a Raft membership, because the membership may arrive during an
-    /// attempt that then fails.
+    /// nothing once the node has a Raft membership. A join or bootstrap attempt can still fail
+    /// after the membership has arrived, and its error is then irrelevant.
     pub fn report_wait(&self, reason: String) {
         if !self.has_membership() {
             self.waiting.set(reason);

@@ -343,9 +343,10 @@ async fn handle_request(
 /// Passes an append request to openraft.
 ///
 /// openraft delays the response to a heartbeat until all earlier entries are persisted, so slow
-/// disks would cost the leader its quorum. A heartbeat is an append without entries. Such an empty
-/// append is therefore acknowledged as soon as openraft has accepted the leader's vote and the log
-/// is persisted up to `prev_log_id`.
+/// disks would cost the leader its quorum. A heartbeat is an append without entries. If openraft
+/// has not responded to such an append after a quarter of the heartbeat interval, this function
+/// acknowledges the append itself, provided that openraft has accepted the leader's vote and the
+/// log is persisted up to `prev_log_id`.
 async fn append(
     core: &MemberCore,
     rpc: AppendEntriesRequest<TypeConfig>,

@@ -139,8 +139,10 @@ impl SnapshotFile {
     }
 
     /// Checks that a restore at `now_us` (Unix µs) can choose fencing tokens above all earlier
-    /// tokens. A restore derives the new tokens from the time since the snapshot was saved, or from
-    /// `known_token`. `known_token` is the highest token known to have been issued, or 0.
+    /// tokens. `known_token` is the highest token known to have been issued, or 0. A restore
+    /// advances the token counter by at least one for each microsecond since the snapshot was
+    /// saved, and also past `known_token`. The check fails if neither bound is usable: `now_us` is
+    /// not after the time of the save, and `known_token` is 0.
     pub(crate) fn check_restore(&self, known_token: u64, now_us: u64) -> Result<()> {
         check_known_token(known_token)?;
         if now_us > self.header.saved_us || known_token != 0 {
@@ -240,7 +242,10 @@ fn build_parts(shared: &StateMachineContext, params: Params, index: u64) -> Resu
     snapshot::replay(&mut state, &shared.log, index, &mut |members| membership = members)?;
     // Restoring a state from before the bootstrap command would start an empty cluster.
     if state.roster.incarnation() == 0 {
-        return Err(Error::new(Status::Unavailable, "the cluster is still bootstrapping"));
+        return Err(Error::new(
+            Status::Unavailable,
+            "cannot save a snapshot: the cluster is still bootstrapping; retry later",
+        ));
     }
     snapshot::encode(&state, LoggedMembership::from(&membership))
 }

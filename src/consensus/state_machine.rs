@@ -341,7 +341,11 @@ impl RaftSnapshotBuilder<TypeConfig> for LedgerSnapshotBuilder {
         });
         let Some((header, bytes)) = built.await.map_err(|e| to_io_error(&e))? else {
             let later = LedgerStateMachine::new(self.shared.clone()).get_current_snapshot().await?;
-            return later.ok_or_else(|| io::Error::other("cannot find the newer stored snapshot"));
+            return later.ok_or_else(|| {
+                io::Error::other(
+                    "cannot build a snapshot: a stored snapshot superseded it, but is now missing",
+                )
+            });
         };
         self.shared.snapshot_bytes.store(bytes, Relaxed);
         stored_snapshot(&header, &self.shared.store).map_err(|e| to_io_error(&e))

@@ -145,8 +145,9 @@ pub(super) enum PeerResponse {
     /// All entries are persisted. The leader must send this follower each new commit index
     /// immediately.
     Appended,
-    /// The entries are persisted up to this position. If the position covers the whole request, the
-    /// leader may delay sending new commit indexes to this follower.
+    /// The entries are persisted up to this position. A follower on which no caller is waiting for
+    /// commits sends this response instead of `Appended`, even if it has persisted all entries. The
+    /// leader may then delay sending new commit indexes to that follower.
     AppendedUpTo(Option<RaftPosition>),
     Conflict,
     HigherVote(StoredVote),
@@ -170,8 +171,8 @@ pub(super) enum PeerResponse {
     /// The node is not the leader and did not execute the request. Holds the leader's address, if
     /// known.
     NotLeader(Option<String>),
-    /// `has_log` is set if the node has a log, and `member` is set if the requester is in the
-    /// node's membership.
+    /// `has_log` is set if the responder has a log, and `member` is set if the requester is in the
+    /// responder's membership.
     Probed {
         has_log: bool,
         member: bool,

@@ -1,9 +1,8 @@
 //! [`Backend`], the interface that every engine implements, and [`Engine`], which holds a
 //! `Backend`.
 //!
-//! An *engine* executes a node's operations on the ledger, wherever that ledger is. A *replica*
-//! here is a member's copy of the ledger. A *completion* is the callback that receives an
-//! operation's result.
+//! An *engine* executes a node's operations on the ledger, wherever that ledger is. A *completion*
+//! is the callback that receives an operation's result.
 
 use std::ops::Deref;
 use std::sync::{Arc, mpsc};
@@ -96,13 +95,13 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
     /// Fails all pending waits and rejects all later operations.
     fn close(&self);
 
-    /// Queries the nearest replica: this node's replica or, on a client, the replica of the
-    /// connected member. The result may be stale.
+    /// Queries the nearest copy of the ledger: this node's own copy or, on a client, the copy of
+    /// the connected member. The result may be stale.
     fn query_local(&self, query: &Query) -> Result<LocalRead<QueryResult>> {
         Ok(LocalRead { value: self.query(query.clone())?, applied: 0, age: Duration::ZERO })
     }
 
-    /// Reads one lock from the nearest replica, like [`Backend::query_local`].
+    /// Reads one lock from the nearest copy of the ledger, like [`Backend::query_local`].
     fn lock_local(&self, key: &Key) -> Result<LocalRead<Option<LockView>>>;
 
     /// Best-effort read of one lock, for use in an error message. Blocks for at most `timeout`, and
@@ -119,22 +118,23 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
         }));
     }
 
-    /// Returns the numbers of sessions, keys and locks, as far as they are known without blocking.
+    /// Returns the numbers of sessions, keys and locks, without contacting another node. A client
+    /// counts only its own sessions, keys and locks.
     fn local_counts(&self) -> Result<LedgerCounts> {
         self.counts()
     }
 
-    /// Watches the holders of a key or a prefix on the nearest replica.
+    /// Watches the holders of a key or a prefix in the nearest copy of the ledger.
     fn watch(&self, pattern: KeyPattern) -> Result<KeyWatch>;
 
     /// On a client, starts a watch whose initial state arrives asynchronously. Other nodes return
-    /// `None`, because they can read their local replica without blocking.
+    /// `None`, because they can read their own copy of the ledger without blocking.
     fn watch_async(&self, _pattern: KeyPattern) -> Result<Option<KeyWatch>> {
         Ok(None)
     }
 
-    /// Calls `read` once with the local replica's schedules and the ledger clock. Fails with
-    /// [`Status::Misuse`] if this node has no replica.
+    /// Calls `read` once with the schedules and the ledger clock from this node's copy of the
+    /// ledger. Fails with [`Status::Misuse`] if this node has no copy.
     fn read_schedules(&self, _read: &mut dyn FnMut(&OrchestratorState, LedgerTime)) -> Result<()> {
         Err(Error::new(Status::Misuse, "cannot run schedules: this node has no local ledger"))
     }
@@ -226,7 +226,7 @@ impl Engine {
         self.submit(&Request { session, seq: 0, op: op.into() }, done);
     }
 
-    /// Returns whether this node is a client of a cluster, and so has no replica of the ledger.
+    /// Returns whether this node is a client of a cluster, and so has no copy of the ledger.
     pub fn is_client(&self) -> bool {
         self.kind() == EngineKind::Client
     }
@@ -236,9 +236,9 @@ impl Engine {
         matches!(self.kind(), EngineKind::Member | EngineKind::Client)
     }
 
-    /// Returns true if this engine uses a Raft log. Using a Raft log has two consequences. An
-    /// operation that returned an error may still take effect. A release may also be acknowledged
-    /// before it commits, and then be lost.
+    /// Returns whether this node's operations go through a Raft log, locally or in a cluster. If
+    /// so, an operation that returned an error may still take effect, and a release may be
+    /// acknowledged before it commits and then be lost.
     pub fn outcome_may_be_unknown(&self) -> bool {
         matches!(self.kind(), EngineKind::Standalone | EngineKind::Member | EngineKind::Client)
     }

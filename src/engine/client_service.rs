@@ -3,16 +3,16 @@
 //!
 //! Clients are not trusted, and may reconnect to a different member at any time. A session's
 //! *secret* is a value that the client supplies when it opens the session, and presents later to
-//! prove ownership. The *local replica* is this member's copy of the ledger.
+//! prove ownership. The *local ledger* is this member's copy of the ledger.
 //!
 //! - Ownership. A connection may use a session only if it opened the session or presented the
 //!   session's secret in an `Attach` request.
-//! - Admission. Permissions and quotas are checked against the local replica before an operation is
+//! - Admission. Permissions and quotas are checked against the local ledger before an operation is
 //!   proposed. Admitted operations are submitted in arrival order.
-//! - Stale replica. The local replica may lag, so an unknown session or an exceeded quota is not
-//!   yet a reason to reject a request. The member first catches up with a linearizable read, and
-//!   then repeats the check. After startup, most requests also wait until one such read has
-//!   completed, so that they are not checked against an outdated ACL.
+//! - Stale state. The local ledger may lag, so an unknown session or an exceeded quota is not yet a
+//!   reason to reject a request. The member first catches up with a linearizable read, and then
+//!   repeats the check. After startup, most requests also wait until one such read has completed,
+//!   so that they are not checked against an outdated ACL.
 //! - Events. Events are not buffered or replayed. If an event cannot be sent, or the member skips
 //!   events by installing a snapshot, the member closes the connection. The client then reconnects
 //!   and resynchronizes (see `engine::remote`), so a missed event cannot go unnoticed.
@@ -67,7 +67,7 @@ pub(super) struct ClientService {
 /// Result of the synchronous admission step for one operation.
 enum ClientOperation {
     Submitted(oneshot::Receiver<Result<Outcome>>),
-    /// Over quota according to the local replica, which may be stale. The quota is checked again
+    /// Over quota according to the local ledger, which may be stale. The quota is checked again
     /// after a linearizable read.
     OverQuota(Request),
     /// The operation names a session that the connection does not own.
@@ -182,9 +182,9 @@ impl ClientService {
         };
         match query {
             ClientQuery::Members => true,
-            // Exception: these queries must work without a quorum, so they cannot wait for a
-            // linearizable read. They use the ACL in the local replica, which may date from before
-            // a restart. An applied index of 0 means that the replica has no state yet.
+            // These queries must work without a quorum, so they normally do not wait for a
+            // linearizable read. They use the ACL in the local ledger, which may date from before a
+            // restart. They do wait if the local ledger is still empty (its applied index is 0).
             ClientQuery::Local(_) | ClientQuery::LocalLedger(_) | ClientQuery::Call(_) => {
                 self.member().is_ok_and(|member| {
                     member.read_local(|ledger| ledger.applied().index != 0).unwrap_or(false)
@@ -259,7 +259,7 @@ impl ClientService {
                 proofs.iter().map(|proof| classify(ledger, *proof)).collect()
             })?;
             if statuses.iter().any(|(_, status)| *status == SessionAuth::Unknown) {
-                // Either this replica lags or the session never existed. A linearizable read
+                // Either the local ledger lags or the session never existed. A linearizable read
                 // distinguishes the two cases.
                 statuses = member
                     .read(|ledger| proofs.iter().map(|proof| classify(ledger, *proof)).collect())
@@ -429,9 +429,9 @@ impl ClientService {
             }
             ClientQuery::Ledger(query) => {
                 let _admitted = self.scheduler.admit_read(&from).await?;
-                // Wait until the local replica has caught up with the leader. The scheduler builds
+                // Wait until the local ledger has caught up with the leader. The scheduler builds
                 // the response later. The read is still linearizable, because any later state of
-                // the replica is recent enough.
+                // the local ledger is recent enough.
                 member.read(|_| ()).await.map_err(error_for_peers)?;
                 let build = || {
                     let result =
@@ -451,10 +451,11 @@ impl ClientService {
         query: &Query,
     ) -> Result<QueryResult> {
         query.check_page_size()?;
-        // A client may always inspect its own sessions. Once a session has terminated, its owner is
-        // unknown. So any client may check a grant of that session, if the client knows the key and
-        // token. But listing the session's grants needs permission, because the list would reveal
-        // the keys that the ledger has not yet cleaned up.
+        // A client may always inspect its own sessions. The member forgets who owned a session once
+        // the session has terminated. Any client that knows the key and token may therefore query a
+        // grant of a terminated session. Listing all grants of a terminated session still needs
+        // permission, because the list would reveal the keys that the ledger has not yet cleaned
+        // up.
         let is_own = |session| self.sessions.owns_all(from, &[session]);
         let has_ended = |session| ledger.authenticate(session, None) == SessionAuth::Terminated;
         let is_about_own_sessions = match query {

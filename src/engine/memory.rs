@@ -3,7 +3,8 @@
 //!
 //! The lock table is partitioned by key hash into *stripes*, each with its own mutex. A single-key
 //! operation locks one stripe. A multi-key or session-wide operation locks all stripes in index
-//! order, which prevents deadlock. Session renewal locks no stripe.
+//! order, which prevents deadlock. Session renewal locks no stripe. As an exception, a request with
+//! a sequence number always locks all stripes.
 
 use std::sync::atomic::{AtomicU8, Ordering::*};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};

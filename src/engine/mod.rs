@@ -73,7 +73,7 @@ pub use restore::{RestoreOptions, RestoredMember, restore_snapshot};
 pub use watch::KeyWatch;
 
 /// Receives the result of an operation, exactly once. Runs on the thread that completed the
-/// operation, with no engine lock held.
+/// operation, with no engine mutex held.
 pub type Completion = Box<dyn FnOnce(Result<Outcome>) + Send>;
 
 /// Identifies a request that may still be waiting for a lock, as in [`crate::ledger::Op::Cancel`].
@@ -85,11 +85,11 @@ pub struct SessionRequestId {
     pub req: u64,
 }
 
-/// Receives an engine's events. Methods run on any thread, one call at a time, with no engine lock
-/// held. They must not block.
+/// Receives an engine's events. Methods run on any thread, with no engine mutex held, and must not
+/// block. Calls of [`EventSink::event`] run one at a time, but other methods may run concurrently.
 pub trait EventSink: Send + Sync {
-    /// Receives an event. If a waiting request has a [`Completion`], its result goes to the
-    /// completion instead.
+    /// Receives an event. An event that ends a request's wait for a lock is not delivered here if
+    /// the request has a [`Completion`]. The completion receives the result instead.
     fn event(&self, event: Event);
 
     /// Called when a new deadline is earlier than all existing deadlines. A thread may be sleeping
@@ -144,14 +144,16 @@ pub trait EventSink: Send + Sync {
     }
 }
 
-/// A value read from one replica (a copy of the ledger), with its staleness.
+/// A value read from one copy of the ledger, with its staleness.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalRead<T> {
     /// The value.
     pub value: T,
-    /// The replica's applied log index, or 0 for an in-memory ledger, which has no log.
+    /// Index of the last log entry that was applied to this copy, or 0 for an in-memory ledger,
+    /// which has no log.
     pub applied: u64,
-    /// Time since the replica last applied an entry. The value reflects all changes that are older
-    /// than `age`. Zero for an unreplicated ledger, which is always current.
+    /// Time since an entry was last applied to this copy. The value may lack any change made since
+    /// then, and also earlier changes that had not reached this copy yet. Zero for an unreplicated
+    /// ledger, which is always current.
     pub age: Duration,
 }

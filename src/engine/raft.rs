@@ -5,7 +5,7 @@
 //! a cluster member, so it can become a member by restarting with a listen address.
 //!
 //! Any member accepts operations. If an acquire may have to wait, the member that receives it
-//! *parks* (stores) its result callback. If the lock is granted or rejected at once, the
+//! *parks* (stores) its result callback. If the request is granted or rejected at once, the
 //! operation's response triggers the callback. If the request is queued, the callback runs later,
 //! when this member applies the log entry that ends the wait.
 
@@ -541,7 +541,8 @@ impl RaftEngine {
         &self.consensus
     }
 
-    /// Returns how stale this member's copy of the ledger may be. A standalone node is never stale.
+    /// Returns the time since this member last applied an entry, or zero for a standalone node,
+    /// which is never stale.
     fn age(&self) -> Duration {
         self.as_cluster().map_or(Duration::ZERO, |_| self.consensus.applied_age())
     }

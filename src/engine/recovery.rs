@@ -1,10 +1,10 @@
 //! Offline recovery from permanent quorum loss, using the data directory of one surviving member.
 //!
 //! The lost members may have committed grants that the survivor never received. Recovery therefore
-//! waits until such grants have expired, and raises the token counter far above the last known
-//! token. It then makes the survivor the only voter of a new cluster *incarnation*. The incarnation
-//! is a random ID that distinguishes clusters with the same name. The other members still have the
-//! old ID, so they cannot rejoin.
+//! waits for the longest session TTL that the survivor knows, so that such grants can expire. It
+//! also raises the token counter far above the last known token. It then makes the survivor the
+//! only voter of a new cluster *incarnation*. The incarnation is a random ID that distinguishes
+//! clusters with the same name. The other members still have the old ID, so they cannot rejoin.
 
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::Path;
@@ -85,16 +85,18 @@ pub fn inspect_survivor(path: &Path) -> Result<SurvivorReport> {
 /// belong to unrelated processes, set `skip_member_check` to skip this check.
 ///
 /// The lost members may have granted locks that the survivor never saw. `pause` is called with the
-/// maximum lifetime of such locks. `pause` must either sleep that long or return an error, which
-/// aborts the recovery. `known_token` is the highest fencing token that the caller knows was
-/// granted, or 0 to use only the token counter in the data directory.
+/// time to wait for such locks to expire: the longest session TTL in the survivor's ledger, plus
+/// 5%. `pause` must either sleep that long or return an error, which aborts the recovery.
+/// `known_token` is the highest fencing token that the caller knows was granted, or 0 to use only
+/// the token counter in the data directory.
 ///
 /// Recovery is atomic: a crash leaves the directory either unchanged or recovered.
 ///
 /// # Errors
-/// [`crate::base::Status::Misuse`] if the member needs no recovery or has already been recovered,
-/// or if another member is reachable. [`crate::base::Status::InvalidArgument`] if `known_token`
-/// exceeds 2^62. Also the errors of `pause` and [`inspect_survivor`].
+/// [`crate::base::Status::Misuse`] if the node is already the only voter, as it is after a
+/// recovery, if the node is not a member, or if another member is reachable.
+/// [`crate::base::Status::InvalidArgument`] if `known_token` exceeds 2^62. Also the errors of
+/// `pause` and [`inspect_survivor`].
 pub fn recover_survivor(
     path: &Path,
     known_token: u64,
@@ -146,7 +148,8 @@ fn check_others_stopped(dir: &DataDir, status: &SurvivorStatus) -> Result<()> {
         Status::Misuse,
         format!(
             "cannot recover: member {name} is reachable at {address}; if the cluster has a quorum, \
-             no recovery is needed; otherwise stop all other members and recover only one"
+             no recovery is needed; otherwise stop all other members and recover only one, or \
+             pass --skip-member-check if the address now belongs to an unrelated process"
         ),
     ))
 }

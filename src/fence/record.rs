@@ -41,7 +41,8 @@ pub(super) fn fenced(epoch: u64, highest: u64) -> Error {
 
 /// Checks whether a write under `epoch` is allowed. `stored` is the resource's current record, or
 /// empty if none has ever been stored. The caller must read `stored` and perform the write in one
-/// transaction, or under a lock shared by all writers.
+/// transaction, or under a lock shared by all writers. No other writer may change the record before
+/// that transaction commits, so lock the record, for example with `SELECT ... FOR UPDATE`.
 ///
 /// # Errors
 /// [`Status::Fenced`], carrying the higher epoch; [`Status::DataCorrupt`] if `stored` is not a

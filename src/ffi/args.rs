@@ -83,7 +83,7 @@ pub(super) unsafe fn options<T: Copy>(
 /// Returns `count` if it is in `1..=max`.
 pub(super) fn check_limit(name: &str, count: usize, max: usize) -> Result<usize> {
     if !(1..=max).contains(&count) {
-        return Err(Error::invalid(name, format_args!("{count} is not in 1..={max}")));
+        return Err(Error::invalid(name, format_args!("{count} is not in the range 1 to {max}")));
     }
     Ok(count)
 }
@@ -291,7 +291,7 @@ fn check_struct_size(size: usize, name: &str, min_size: usize) -> Result<()> {
     if size < min_size || size > 4096 {
         return Err(Error::invalid(
             name,
-            format_args!("struct_size {size} is not in {min_size}..=4096"),
+            format_args!("struct_size {size} is not in the range {min_size} to 4096"),
         ));
     }
     Ok(())

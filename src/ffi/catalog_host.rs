@@ -208,7 +208,10 @@ pub(super) unsafe fn read_step(input: &tenure_catalog_step) -> Result<CatalogSte
     let known =
         TENURE_CATALOG_CONDITIONAL | if input.action == DROP { TENURE_CATALOG_CASCADE } else { 0 };
     if input.flags & !known != 0 {
-        return Err(Error::invalid("step", format_args!("flags {:#x} are unknown", input.flags)));
+        return Err(Error::invalid(
+            "step",
+            format_args!("flags {:#x} are unknown or do not apply to the action", input.flags),
+        ));
     }
     let uses = |actions: &[i32]| actions.contains(&input.action);
     reject_unused(

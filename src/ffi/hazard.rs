@@ -3,7 +3,7 @@
 //! the object alive, the reader publishes the object's address in a per-thread *hazard slot*.
 //! Freeing only *retires* the object: the object is removed from the table at once, and destroyed
 //! when no hazard slot refers to it. The functions take their atomics and barriers as parameters,
-//! so that the model checker can run the production code with simulated ones.
+//! so that the model checker (loom) can run the production code on simulated atomics and barriers.
 
 use std::ptr::null_mut;
 use std::sync::atomic::Ordering::{self, Acquire, Relaxed, Release, SeqCst};

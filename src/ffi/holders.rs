@@ -90,12 +90,14 @@ pub unsafe extern "C" fn tenure_session_holder(
     })
 }
 
-/// Returns the holder of a lock from this node's own state, which may be stale.
+/// Returns the holder of a lock from this node's copy of the ledger, which may be stale. A client
+/// has no copy, so it reads the copy of the member to which it is connected.
 ///
 /// @param session Session handle.
 /// @param key Lock key, 1 to 1024 bytes.
 /// @param out_holder Receives the holder, or NULL if the lock is free. Free it with tenure_free().
-/// @param out_applied Receives this node's applied log index; 0 for an in-memory node. May be NULL.
+/// @param out_applied Receives the applied log index of that copy; 0 for an in-memory node. May be
+///   NULL.
 /// @param out_age_ms Receives an upper bound on the staleness; 0 for a standalone node. May be
 ///   NULL.
 /// @param err Receives error details. May be NULL.

@@ -44,7 +44,7 @@ pub enum tenure_lock_mode {
 }
 
 /// Lock flag: the caller renews the grant, which expires `ttl_ms` after the last renewal. Without
-/// this flag, the library renews the grant for as long as the process runs.
+/// this flag, the library renews the grant until it is released or lost.
 pub const TENURE_LOCK_MANUAL: u32 = 2;
 
 /// Options of a lock.
@@ -441,8 +441,9 @@ pub unsafe extern "C" fn tenure_session_renew(
 ///   ledger does not respond.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.
-/// @note Thread-safe. May be called from a callback. For a manually renewed grant, the call queries
-///   the ledger, so in a cluster it blocks.
+/// @note Thread-safe. May be called from a callback. In a cluster, the call normally uses a local
+///   deadline. It queries the ledger, and therefore blocks, only if the session has no record of
+///   the grant.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_session_remaining(
     session: tenure_session,
@@ -472,7 +473,8 @@ pub unsafe extern "C" fn tenure_session_remaining(
 /// @param out_remaining_ms Receives the remaining time in ms. May be NULL.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_EXPIRED if less time remains. Otherwise #TENURE_OK or a common error.
-/// @note Thread-safe and non-blocking. May be called from a callback.
+/// @note Thread-safe. May be called from a callback. Blocks only if the session has no record of
+///   `token`, in which case it queries the ledger.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_session_require_ttl(
     session: tenure_session,
@@ -546,7 +548,8 @@ pub unsafe extern "C" fn tenure_session_annotate(
 }
 
 /// Requests the holders of a lock to release the lock. Each holder receives a
-/// #TENURE_EVENT_KIND_REVOKE_REQUESTED event. Succeeds if the lock is free.
+/// #TENURE_EVENT_KIND_REVOKE_REQUESTED event. If the lock is free, the call succeeds and does
+/// nothing.
 ///
 /// A gate's lease is not reassigned until its holder confirms that the gate is closed, or the lease
 /// expires.

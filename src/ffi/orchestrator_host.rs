@@ -1,7 +1,7 @@
 //! The orchestrator's callbacks for preconditions and topology.
 //!
 //! A precondition decides whether a run may start on this node. A topology lists the targets of a
-//! schedule: named units, such as shard groups, that each get their own run.
+//! schedule: named units, such as replica groups, that each get their own run.
 
 use std::ffi::c_void;
 use std::sync::Arc;

@@ -22,7 +22,7 @@ pub enum tenure_reason {
     Poisoned = 6,
     /// This process is a forked child of the process that created the gate.
     Forked = 7,
-    /// The gate was closed permanently.
+    /// The gate was shut down, for example by tenure_gate_close().
     Closed = 8,
     /// The machine was suspended, and no lease has been granted since.
     Suspended = 9,

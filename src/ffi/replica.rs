@@ -87,9 +87,9 @@ pub struct tenure_replica_opts {
     pub label_count: usize,
     /// TTL of a primary's lease, at most `session_ttl_ms`. Default: 2000.
     pub lease_ttl_ms: u64,
-    /// The lag limit: how far a replica may lag before it is removed from the in-sync set. 0
-    /// selects 1000 in `sync` mode and 5000 in `async` mode. In `sync` mode, a lagging replica can
-    /// delay writes for this long.
+    /// The lag limit: how long a replica may be behind the primary before it is removed from the
+    /// in-sync set. 0 selects 1000 in `sync` mode and 5000 in `async` mode. In `sync` mode, a
+    /// lagging replica can delay writes for this long.
     pub lag_ms: u64,
     /// Time within which a callback must succeed, including its retries after #TENURE_ERR_AGAIN.
     /// Default: 10000.
@@ -178,8 +178,8 @@ pub struct tenure_location {
 /// @param out_replica Receives the handle. Call tenure_replica_close() and then
 ///   tenure_replica_free() on it.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_MISUSE on a lock service, or if the node already has a replica host or a
-///   shard host. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_MISUSE if the node uses an external lock service, or if the node already has
+///   a replica host or a shard host. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_replica_open(
@@ -211,7 +211,8 @@ pub unsafe extern "C" fn tenure_replica_open(
     })
 }
 
-/// Registers the node under its node ID, and starts invoking the host's callbacks. Idempotent.
+/// Registers the node in the ledger under its node ID, and starts invoking the host's callbacks.
+/// Idempotent.
 ///
 /// @param replica Replica handle.
 /// @param err Receives error details. May be NULL.
@@ -231,8 +232,9 @@ pub unsafe extern "C" fn tenure_replica_start(
 /// @param replica Replica handle.
 /// @param opts Definition of the group.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_INVALID_ARGUMENT if one of the replicas has not registered yet; the errors
-///   of tenure_shards_execute(). Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_INVALID_ARGUMENT if one of the replicas has not yet registered (see
+///   tenure_replica_start()); the errors of tenure_shards_execute(). Otherwise #TENURE_OK or a
+///   common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_replica_create_group(
@@ -350,10 +352,10 @@ pub unsafe extern "C" fn tenure_replica_resign(
 
 /// Closes the replica gracefully. Idempotent.
 ///
-/// A primary switches over to a replica that has caught up. If no replica has caught up, the
-/// primary records its final position in the ledger. A replica that lacks the primary's last writes
-/// then cannot be elected. Keep sending the log to replicas until this call returns. No callback
-/// starts afterwards.
+/// If this replica is the primary, it first switches over to a replica that has caught up. If no
+/// replica has caught up, the primary records its final position in the ledger, so that a replica
+/// that lacks the primary's last writes cannot be elected. Keep sending the log to replicas until
+/// this call returns. No callback starts afterwards.
 ///
 /// @param replica Replica handle.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.

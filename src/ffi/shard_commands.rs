@@ -25,7 +25,7 @@ pub enum tenure_shard_action {
     /// Creates a group: group, nodes (its replicas), count (its size), min_in_sync, mode, durable,
     /// first_primary, shards. See #tenure_group_opts.
     CreateGroup = 2,
-    /// Deletes an empty group: group.
+    /// Deletes a group that owns no shards: group.
     Dissolve = 3,
     /// Migrates shards to a group: shards, group, pause_ms.
     Migrate = 4,
@@ -35,7 +35,7 @@ pub enum tenure_shard_action {
     SetPrimary = 6,
     /// Moves the primaries off a node: node.
     Evacuate = 7,
-    /// Undoes an evacuation: node.
+    /// Makes an evacuated or decommissioned node active again: node.
     Restore = 8,
     /// Moves all replicas off the given nodes, and then removes those nodes: nodes.
     Decommission = 9,
@@ -49,7 +49,8 @@ pub enum tenure_shard_action {
     BalanceOff = 13,
     /// Runs one rebalancing round. `revision` must keep its default.
     BalanceNow = 14,
-    /// Corrects the routing table after cluster recovery: shards, group.
+    /// Corrects the routing table after cluster recovery, by assigning shards to a group without
+    /// copying data: shards, group.
     Assign = 15,
     /// Confirms the routing table after cluster recovery. Until the table is confirmed, all other
     /// actions except assign fail with #TENURE_ERR_UNSAFE.

@@ -49,9 +49,9 @@ pub struct tenure_shard_copy {
     pub to: tenure_bytes,
     /// The target: the primary of the destination group.
     pub target: tenure_bytes,
-    /// Address at which clients reach the target group's primary.
+    /// Address at which clients reach the target.
     pub address: tenure_bytes,
-    /// Epoch of the target group's primary.
+    /// The target's epoch.
     pub target_epoch: u64,
 }
 

@@ -117,9 +117,9 @@ pub unsafe extern "C" fn tenure_shards_may_read(
     })
 }
 
-/// Builds a read-index request for the groups that this node replicates from a primary. Send a
-/// request over the replication link every 200 ms, and whenever tenure_shards_may_read() calls for
-/// a new request. The result is empty if this node replicates no group from `peer`.
+/// Builds a read-index request for the groups that this node replicates from the primary `peer`.
+/// Send a request over the replication link every 200 ms, and whenever tenure_shards_may_read()
+/// calls for a new request. The result is empty if this node replicates no group from `peer`.
 ///
 /// @param shards Shards handle.
 /// @param peer Node ID of the primary.
@@ -146,8 +146,8 @@ pub unsafe extern "C" fn tenure_shards_read_index_request(
     })
 }
 
-/// Builds the primary's response to a read-index request. Calls the host's `position` callback, and
-/// waits up to 100 ms per group for in-flight writes.
+/// Builds the primary's response to a read-index request. Calls the host's `position` callback on
+/// the caller's thread, and waits up to 100 ms per group for in-flight writes.
 ///
 /// @param shards Shards handle.
 /// @param request Bytes from tenure_shards_read_index_request().

@@ -18,8 +18,8 @@ pub struct tenure_route_replica {
     pub node: tenure_bytes,
     /// Address at which clients reach the replica.
     pub address: tenure_bytes,
-    /// Whether the replica is in the in-sync set and has not restarted since it caught up. Such a
-    /// replica may serve reads.
+    /// Whether the replica is in the in-sync set, and has caught up since its last restart,
+    /// resynchronization or rollback. Such a replica may serve reads.
     pub in_sync: bool,
     /// Whether the replica's node has a session and gossip does not report the node as unreachable.
     pub is_reachable: bool,
@@ -100,8 +100,8 @@ pub unsafe extern "C" fn tenure_shards_locate(
 ///
 /// If the call returns no location, then a cutover, an election or a switchover is in progress.
 /// Hold the request, and retry it when the routing version (tenure_shards_routing_version())
-/// changes. To avoid missing a change, read the version before each attempt. After a rejection,
-/// hold the request only if the version is still the same.
+/// changes. To avoid missing a change, read the version before each try of the request. If the
+/// version has already changed when the request is rejected, retry at once.
 ///
 /// @param shards Shards handle.
 /// @param shard Shard number.

@@ -3,8 +3,8 @@
 //! tenure/replica.h.
 //!
 //! A shard is a subset of the keys. A group is a primary and its replicas. A migration copies
-//! shards to another group, and ends with a cutover: a short write pause during which ownership
-//! changes.
+//! shards to another group, and ends with a cutover, which makes that group the owner. Writes to
+//! those shards pause briefly for the cutover.
 //!
 //! @warning Experimental: this API may change in any release.
 
@@ -95,7 +95,8 @@ pub struct tenure_shards_opts {
     pub balance_stop: f64,
     /// Maximum number of groups with a replica on this node; 0 for no limit. Default: 1.
     pub max_groups: u32,
-    /// Maximum number of shard ranges in a migration from or to this node; 0 for the limit of 64.
+    /// Maximum number of shard ranges in a migration from or to this node; 0 means 64, the highest
+    /// possible limit.
     pub max_ranges: u32,
     /// Maximum number of concurrent copies out of a group, and into a group. Default: 2.
     pub copies: u32,
@@ -173,7 +174,7 @@ pub unsafe extern "C" fn tenure_shards_start(shards: tenure_shards, err: *mut te
     guard_on(shards.id, err, |s: &ShardsObject| s.0.start())
 }
 
-/// Leaves all groups gracefully, like tenure_replica_close(). Idempotent.
+/// Shuts down this node's replicas gracefully, like tenure_replica_close(). Idempotent.
 ///
 /// @param shards Shards handle.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
@@ -302,7 +303,7 @@ pub unsafe extern "C" fn tenure_shards_wait(
     })
 }
 
-/// Waits until an evacuated node has no primaries, or a decommissioned node is gone.
+/// Waits until an evacuated node has no primaries, or until a node's decommission is complete.
 ///
 /// @param shards Shards handle.
 /// @param node Node ID.

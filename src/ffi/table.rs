@@ -10,8 +10,8 @@
 //! the object's address in a per-thread *hazard slot* (a hazard pointer). The caller then checks
 //! that the object is still in the table. Freeing a handle *unlinks* the object from the table. The
 //! object is destroyed once no hazard slot refers to it, at the latest when the last call that uses
-//! the object returns. If membarrier(2) is unavailable, the object may be destroyed one call later.
-//! `hazard.rs` implements the protocol.
+//! the object returns. If membarrier(2) is unavailable, that call may miss the object, and a later
+//! call on any handle destroys it. `hazard.rs` implements the protocol.
 
 use std::cell::{Cell, UnsafeCell};
 use std::marker::PhantomData;

@@ -6,8 +6,8 @@
 //! write. The cell is followed by one *slot* of permit counters per thread. The *fast path* is the
 //! inline C code in `permit.h`, and the *slow path* is the library code that it falls back to.
 //!
-//! A *closed* gate rejects writes but may reopen. Only [`mode::SHUT`], [`mode::WIPED`] and the
-//! denial reasons that correspond to them are permanent.
+//! A *closed* gate rejects writes but may reopen. A gate never reopens once it has been shut down
+//! ([`mode::SHUT`]) or zeroed in a forked child ([`mode::WIPED`]).
 
 use super::platform::{AtomicWord, NativePlatform, Platform};
 
@@ -42,7 +42,7 @@ pub mod mode {
     /// Writes must take the slow path. This mode is used if writers need a memory fence, if a
     /// virtual clock is injected, or if the gate is open before its first lease (`start_open`).
     pub const LIBRARY: u32 = 5;
-    /// Permanently closed.
+    /// The gate has been shut down, and never admits a write again.
     pub const SHUT: u32 = 6;
     /// Permit for a write class that needs no lease.
     pub const EXEMPT: u32 = 7;
@@ -75,7 +75,8 @@ pub enum DenialReason {
     NeverGranted = 1,
     /// The lease has expired, or is too close to expiry for a new write to complete.
     Expired = 2,
-    /// Another node holds a higher epoch.
+    /// Another node holds a higher epoch. An open gate also gives this reason when it rejects a
+    /// [`WriteClass::Replication`] or [`WriteClass::Bootstrap`] write.
     Superseded = 3,
     /// The gate is draining, or has been drained, for a switchover.
     Draining = 4,
@@ -151,8 +152,8 @@ pub enum WriteClass {
     /// [`super::Verdict::Held`].
     #[default]
     Client = 0,
-    /// A replicated write from the primary, covered by the primary's lease. It is admitted only
-    /// while this gate is not open. An open gate means that this node is the primary, so the write
+    /// A replicated write from the primary, covered by the primary's lease. It needs no lease on
+    /// this node. If this gate is open under its own lease, this node is the primary, so the write
     /// is rejected with [`DenialReason::Superseded`].
     Replication = 1,
     /// An initial load before the node serves requests, such as a restore or a full sync. Follows
@@ -202,7 +203,8 @@ pub struct GateCell<P: Platform = NativePlatform> {
     pub mode: P::U32,
     /// Layout version, 2.
     pub layout: P::U32,
-    /// Epoch that the deadlines belong to. Never decreases.
+    /// Epoch that the deadlines belong to. It never decreases in a process's own cell. In a shared
+    /// gate, a new owner stores its own epoch, which is 0 if that owner has had no lease yet.
     pub epoch: P::U64,
     /// Deadlines in CLOCK_BOOTTIME (or injected clock) nanoseconds.
     pub boottime: DeadlineWindow<P>,

@@ -12,7 +12,7 @@ pub trait EpochStore: Send + Sync + fmt::Debug {
     /// Returns the last epoch persisted for `gate`.
     ///
     /// # Errors
-    /// Any storage error. The gate then fails to open.
+    /// Any storage error. The gate then cannot be created.
     fn load(&self, gate: &str) -> Result<Option<u64>>;
 
     /// Persists one epoch per gate in a single commit, which is durable when the call returns. Gate

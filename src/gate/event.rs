@@ -78,7 +78,7 @@ impl RejectionCounts {
 }
 
 impl GateEvent {
-    /// Returns whether the event should be logged as a warning. Grants, drains and a close
+    /// Returns whether the event should be logged as a warning. Grants, drains and a gate shutdown
     /// requested by the host are normal.
     pub fn is_warning(&self) -> bool {
         match self {

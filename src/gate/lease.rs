@@ -72,7 +72,8 @@ pub enum HeartbeatRejection {
     UnknownNonce,
     /// The heartbeat's TTL had already elapsed when the heartbeat arrived.
     Expired,
-    /// The gate is draining, or this epoch has already been drained.
+    /// The gate is draining another epoch, or may never use this epoch again. An epoch cannot be
+    /// used again after its drain, or after the machine was restored from a snapshot.
     Draining,
     /// The host's watchdog ping is overdue; see `gate.watchdog_timeout_ms`.
     WatchdogExpired,

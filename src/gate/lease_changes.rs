@@ -1,4 +1,4 @@
-//! Lease transitions of a gate: grant, renewal, loss, drain and close.
+//! Lease transitions of a gate: grant, renewal, loss, drain and shutdown.
 //!
 //! These are methods of the [`Publisher`], which tracks the lease and stores its deadlines where
 //! writers can read them. A gate that *closes* rejects writes until a later grant reopens it. Only
@@ -22,8 +22,8 @@ use crate::base::{Error, Moment, Result, Rng, Status};
 
 impl Publisher {
     /// Grants or renews the gate's lease under `epoch`, based on a lease that this node acquired
-    /// itself. `sent` is the time the lease request was first sent. Such a lease is trusted, so the
-    /// limits that heartbeats have on the epoch increase and the TTL do not apply.
+    /// itself. `sent` is the time the lease request was first sent. Unlike a heartbeat, such a
+    /// lease is trusted: neither its TTL nor its epoch increase is limited.
     ///
     /// # Errors
     /// [`Status::Fenced`] if a higher epoch has been seen or `epoch` belongs to another node;
@@ -258,12 +258,12 @@ impl Publisher {
         HeartbeatReply { grant, next_nonce: self.nonces.issue(now, rng) }
     }
 
-    /// Closes the gate permanently. All later writes are rejected.
+    /// Shuts the gate down. All later writes are rejected.
     pub fn close(&mut self, events: &mut Vec<GateEvent>) {
         self.shut_down(DenialReason::Closed, events);
     }
 
-    /// Closes the gate permanently after an internal failure that leaves the lease state unknown.
+    /// Shuts the gate down after an internal failure that leaves the lease state unknown.
     pub fn poison(&mut self, events: &mut Vec<GateEvent>) {
         self.shut_down(DenialReason::Poisoned, events);
     }

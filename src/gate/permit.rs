@@ -101,7 +101,8 @@ impl GateRef {
     }
 
     /// Returns the epoch under which a write would be admitted now, or 0 if it would be admitted
-    /// without a lease. This takes no permit, so a drain does not wait for a subsequent write.
+    /// without a lease. This takes no permit, so a drain does not wait for a write that relies on
+    /// this check alone.
     ///
     /// # Errors
     /// The reason a write would be rejected.

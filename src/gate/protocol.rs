@@ -58,8 +58,8 @@ impl<P: Platform> SlotAccess<'_, P> {
         }
     }
 
-    /// Rolls back `enter`. It decrements `entered` instead of incrementing `left`, so that
-    /// `entered - left` never undercounts.
+    /// Rolls back `enter`. It decrements `entered` instead of incrementing `left`, so that a
+    /// rejected write does not count as an issued permit.
     #[inline(always)]
     fn undo(self) {
         match self {

@@ -29,7 +29,7 @@ use crate::base::clock::holder_ttl;
 use crate::base::{Clock, Error, Moment, Result, Status};
 
 const MS: u64 = 1_000_000;
-/// Published deadlines are shortened by 1/8 of the remaining lease. This margin is needed because
+/// The time until each published deadline is shortened by 1/8. This margin is needed because
 /// writers read only CLOCK_BOOTTIME (or the TSC), which may run slow between refreshes: the kernel
 /// can slew CLOCK_BOOTTIME by up to 10% plus 500 ppm.
 const SLEW_DIVISOR: u64 = 8;
@@ -93,7 +93,7 @@ pub struct Publisher {
     pub(super) injected: bool,
     pub(super) calibration: TscCalibration,
     pub(super) tsc_live: bool,
-    /// Set once the gate is permanently closed.
+    /// Set once the gate has been shut down.
     pub(super) shut_reason: Option<DenialReason>,
     pub(super) lease: Option<Lease>,
     /// Whether the gate still admits writes without a lease. The unsafe option `gate.start_open`
@@ -530,7 +530,7 @@ impl Publisher {
         epoch <= self.epoch_stored
     }
 
-    /// Persists a new highest epoch, then publishes it.
+    /// Persists a new highest epoch, then stores it as `epoch_seen` in the cell.
     pub(super) fn persist_epoch(&mut self, epoch: u64) -> Result<()> {
         if epoch > self.epoch_seen {
             if !self.is_stored(epoch) && !mutant!("epoch-not-stored") {

@@ -42,7 +42,7 @@ pub enum RouteState {
     Away = 1,
     /// Admission is decided by the gate in the routing entry.
     Open = 2,
-    /// A migration has fenced the shard against writes.
+    /// A migration has paused writes to the shard for its cutover.
     Frozen = 3,
 }
 
@@ -53,7 +53,7 @@ pub enum RouteDenial {
     Gate(DenialReason),
     /// The shard belongs to another group.
     Away,
-    /// A migration has fenced the shard against writes. Retry later.
+    /// A migration has paused writes to the shard for its cutover. Retry later.
     Frozen,
     /// The shard does not exist, or its placement is not known yet.
     Unknown,

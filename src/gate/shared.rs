@@ -189,8 +189,8 @@ impl SharedGate {
         let claim = |owner| is_free(owner).then_some(namespace | u64::from(std::process::id()));
         self.0.fields().owner.fetch_update(AcqRel, Acquire, claim).map(drop).map_err(|owner| {
             let message = format!(
-                "cannot share the gate: process {} owns the shared gate; close the gate in that \
-                 process, or wait until it has exited",
+                "cannot share the gate: process {} owns the shared gate; call close() on the \
+                 gate in that process, or wait until it has exited",
                 owner as u32
             );
             Error::new(Status::Busy, message)
@@ -217,7 +217,7 @@ fn cell_address(memory: *mut u8) -> Result<NonNull<GateCell>> {
 }
 
 impl Publisher {
-    /// Becomes the owner of `shared`, and publishes the lease there until the gate is closed.
+    /// Becomes the owner of `shared`, and publishes the lease there until this gate is shut down.
     ///
     /// # Errors
     /// See [`crate::node::Gate::share`].

@@ -21,8 +21,8 @@ type IndexOwner = u64;
 /// Marks an index that is never reassigned.
 const RETIRED: u32 = u32::MAX;
 /// A new thread first tries to reuse the index of an exited thread. It checks this many assigned
-/// indices before it takes an unused index. Two checks would already keep the table from growing as
-/// threads exit and start. If no unused index is left, the thread checks all assigned indices.
+/// indices before it takes an unused index. This reuse keeps the table from growing as threads exit
+/// and start. If no unused index is left, the thread checks all assigned indices.
 const PROBES: usize = 4;
 
 struct ThreadTable {

@@ -1,9 +1,9 @@
 //! The ledger clock: a replicated, monotonic measure of elapsed time.
 //!
-//! All replicas of the ledger must expire a lease at the same log entry, so none of them can
-//! consult a local clock. Instead, the *proposer* (the process that creates the log entry; in a
-//! cluster, the Raft leader) puts a [`Stamp`] from its own monotonic clock into every entry, and
-//! each replica derives the ledger clock from the stamps:
+//! All members must expire a lease at the same log entry, so none of them can consult a local
+//! clock. Instead, the *proposer* (the process that creates the log entry; in a cluster, the Raft
+//! leader) puts a [`Stamp`] from its own monotonic clock into every entry, and each member derives
+//! the ledger clock from the stamps:
 //!
 //! 1. If a stamp has the same term and process as the previous stamp, the clock advances by the
 //!    difference between the two. This *step* is clamped to `Params::max_step_ms`.
@@ -60,7 +60,7 @@ pub struct ClockPeriod {
     clamped: u64,
 }
 
-/// The state of the ledger clock. It is identical on all replicas.
+/// The state of the ledger clock. It is identical on all members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct ReplicatedClock {
     term: u64,

@@ -172,7 +172,8 @@ pub enum Op {
         /// The new TTL, in ms.
         ttl_ms: u32,
     },
-    /// Forcibly releases a lock. Intended for operators.
+    /// Forcibly releases a lock. Intended for operators. A gate's lease does not become free at
+    /// once; see [`RenewalMode::Gate`].
     ForceRelease {
         /// The lock.
         key: Key,

@@ -161,8 +161,8 @@ pub trait Component: Send {
     /// Removes references to a session that the current operation has terminated.
     ///
     /// This cannot be deferred to [`Component::expire`]. The timing of the next `expire` call is
-    /// not replicated, so a replica that was restored from a snapshot can make that call at a
-    /// different time. Replicas would remove the references at different log entries, and so
+    /// not replicated, so a member that was restored from a snapshot can make that call at a
+    /// different time. Members would remove the references at different log entries, and so
     /// diverge.
     fn remove_session(&mut self, _session: SessionId, _cx: &mut ComponentContext<'_>) {}
 }

@@ -16,8 +16,8 @@
 //! - Each component of the ledger, such as the catalog, discards the state that the lost entries
 //!   may have changed, or marks it as unconfirmed; see [`super::component::Component::recover`].
 //!
-//! The recovered ledger does not know the leases that the lost entries granted. The caller must
-//! wait until those leases have expired.
+//! The recovered ledger does not know the leases that the lost entries granted. The caller must let
+//! those leases expire before the recovered cluster starts.
 //!
 //! # Why no token is issued twice
 //!
@@ -31,9 +31,9 @@
 //! assumes that the clock is correct at each restore. Microseconds keep tokens below 2^53, which
 //! JSON and Prometheus represent exactly.
 //!
-//! A counter can be ahead of the clock, because a gap or an operator has raised it. Such a counter
-//! advances by the age of the snapshot in microseconds instead. A later restore of the same file
-//! thus still starts at a higher value.
+//! A counter can be ahead of the wall clock, because a gap or an operator has raised the counter. A
+//! restore then adds the age of the snapshot, in microseconds, to the counter. A later restore of
+//! the same file thus still starts at a higher value.
 
 use crate::base::Token;
 use crate::base::codec::{Decode, Encode};
@@ -51,7 +51,7 @@ const COUNTER_GAP: u64 = 1 << 32;
 /// reaches.
 const SESSION_GAP: u64 = 1 << 28;
 
-/// Describes what a forced recovery has lost.
+/// The state from which a forced recovery starts, which determines what has been lost.
 #[derive(Clone, Copy, Debug)]
 pub enum Recovery {
     /// The state of a surviving member, which may lack the last log entries.
@@ -82,7 +82,7 @@ impl Recovery {
     }
 
     /// Returns the time up to which every tick counts as claimed, in Unix ms. Returns `None` for a
-    /// survivor, which lacks only the last few claims and therefore skips no ticks.
+    /// survivor: its state lacks at most the last few claims, so the recovery skips no ticks.
     pub(super) fn tick_floor_ms(self) -> Option<i64> {
         match self {
             Recovery::Survivor => None,

@@ -108,7 +108,10 @@ impl From<Rejection> for Error {
                 match field {
                     InvalidField::Ttl => "ttl: must be between the minimum and maximum TTL",
                     InvalidField::LockDelay => "lock_delay: must not exceed the maximum TTL",
-                    InvalidField::Units => "units: must be between 1 and the semaphore limit",
+                    InvalidField::Units => {
+                        "units: must be between 1 and the semaphore's `limit`, and `limit` must \
+                         not exceed 16777215"
+                    }
                     InvalidField::SemaphoreLimit => {
                         "limit: the semaphore is in use with a different limit"
                     }

@@ -9,7 +9,7 @@ use super::state::Ledger;
 pub struct LedgerSummary {
     /// Highest fencing token issued.
     pub last_token: u64,
-    /// Number of open sessions.
+    /// Number of sessions, including terminated ones that await cleanup.
     pub sessions: u64,
     /// Number of grants and waiters.
     pub locks: u64,

@@ -1,8 +1,7 @@
 //! Results of lock and session queries. An expired grant is never reported as held, even if the
 //! ledger has not removed it yet.
 //!
-//! A *lock-delay* keeps a key unavailable for a while after its holder has lost the lock. A
-//! *replica* here is one member's copy of the ledger.
+//! A *lock-delay* keeps a key unavailable for a while after its holder has lost the lock.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Key, SessionId, Token};
@@ -52,7 +51,7 @@ pub struct GrantId {
     pub token: Token,
 }
 
-/// Status of a grant on one replica.
+/// Status of a grant in one member's copy of the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum GrantStatus {
     /// The session holds the grant.
@@ -61,7 +60,7 @@ pub enum GrantStatus {
     Revoked,
     /// The grant was released or lost.
     Ended,
-    /// The replica has not applied the entry that issued the token.
+    /// The member has not applied the entry that issued the token.
     Unknown,
 }
 
@@ -105,7 +104,7 @@ pub struct BusiestLocks {
     pub locks: Vec<(LockView, u32)>,
 }
 
-/// The result of authenticating a session by its secret on one replica.
+/// The result of authenticating a session by its secret, in one member's copy of the ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionAuth {
     /// The session is live and the secret matches.
@@ -114,7 +113,7 @@ pub enum SessionAuth {
     WrongSecret,
     /// The session has terminated.
     Terminated,
-    /// This replica has not applied the log entry that opened the session.
+    /// The member has not applied the log entry that opened the session.
     Unknown,
 }
 
@@ -184,8 +183,8 @@ pub struct FirstHolder {
 /// A watch notification, which contains a key's first holder after a change.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct HolderChange {
-    /// Increases with each change to the key. Revisions are local to one replica and cannot be
-    /// compared across replicas.
+    /// Increases with each change to the key. Revisions are local to one member's copy of the
+    /// ledger, and cannot be compared across members.
     pub revision: u64,
     /// The key.
     pub key: Key,

@@ -91,7 +91,8 @@ pub struct GossipOutputs {
     pub changes: Vec<PeerChange>,
     /// Reasons for any ignored messages.
     pub rejected: Vec<GossipRejection>,
-    /// Peers that have just become unreachable: they failed a local probe, died or left.
+    /// Peers that have just become unreachable: they died, left, or failed one of this process's
+    /// own probes.
     pub unreachable: Vec<Arc<str>>,
     /// True if peers have had a newer directory than this process for a full probe interval. The
     /// caller should then fetch the directory from the ledger.
@@ -215,8 +216,8 @@ impl Detector {
         self.table.find(name).filter(|peer| *peer != LOCAL).map(|peer| self.table[peer].state)
     }
 
-    /// Returns when a peer became unreachable: it failed a local probe, died or left. Returns
-    /// `None` if the peer is healthy or is suspected only by others.
+    /// Returns when a peer became unreachable: it died, left, or failed one of this process's own
+    /// probes. Returns `None` if the peer is healthy or is suspected only by others.
     pub fn unreachable_since_ms(&self, name: &str) -> Option<u64> {
         self.table.find(name).and_then(|peer| self.table[peer].unreachable_since_ms)
     }

@@ -3,8 +3,10 @@
 //! ```text
 //! kind u8 | sender | incarnation u64 | rev u64 | seq u32 | target (pings) | n u8 | n updates
 //! update: state u8 | name | incarnation u64 | accuser (Suspect)          names: length u8, bytes
-//! ``` Each gossip update describes one peer. An *incarnation* is a counter that a peer increments
-//! to refute a suspicion, and the *accuser* is the process that suspects the peer. `rev` is the
+//! ```
+//!
+//! Each gossip update describes one peer. An *incarnation* is a counter that a peer increments to
+//! refute a suspicion, and the *accuser* is the process that suspects the peer. `rev` is the
 //! sender's revision of the *directory*, the ledger's list of participants. Integers are
 //! little-endian. Decoding is strict: any deviation, including trailing bytes, is rejected.
 

@@ -5,13 +5,13 @@
 //! quadratic number of messages, and timeouts alone cannot distinguish a slow peer from a dead one.
 //!
 //! # Algorithm
-//! The ledger defines the membership ([`Directory`]); gossip only tracks liveness. In each probe
-//! interval, a process pings one peer in shuffled round-robin order. If no ack arrives, the process
-//! asks a few other peers to send the ping (*indirect probes*). If those probes fail too, the
-//! process marks the peer as suspect and gossips the suspicion. The peer can refute the suspicion
-//! by incrementing its incarnation number. Only the peer itself increments this number, and an
-//! update with a higher incarnation overrides older updates about that peer. Without a refutation,
-//! the peer is declared dead after the suspicion timeout.
+//! The ledger lists the participating processes ([`Directory`]); gossip only tracks liveness. In
+//! each probe interval, a process pings one peer in shuffled round-robin order. If no ack arrives,
+//! the process asks a few other peers to send the ping (*indirect probes*). If those probes fail
+//! too, the process marks the peer as suspect and gossips the suspicion. The peer can refute the
+//! suspicion by incrementing its incarnation number. Only the peer itself increments this number,
+//! and an update with a higher incarnation overrides older updates about that peer. Without a
+//! refutation, the peer is declared dead after the suspicion timeout.
 //!
 //! Lifeguard reduces false positives. A process probes less often when there are signs that it is
 //! itself slow. The suspicion timeout starts long, and shrinks as other processes confirm the

@@ -164,7 +164,8 @@ impl Detector {
         }
     }
 
-    /// Completes a local probe, or forwards the ack of a relayed probe to its origin.
+    /// Completes one of this process's own probes, or forwards the ack of a relayed probe to its
+    /// origin.
     pub(super) fn on_ack(&mut self, seq: u32) {
         if let Some(probe) = self.probes.take_relayed(seq) {
             self.send(probe.origin, MessageKind::Ack, probe.origin_seq, LOCAL);

@@ -45,7 +45,7 @@ pub(super) struct KnownPeer {
     pub(super) last_listed: u64,
     /// When this peer was last notified that it is not considered alive.
     pub(super) notified_ms: Option<u64>,
-    /// When the peer became unreachable: it failed a local probe, died or left.
+    /// When the peer became unreachable: it died, left, or failed one of this process's own probes.
     pub(super) unreachable_since_ms: Option<u64>,
 }
 

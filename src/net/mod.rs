@@ -212,8 +212,9 @@ pub(crate) struct NetCore {
     transport: Arc<dyn Transport>,
     security: TransportSecurity,
     hello: Mutex<Hello>,
-    /// Cluster incarnations that are accepted in addition to the current incarnation. The set
-    /// includes every incarnation that the cluster had before a recovery, and may include others.
+    /// Cluster incarnations that are accepted in addition to the current incarnation. These are the
+    /// incarnations that the cluster had before its recoveries. The set also holds the disk IDs of
+    /// removed nodes, because the caller keeps both kinds of random ID in one set.
     former_incarnations: Mutex<BTreeSet<u128>>,
     settings: NetSettings,
     handler: Arc<dyn ConnectionHandler>,
@@ -246,9 +247,11 @@ impl NetCore {
         lock(&self.hello).clone()
     }
 
-    /// Returns the hello to send in reply to `other`. If the peer is still on an incarnation from
-    /// before a recovery, the reply uses that incarnation. The peer then passes the incarnation
-    /// check, so a former member can learn that it was removed, and a client can keep working.
+    /// Returns this process's hello for a handshake with `other`. If the peer is still on an
+    /// incarnation from before a recovery, the returned hello has that incarnation too. The peer
+    /// then passes the incarnation check, so a former member can learn that it was removed, and a
+    /// client can keep working. A client still receives the current incarnation in the reply (see
+    /// `handshake::validate_hello`).
     fn hello_for(&self, other: &Hello) -> Hello {
         let own = self.own_hello();
         match lock(&self.former_incarnations).contains(&other.incarnation) {

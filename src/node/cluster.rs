@@ -38,9 +38,10 @@ pub enum GossipKeyChange {
 
 /// Cluster administration.
 ///
-/// All calls except [`Node::members`] are forwarded to the leader, and fail with
-/// [`Status::Unavailable`] if the leader does not respond within `request_timeout_ms`. A call is
-/// safe to retry: the retry leaves intact whatever an earlier attempt has completed.
+/// All calls except [`Node::members`] and [`Node::restricts_access`] are forwarded to the leader,
+/// and fail with [`Status::Unavailable`] if the leader does not respond within
+/// `request_timeout_ms`. A call is safe to retry, but may take effect twice. For example, retrying
+/// [`GossipKeyChange::Install`] may add a second key.
 ///
 /// Common administration errors: [`Status::Misuse`] if the node is neither a member nor a client of
 /// a cluster, and [`Status::WouldDeadlock`] inside a callback.
@@ -207,7 +208,7 @@ impl Node {
     }
 
     /// Creates a single-use token that lets `node_id` join the cluster within `ttl`. The TTL is
-    /// measured on the cluster's clock, and must be between [`JOIN_TOKEN_TTL_MIN`] and
+    /// measured on the ledger clock, and must be between [`JOIN_TOKEN_TTL_MIN`] and
     /// [`JOIN_TOKEN_TTL_MAX`]. The cluster stores only a digest of the token.
     ///
     /// # Errors
@@ -219,7 +220,9 @@ impl Node {
         if ttl < JOIN_TOKEN_TTL_MIN || ttl > JOIN_TOKEN_TTL_MAX {
             return Err(Error::invalid(
                 "ttl",
-                format_args!("{ttl:?} is not in {JOIN_TOKEN_TTL_MIN:?}..={JOIN_TOKEN_TTL_MAX:?}"),
+                format_args!(
+                    "{ttl:?} is not between {JOIN_TOKEN_TTL_MIN:?} and {JOIN_TOKEN_TTL_MAX:?}"
+                ),
             ));
         }
         let mut token = String::with_capacity(64);

@@ -47,7 +47,7 @@ pub(super) struct NodeContext {
     /// (see `stores`). `None` unless the `take_over` setting is enabled.
     secrets: Option<SessionSecretStore>,
     /// Thread for writes to the data directory. `None` in a node that starts no threads
-    /// (`Env::manual`), where the caller runs these jobs itself.
+    /// (`Env::manual`), where each job runs on the thread that submits it.
     disk_jobs: Option<Arc<WorkerPool>>,
     /// Threads for one-off jobs, which may block indefinitely in host code.
     pub(super) workers: Arc<WorkerPool>,

@@ -159,9 +159,9 @@ impl NodeCore {
         self.context.emit(Event::Poisoned { message: reason.to_owned() });
     }
 
-    /// Checks each grant against the local ledger replica and reports the grants that are lost. A
-    /// member that installs a snapshot skips log entries, and so misses any grant losses that those
-    /// entries caused.
+    /// Checks each grant against this node's copy of the ledger and reports the grants that are
+    /// lost. A member that installs a snapshot skips log entries, and so misses any grant losses
+    /// that those entries caused.
     pub(super) fn verify_grants(&self) {
         for state in self.session_list() {
             let session = state.id();
@@ -204,8 +204,8 @@ impl NodeCore {
         let unnotified = session_state.filter(|s| s.grants.record_loss(token));
         if matches!(reason, LossReason::Forced | LossReason::Revoked) {
             // If the grant is a gate's lease, close the gate and release the lease. After a forced
-            // release or revocation, the ledger waits for the holder's release before it grants
-            // that lease again.
+            // release or revocation, the ledger grants that lease again only once the holder has
+            // released it or it has expired.
             self.gates.close_and_release(token);
         }
         self.gates.lease_lost(token);

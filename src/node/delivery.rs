@@ -30,8 +30,8 @@ pub fn in_callback() -> bool {
     IN_CALLBACK.get()
 }
 
-/// Marks this thread as inside or outside a callback. Call this function when one thread runs a
-/// callback on behalf of another thread that is waiting for the result.
+/// Marks this thread as inside or outside a callback. Call this function on a thread that runs a
+/// callback while a library thread waits for the result, as the Python binding's worker threads do.
 pub fn set_in_callback(is_inside: bool) {
     IN_CALLBACK.set(is_inside);
 }

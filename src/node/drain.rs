@@ -36,7 +36,8 @@ impl Node {
     /// A replica group's primary switches over to a replica once that replica has caught up. If no
     /// replica catches up, the primary keeps its lease and continues to admit writes.
     ///
-    /// `timeout` limits the wait for in-flight writes. Call again to resume an incomplete drain.
+    /// `timeout` limits the total wait for a concurrent drain, in-flight writes and switchovers.
+    /// Call again to resume an incomplete drain.
     ///
     /// # Errors
     /// [`Status::WouldDeadlock`] inside a callback; [`Status::Timeout`] if another drain is still

@@ -81,9 +81,10 @@ fn serialize_ms<S: serde::Serializer>(
     s.serialize_u64(time.as_millis() as u64)
 }
 
-/// A controller that issues and extends leases for other nodes while it holds the granter lock.
-/// Once it loses the lock, its updates fail with [`Status::Fenced`], and its successor is bound by
-/// the leases that this granter recorded. Thread-safe; clones share the granter.
+/// The component with which a controller issues and extends leases for other nodes. It works only
+/// while it holds the granter lock. Once the granter loses the lock, its updates fail with
+/// [`Status::Fenced`], and its successor is bound by the leases that this granter recorded.
+/// Thread-safe; clones share the granter.
 #[derive(Clone)]
 pub struct Granter {
     session: Session,
@@ -151,7 +152,7 @@ impl Granter {
 
     fn fenced_error(&self, current: Token) -> Error {
         let message = format!(
-            "the granter of term {} is no longer the leader: it has lost its lock",
+            "cannot update the lease: the granter (token {}) has lost its lock",
             self.granter_lock.token
         );
         Error::new(Status::Fenced, message).with_token(current.0)

@@ -32,7 +32,8 @@ pub struct LedgerLease {
     pub holder: Option<String>,
     /// The holder's epoch, or 0 if the lease is free.
     pub epoch: u64,
-    /// Time until the lease expires unless it has been renewed, in ms.
+    /// Time until the lease expires, in ms. Does not reflect renewals that have not reached this
+    /// copy of the ledger yet.
     pub remaining_ms: u64,
     /// The first 8 candidates, in queue order.
     pub candidates: Vec<String>,

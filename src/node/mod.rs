@@ -516,15 +516,15 @@ impl Node {
     /// Opens a gate. The `gate.*` settings in `overrides` take precedence over the node's settings.
     ///
     /// # Errors
-    /// [`Status::Misuse`] if a gate with this name is already open; [`Status::InvalidArgument`] for
-    /// an invalid name or setting.
+    /// [`Status::Misuse`] if this node already has a gate with this name that has not been shut
+    /// down; [`Status::InvalidArgument`] for an invalid name or setting.
     pub fn gate(&self, name: &str, overrides: &Config) -> Result<Gate> {
         self.0.context.check()?;
         Gate::open(&self.0.core.gates, &self.0.session, name, overrides)
     }
 
-    /// Returns the status of the named gate, or `None` if no such gate is open. Works in any node
-    /// state.
+    /// Returns the status of the named gate, or `None` if the gate does not exist or has been shut
+    /// down. Works in any node state.
     pub fn gate_status(&self, name: &str) -> Option<GateStatus> {
         Some(self.0.core.gates.by_name(name)?.status())
     }
@@ -696,7 +696,7 @@ impl Node {
     /// Shuts the node down. Idempotent.
     ///
     /// Orchestrators are closed first. They get half of `timeout`, but at most 30 s. The node then
-    /// closes its gates, closes its sessions (releasing their locks), stops its threads and
+    /// shuts down its gates, closes its sessions (releasing their locks), stops its threads and
     /// delivers all queued callbacks. The node waits up to `timeout` for the ledger to record that
     /// the sessions are closed. Any session not recorded as closed by then is left to expire.
     ///

@@ -117,8 +117,10 @@ impl Node {
                          wrong; to run the job before that tick, rename the job"
                     );
                 }
-                let message =
-                    format!("cannot claim tick {tick_ms}: the last claimed tick is {last_ms}");
+                let message = format!(
+                    "cannot claim tick {tick_ms}: it or a later tick is already claimed \
+                     (last claimed: {last_ms}, Unix ms)"
+                );
                 Err(Error::new(Status::Busy, message).with_token(token.0))
             }
         }

@@ -118,7 +118,7 @@ pub(super) fn ttl_ms(ttl: Duration) -> Result<u32> {
 
 #[cold]
 fn invalid_ttl(ttl: Duration) -> Error {
-    Error::invalid("ttl", format_args!("{ttl:?} is not in {TTL_MIN:?}..={TTL_MAX:?}"))
+    Error::invalid("ttl", format_args!("{ttl:?} is not between {TTL_MIN:?} and {TTL_MAX:?}"))
 }
 
 impl LockOptions {
@@ -233,18 +233,18 @@ pub struct Contenders {
     pub delay: Duration,
 }
 
-/// A lock's holder according to one ledger replica, which may be stale. A client uses the replica
-/// of the member that it is connected to.
+/// A lock's holder according to one node's copy of the ledger, which may be stale. A client uses
+/// the copy on the member that it is connected to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalHolder {
     /// The holder with the lowest token, or `None` if the lock is not held.
     pub holder: Option<Holder>,
-    /// Index of the last log entry that the replica had applied. 0 on an in-memory node, which has
-    /// no log.
+    /// Index of the last log entry that had been applied to that copy. 0 on an in-memory node,
+    /// which has no log.
     pub applied: u64,
-    /// Time since the replica last applied an entry. The replica is at most this stale, except that
-    /// it may also lack entries that were still being replicated at that time. Zero on a standalone
-    /// node.
+    /// Time since an entry was last applied to that copy. This is an estimate of the copy's
+    /// staleness, not an upper bound: the leader may already have committed later entries at that
+    /// time. Zero on a standalone node.
     pub age: Duration,
 }
 

@@ -22,10 +22,10 @@ use crate::base::{Key, Result, SessionId, Status, Token};
 use crate::engine::Engine;
 use crate::ledger::{Op, Outcome};
 
-/// Interval at which standby nodes check their ledger replica for a free lock.
+/// Interval at which standby nodes check their copy of the ledger for a free lock.
 pub(super) const LOCK_POLL_INTERVAL_NS: u64 = 200 * NS_PER_MS;
-/// Interval at which standby nodes request the lock even if their replica shows a holder, because
-/// the replica may be stale.
+/// Interval at which standby nodes request the lock even if their copy of the ledger shows a
+/// holder, because the copy may be stale.
 const FORCED_ATTEMPT_INTERVAL_NS: u64 = 10_000 * NS_PER_MS;
 /// Default sleep of the elected node when nothing is scheduled.
 const IDLE_SLEEP_NS: u64 = 1_000 * NS_PER_MS;

@@ -18,8 +18,8 @@ use crate::shards::ReadLevel;
 const LOCK_PAGE_SIZE: usize = 1_000;
 
 /// Reads the ledger on behalf of one request. A [`ReadLevel::Strong`] read is linearizable. Weaker
-/// reads use the local ledger replica. A client uses the replica of the member that it is connected
-/// to. A bounded read falls back to a strong read if the replica is too stale.
+/// reads use the local copy of the ledger. A client uses the copy on the member that it is
+/// connected to. A bounded read falls back to a strong read if the copy is too stale.
 pub(crate) struct LevelReader<'a> {
     engine: &'a Engine,
     level: ReadLevel,

@@ -240,7 +240,7 @@ pub struct RouteOverview {
     pub migrations: Vec<MigrationOverview>,
 }
 
-/// An operator's summary of the ledger, read from the local replica, which may be stale.
+/// An operator's summary of the ledger, read from this node's copy, which may be stale.
 #[derive(Clone, Debug, Default)]
 pub struct LedgerOverview {
     /// Number of grants.
@@ -259,7 +259,7 @@ pub struct LedgerOverview {
     pub routes: Option<RouteOverview>,
     /// The ledger's event history, oldest first.
     pub events: Vec<LedgerEvent>,
-    /// The processes that are registered as users of the schema catalog.
+    /// The catalog hosts: the processes that have opened the schema catalog.
     pub hosts: Vec<CatalogHostRow>,
 }
 
@@ -363,8 +363,8 @@ impl Node {
         }
     }
 
-    /// Returns up to `limit` locks whose names start with `prefix`, longest queue first. Reads the
-    /// local replica, which may be stale.
+    /// Returns up to `limit` locks whose names start with `prefix`, longest queue first. Reads this
+    /// node's copy of the ledger, which may be stale.
     ///
     /// # Errors
     /// The common errors; [`crate::base::Status::Unsupported`] on a lock service.

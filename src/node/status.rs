@@ -63,9 +63,9 @@ pub struct NodeStatus {
     /// This member's or client's view of the cluster.
     #[cfg(feature = "cluster")]
     pub cluster: Option<super::ClusterStatus>,
-    /// Gossip status, if gossip is enabled. It has the revision of the peer list, the IDs of the
-    /// gossip keys and this node's own health. It also counts the sent, received and dropped
-    /// datagrams.
+    /// Gossip status, if gossip is enabled. The status contains the revision of the peer list, the
+    /// IDs of the gossip keys and this node's own health. It also counts the sent, received and
+    /// dropped datagrams.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gossip: Option<serde_json::Value>,
 }

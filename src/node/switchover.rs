@@ -64,9 +64,9 @@ pub struct GateLease {
 pub struct Switchover {
     /// Name of the lease's lock.
     pub key: Key,
-    /// Name of the current holder.
+    /// Name of the holder after the switchover.
     pub holder: String,
-    /// The current holder's epoch.
+    /// That holder's epoch.
     pub epoch: u64,
     /// Write downtime: the time from the start of the drain until the successor held the lease.
     /// Zero if the target was already the holder.
@@ -89,11 +89,11 @@ impl Node {
     }
 
     /// Instructs the holder of a lease to transfer it to `to`, or to the next candidate, and waits
-    /// for completion. `gate` is the lease name, or the gate name if that is unambiguous. The
-    /// holder drains its gate first, so the successor need not wait for the lease to expire. The
-    /// former holder remains a candidate.
+    /// for completion. `gate` is the lease key, or the gate's name if gates of that name use only
+    /// one lease key. The holder drains its gate first, so the successor need not wait for the
+    /// lease to expire. The former holder remains a candidate.
     ///
-    /// `timeout` limits the total time that the holder has to accept the command and drain its
+    /// `timeout` is the total time that the holder gets for accepting the command and draining its
     /// gate. If the holder has not accepted the command by then, the command expires and is never
     /// executed. If in-flight writes do not finish in time, the holder keeps the lease and resumes
     /// admitting writes. If the successor withdraws during the drain, the lease goes to the next
@@ -222,7 +222,7 @@ impl Node {
         }
     }
 
-    /// Resolves a lease name or gate name to the lease's key.
+    /// Resolves `name`, which is a lease key or a gate name, to the lease key.
     fn resolve_lease_key(&self, name: &[u8]) -> Result<Key> {
         let key = Key::new(name)
             .map_err(|e| Error::new(e.status(), e.message().replace("key", "gate")))?;
@@ -240,8 +240,10 @@ impl Node {
         match entries.as_slice() {
             [(lease_key, _)] => Ok(lease_key.clone()),
             [(first, _), (second, _), ..] => {
-                let message =
-                    format_args!("{key} has the leases {first} and {second}; specify a lease key");
+                let message = format_args!(
+                    "gates named {key} use several lease keys, including {first} and {second}; \
+                     specify the lease key"
+                );
                 Err(Error::invalid("gate", message))
             }
             [] => Err(self.unknown_gate_error(name)),

@@ -87,8 +87,8 @@ impl WatchSource<WatchEvent> for engine::KeyWatch {
 /// A lock watch first reports the current state (for a prefix, every held lock), and then reports
 /// the changes. Each lock's changes arrive in order. A slow reader may miss intermediate states but
 /// never the latest: once 1024 events are queued, a lock's newer state replaces its older one.
-/// Events come from the local ledger replica, or, on a client, from the connected member. Watches
-/// neither poll nor write to the ledger.
+/// Events come from this node's copy of the ledger, or, on a client, from the connected member.
+/// Watches neither poll nor write to the ledger.
 pub struct Watch<E: 'static = WatchEvent> {
     context: Arc<NodeContext>,
     inner: Arc<dyn WatchSource<E>>,

@@ -28,7 +28,8 @@ pub(super) enum Audience {
 /// HTTP must not bypass the cluster's own access control. Every route therefore requires the bearer
 /// token, with two exceptions. First, the health checks, the metrics and the files of the status
 /// page are public. Second, a loopback listener needs no token if the cluster does not restrict
-/// access, because local users could connect to the cluster directly.
+/// access, because local users could connect to the cluster directly. Neither exception applies to
+/// a drain, which always requires the token.
 ///
 /// # Errors
 /// The response to send if access is denied.
@@ -38,8 +39,8 @@ pub(super) fn check(
     is_loopback: bool,
     is_restricted: impl FnOnce() -> bool,
 ) -> Result<Audience, OpsResponse> {
-    // Reject other host names, because a web page could use such a name to reach a loopback
-    // listener by DNS rebinding.
+    // Reject every host name except `localhost`, because a web page could use its own name to reach
+    // a loopback listener by DNS rebinding.
     if is_loopback && !request.host.is_none_or(is_localhost_or_ip) {
         return Err(OpsResponse::text(421, "invalid Host header; use localhost or an IP address"));
     }
@@ -55,8 +56,8 @@ pub(super) fn check(
             Audience::Public
         });
     }
-    // These routes are public. `/health/drain` is among them, but its handler checks the token
-    // itself. The files of the status page contain no cluster data.
+    // The remaining health checks are public. `/health/drain` also passes here, because its handler
+    // checks the token itself. The files of the status page contain no cluster data.
     if path.starts_with("/health") || page::file(path).is_some() {
         return Ok(Audience::Public);
     }

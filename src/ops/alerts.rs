@@ -214,8 +214,8 @@ fn no_quorum(status: &StatusView) -> Vec<Finding> {
         );
         (format!("No quorum: {}", responding_members(responding, total)), text)
     } else {
-        let text = "Locks and leases cannot be acquired or renewed. An election takes a second or \
-             two; if the alert persists, check the members.";
+        let text = "Locks and leases cannot be acquired or renewed. An election takes less than \
+             a second; if the alert persists, check the members.";
         ("No leader".to_owned(), text.to_owned())
     };
     vec![Finding { title, text, fix: command(status, "member list"), ..Finding::default() }]
@@ -459,7 +459,7 @@ fn clock_unreliable(status: &StatusView) -> Vec<Finding> {
         let title = format!("The clock of {} is unreliable", escaped(&gate.node));
         let text = format!(
             "Gate {} stays closed until its lease is confirmed: the machine was suspended or \
-             restored, or its clocks disagree ({reason}).",
+             restored, or two of its own clocks disagree ({reason}).",
             escaped(&gate.name),
         );
         let finding = machine_finding(&gate.node, title, &text, "tenure doctor".to_owned());

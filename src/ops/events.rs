@@ -186,7 +186,10 @@ pub(crate) fn line(event: &LedgerEvent) -> EventLine {
                 "session_expired" => "its session expired",
                 "forced" => "an operator force-released it",
                 "revoked" => "it was revoked and not released in time",
-                "superseded" => "another process took over the session",
+                "superseded" => {
+                    "another process took over the session, or the session did not release a \
+                     revoked gate lease in time"
+                }
                 other => other,
             };
             let more = match event.more {

@@ -23,8 +23,9 @@ use crate::node::{Node, NodeCallbackError, NodeMetrics, RaftMetrics};
 type Series<T> = Vec<(Vec<(&'static str, String)>, T)>;
 
 /// The labels that [`Audience::Public`] may see. The value of such a label is the name of a
-/// process, the name of one of this process's own gates, or a constant. The exception is `subject`,
-/// whose value `redact` clears. Any other label is assumed to reveal the ledger's contents.
+/// process, the name of one of this process's own gates, or a constant. The label `subject` may
+/// name objects in the ledger, so `redact` keeps it with an empty value. Any other label is assumed
+/// to reveal the ledger's contents.
 const PUBLIC_LABELS: [&str; 10] =
     ["gate", "id", "member", "name", "node", "peer", "reason", "state", "subject", "version"];
 

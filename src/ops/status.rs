@@ -1,5 +1,6 @@
 //! Builds the status of a process or its cluster. Each member reports its own state. Locks,
-//! schedules, groups and shards are read from this process's replica of the ledger.
+//! schedules, groups and shards are read from this process's copy of the ledger. A client has no
+//! copy, and queries a member instead.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -180,7 +181,8 @@ fn from_reports(
         Some(_) => {
             let reported = reports.iter().filter(|(_, (report, _))| report.is_leader());
             let reported = reported.map(|(name, (report, _))| (term(report), name));
-            // Members send no report to a client that lacks the read permission.
+            // Members send no report to a client that lacks the read permission. The leader's
+            // response still carries `leader_term`, so use that field too.
             let surveyed = responses.unwrap_or_default().iter();
             let surveyed = surveyed.filter_map(|member| Some((member.leader_term?, &member.name)));
             reported.chain(surveyed).max().map(|(_, name)| name.clone())

@@ -1,7 +1,7 @@
 //! JSON schema of `GET /status`. Fields may be added but are never removed. Unknown values are null
 //! or omitted.
 //!
-//! The *responding process* is the process that serves the request.
+//! "This process" is the process that serves the status request.
 
 use std::collections::BTreeMap;
 
@@ -22,13 +22,13 @@ pub struct StatusView {
     pub schema: u32,
     /// The cluster's name, or the node ID if there is no cluster.
     pub cluster_id: String,
-    /// Node ID of the responding process.
+    /// Node ID of this process.
     pub node_id: String,
-    /// Library version of the responding process.
+    /// Library version of this process.
     pub version: String,
     /// Engine type: `memory`, `durable`, `raft`, `client` or `lock_service`.
     pub engine: String,
-    /// Wall-clock time of the responding process, in Unix milliseconds.
+    /// Wall-clock time of this process, in Unix milliseconds.
     pub now_ms: u64,
     /// The oldest release that can read the ledger. The cluster cannot be downgraded below that
     /// release. This value advances when an operation from a newer release is used.
@@ -58,8 +58,8 @@ pub struct StatusView {
     pub alerts: Vec<Alert>,
     /// Cluster members.
     pub members: Vec<MemberRow>,
-    /// The gates of the members and of the responding process, and the gate leases that the ledger
-    /// records for other servers. Excludes standby gates, whose lease another server holds.
+    /// The gates of the members and of this process, and the gate leases that the ledger records
+    /// for other servers. Excludes standby gates, whose lease another server holds.
     pub gates: Vec<GateRow>,
     /// Locks, longest wait queue first.
     pub locks: Vec<LockRow>,
@@ -87,7 +87,7 @@ impl StatusView {
         self.groups.iter().flatten()
     }
 
-    /// Returns whether the responding process is a member or a client of a cluster.
+    /// Returns whether this process is a member or a client of a cluster.
     pub fn is_cluster(&self) -> bool {
         matches!(self.engine.as_str(), "raft" | "client")
     }
@@ -134,7 +134,7 @@ pub struct MemberRow {
     /// Why the member is not healthy, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// Round-trip time of the status query in microseconds, or 0 for the responding process.
+    /// Round-trip time of the status query in microseconds, or 0 for this process.
     pub rtt_us: Option<u64>,
     /// Milliseconds since an unreachable member last responded.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -215,7 +215,7 @@ pub struct GateRow {
     pub reason: Option<String>,
     /// Epoch of the current or most recent lease.
     pub epoch: u64,
-    /// Remaining lease time in milliseconds, as of the last known renewal.
+    /// Milliseconds until the lease expires, assuming no renewal after the last known one.
     pub remaining_ms: u64,
     /// Lease TTL in milliseconds, or 0 if it is unknown.
     pub ttl_ms: u64,
@@ -342,7 +342,8 @@ pub struct ScheduleRow {
 /// shard, or one group if there are more than 64 shards.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct ShardMap {
-    /// Nodes that host shards.
+    /// Names of the nodes that store replicas. Despite the field's name, they need not be Raft
+    /// members.
     pub members: Vec<String>,
     /// Number of shards.
     pub count: u32,

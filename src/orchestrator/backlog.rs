@@ -201,8 +201,8 @@ impl ProposalBacklog {
         capacity: &AvailableCapacity,
         now_ms: i64,
     ) -> Option<&BacklogRank> {
-        // A rank never exceeds the time at which the wait started, so this range includes every
-        // proposal that has waited for `STARVATION_MS`.
+        // A proposal's rank is never later than the time at which the proposal began to wait, so
+        // this range includes every proposal that has waited for `STARVATION_MS`.
         let before = (now_ms.saturating_sub(STARVATION_MS).saturating_add(1), String::new(), 0);
         let mut oldest = self.by_budget.get(name)?.range(..before);
         let is_starving = |(rank, resource): &(&BacklogRank, &MissingResource)| {

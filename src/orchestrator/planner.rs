@@ -257,8 +257,8 @@ impl Planner {
             }
             // Sort by rank, then by longest wait. A rank combines priority with waiting time, so a
             // waiting proposal eventually sorts before every new proposal. The sort must be stable:
-            // each proposal expects the watermark that the preceding proposal for the same target
-            // sets.
+            // each proposal for a target advances that target's watermark, and the next proposal is
+            // valid only against the advanced watermark.
             all.sort_by_key(|(proposal, _)| (proposal.rank, proposal.at_ms));
             let mut started: BTreeMap<String, usize> = BTreeMap::new();
             for (proposal, slots) in all {

@@ -211,7 +211,10 @@ pub trait HandoverService {
 
 /// Creates a [`Status::Unsupported`] error for an operation that the service does not implement.
 pub fn unsupported(operation: &str) -> Error {
-    Error::new(Status::Unsupported, format!("{operation}: not supported by the lock service"))
+    Error::new(
+        Status::Unsupported,
+        format!("{operation}: this operation is not supported by the lock service"),
+    )
 }
 
 #[cfg(test)]

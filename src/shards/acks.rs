@@ -41,7 +41,8 @@ pub enum WriteKind {
 /// The writes of one group that are waiting for replicas. `W` is the caller's handle to a write.
 ///
 /// The methods return the writes that have stopped waiting. Each write comes with a flag: true if
-/// the write is replicated, and false if it has been abandoned.
+/// the write is replicated, and false if it has been *abandoned*, because its deadline has passed
+/// or its epoch is no longer current. An abandoned write gets the verdict `Uncertain`.
 #[derive(Debug)]
 pub struct AckTracker<W> {
     rule: AckRule,

@@ -120,7 +120,8 @@ impl RunningCallback {
 #[derive(Debug, Default)]
 pub(super) struct CallTable {
     pub(super) last_call: CallId,
-    /// Calls other than host callbacks. The node completes each of them within its own timeout.
+    /// Calls other than host callbacks. This table sets no deadline for them, because the node
+    /// applies a timeout when it executes such a call.
     requests: BTreeMap<CallId, CallLane>,
     callbacks: BTreeMap<CallId, RunningCallback>,
     /// The host callback that each lane is running.

@@ -29,7 +29,8 @@ const DROP_RETRY_US: u64 = 1_000_000;
 #[derive(Debug)]
 struct ShardImport {
     ranges: Vec<ShardRange>,
-    /// True once the writes that were in flight when the import appeared have finished.
+    /// True once the writes that were in flight when the import appeared in the routing table have
+    /// finished.
     is_ready: bool,
 }
 
@@ -57,7 +58,8 @@ impl ShardCleanup {
             imports: BTreeMap::new(),
             // An import under a previous primary may have been aborted. Also, a primary does not
             // wait for the replicas to confirm a deletion, so the failover may have undone a
-            // deletion. Every shard that has ever migrated is therefore a possible leftover.
+            // deletion. Every shard that has ever migrated into or out of this group is therefore a
+            // possible leftover.
             leftovers: Vec::from_iter(group.migrated),
             drop_pacer: CallPacer::default(),
             dropping: Vec::new(),

@@ -25,7 +25,7 @@ pub struct ShardCopy {
     pub epoch: Token,
     /// Name of the target group.
     pub to: String,
-    /// The target's primary.
+    /// Node name of the target group's primary.
     pub target: String,
     /// Address at which the host's clients reach the target's primary.
     pub address: String,
@@ -153,8 +153,8 @@ impl HostCall {
         }
     }
 
-    /// Returns whether the call counts as failed at its deadline. If any other call misses its
-    /// deadline, the driver can only keep waiting, so it accepts the late result.
+    /// Returns whether the call counts as failed once it misses its deadline. If this returns
+    /// false, as for `follow`, the driver keeps waiting and accepts the late result.
     pub(super) fn fails_at_deadline(&self) -> bool {
         matches!(
             self,

@@ -122,9 +122,10 @@ impl ShardDriver {
         self.registration.rejection
     }
 
-    /// Starts a graceful close that should be complete by `now_us + timeout_us`. The node transfers
-    /// its primary roles and then unregisters. If a role cannot be transferred, the node makes sure
-    /// that no replica is elected without this node's last writes (see the `switchover` module).
+    /// Starts a graceful shutdown of the node (the node is then *closing*), which should be
+    /// complete by `now_us + timeout_us`. The node transfers its primary roles and then
+    /// unregisters. If a role cannot be transferred, the node makes sure that no replica is elected
+    /// without this node's last writes (see the `switchover` module).
     pub fn close(&mut self, now_us: u64, timeout_us: u64) {
         let at = |quarters: u64| now_us.saturating_add(timeout_us / 4 * quarters);
         let limit_us = 1_000 * self.options.switchover_timeout_ms;
@@ -133,7 +134,7 @@ impl ShardDriver {
         self.closing.get_or_insert(CloseDeadlines { switchover_us, drain_us });
     }
 
-    /// Returns whether the close is complete.
+    /// Returns whether the shutdown that [`ShardDriver::close`] started is complete.
     pub fn is_closed(&self) -> bool {
         self.registration.has_left || self.closing.is_some() && !self.is_active()
     }
@@ -242,8 +243,8 @@ impl ShardDriver {
         rule().unwrap_or_default()
     }
 
-    /// Admits a batch of copied data for migration `id`, of which this node is the target. `epoch`
-    /// is the epoch of the source primary that sent the batch. Pass the ticket to
+    /// Admits a batch of copied data for migration `id`. This node must be the target group's
+    /// primary. `epoch` is the epoch of the source primary that sent the batch. Pass the ticket to
     /// [`ShardDriver::end_import`] once the batch has been written.
     ///
     /// # Errors

@@ -48,9 +48,9 @@ const ACQUIRE_TIMEOUT_US: u64 = 500_000;
 /// The host's current replication role.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum HostRole {
-    /// No callback has been issued yet. The host starts detached.
+    /// No `follow` or `promote` callback has been issued yet. The host starts detached.
     Initial,
-    /// A callback is running or has failed.
+    /// A `follow` or `promote` callback is running or has failed.
     Changing,
     Detached,
     Following(Upstream, Token),
@@ -299,13 +299,14 @@ impl ReplicaMachine {
         }
         self.won_round = ReplicaMachine::own_election(group, context).map(|_| group.round);
         if self.won_round.is_some() {
-            // The host may have lost records since the ledger or the old primary saw its position.
+            // Read the position again. This replica won with a position that the ledger or the old
+            // primary saw earlier, and the host may have lost records since then.
             self.sampler.invalidate();
         }
     }
 
     /// Turns the winner into the primary once its promotion is recorded. Releases the lease after a
-    /// handover or a failure, or when this node is no longer the group's primary.
+    /// switchover or a failure, or when this node is no longer the group's primary.
     fn update_lease(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
         let Some(epoch) = self.lease_epoch() else { return };
         let is_serving = group.phase == GroupPhase::Serving && group.epoch == epoch;
@@ -450,8 +451,8 @@ impl ReplicaMachine {
                 follow(&holder.node, holder.epoch)
             }
             (GroupPhase::Electing, _) if is_settled && mutant!("report-without-detaching") => None,
-            // After a handover, the other replicas switch to the new primary without detaching
-            // first.
+            // Keep the current role until the winner is promoted. In a switchover, the other
+            // replicas thus go from the old primary to the new one without detaching.
             (GroupPhase::Elected(_), _) if is_settled => None,
             _ => Some(HostRole::Detached),
         }
@@ -469,7 +470,7 @@ impl ReplicaMachine {
                     return self.change_role(role, group.epoch, context);
                 }
             }
-            // The grant can arrive before the table shows the election.
+            // The grant can arrive before the local table shows that this node has won.
             LeaseRole::Winner { .. } if ReplicaMachine::own_election(group, context).is_none() => {
                 return;
             }

@@ -4,7 +4,8 @@
 //! the ledger. A *learner* is a replica outside the set (not a Raft learner). The primary learns a
 //! replica's position from the host's confirmations in `sync` mode, and from the replica's reports
 //! to the ledger in `async` mode. A replica is *unproven* after a restart, a resynchronization or a
-//! rollback, until it is admitted again.
+//! rollback, until the primary admits it again. This admission is needed even if the replica is
+//! still in the set.
 //!
 //! # Why it is safe
 //! - Writes keep waiting for a lagging replica until the ledger has committed its exclusion.
@@ -135,6 +136,7 @@ impl InSyncSet {
         let interval_us = context.options.report_interval_us(group.mode);
         if self.history.last().is_some_and(|(at_us, _)| context.now_us > at_us + 2 * interval_us) {
             // This process has stalled, and has probably not read the replicas' confirmations yet.
+            // Wait one reporting interval before excluding a replica for lag.
             self.tolerant_until_us = context.now_us + interval_us;
         }
         self.history.push(sample.issued_us, position);
@@ -242,8 +244,9 @@ impl InSyncSet {
         }
     }
 
-    /// Returns the operation that completes a membership change, once the log up to the change is
-    /// on a majority of the replicas or on all in-sync replicas.
+    /// Returns the operation that completes a membership change (the addition or removal of a
+    /// replica). Returns `None` until a majority of the replicas, or all in-sync replicas, have
+    /// reached the position that the primary read when it saw the change.
     fn confirm_membership(
         &mut self,
         group: &GroupRow,

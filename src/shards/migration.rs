@@ -34,8 +34,9 @@
 //! - A new source primary sees the fence before it opens its gate. The new primary lifts the fence
 //!   instead of completing its predecessor's attempt.
 //! - The target rejects copied data from a deposed source primary (`ShardDriver::begin_import`).
-//! - A write to all shards of a group, such as `FLUSHALL`, is rejected until the cutover. Both
-//!   primaries wait for a grace period before the copy, so no such write is in flight either.
+//! - A write to all shards of a group, such as `FLUSHALL`, is rejected in both groups from the
+//!   start of the migration until the cutover. Both primaries wait for a grace period before the
+//!   copy, so any earlier write of that kind has finished.
 //! - The target's primary acknowledges the fence before the cutover, and from then on defers
 //!   requests for the shards instead of redirecting them to the source. A client is therefore never
 //!   redirected back and forth between the two groups.
@@ -57,8 +58,8 @@ use crate::ledger::routes::{
 
 /// Interval between `copy_poll` callbacks while the existing data is being copied.
 const POLL_INTERVAL_US: u64 = 200_000;
-/// Interval between `copy_poll` callbacks once the existing data has been copied and the lag is
-/// within the maximum pause. This is the resolution of the measured lag.
+/// Interval between `copy_poll` callbacks once the existing data has been copied and the lag is at
+/// most `pause_max_ms`. This is the resolution of the measured lag.
 const LAG_POLL_INTERVAL_US: u64 = 20_000;
 /// A lag up to this value always allows a fence, however short the pause budget is.
 const MIN_ALLOWED_LAG_US: u64 = 3 * LAG_POLL_INTERVAL_US;
@@ -66,8 +67,8 @@ const MIN_ALLOWED_LAG_US: u64 = 3 * LAG_POLL_INTERVAL_US;
 const PROGRESS_INTERVAL_US: u64 = 10_000_000;
 /// Number of consecutive polls that must find the lag small enough before fencing.
 const CAUGHT_UP_POLLS: u32 = 3;
-/// If the lag has not reached a new minimum for this long, fence anyway, provided that the lag
-/// is within the maximum pause.
+/// If the lag has not reached a new minimum for this long, fence anyway, provided that the lag is
+/// at most `pause_max_ms`.
 const LAG_PLATEAU_US: u64 = 3_000_000;
 /// Number of failed cutover attempts after which the migration is aborted with `PauseExceeded`.
 const MAX_ATTEMPTS: u32 = 12;
@@ -464,9 +465,9 @@ impl MigrationMachine {
     }
 
     /// Returns whether this migration may start copying. The `copies` option limits the concurrent
-    /// copies out of the source group, and also those into the target group. Every earlier
-    /// migration that has not cut over counts towards these limits. A migration does not count if
-    /// its row is inconsistent or its source has no primary.
+    /// copies out of the source group, and also those into the target group. An earlier migration
+    /// counts towards these limits until its cutover, unless its row is inconsistent or its source
+    /// has no primary.
     fn may_start(&self, to: u32, context: &PollContext<'_>) -> bool {
         let table = context.table;
         let earlier = table.migrations.range(..self.id).map(|(_, row)| row);
@@ -637,8 +638,9 @@ impl MigrationMachine {
         let spent_us = now_us.saturating_sub(fence.started_us);
         let copy = self.copy.as_ref().map(|tracker| &tracker.copy);
         let is_acknowledged = copy.is_some_and(|copy| copy.target_epoch == row.target_epoch);
-        // Once only one ledger operation remains, the attempt proceeds even if its budget is
-        // exhausted, because lifting the fence would also take one ledger operation.
+        // If all that remains is to propose the cutover or the abort, do so even if the pause
+        // budget is exhausted. Lifting the fence would be no faster: it also takes one ledger
+        // operation.
         let is_last_step = match fence.stage {
             FenceStage::Cutover(_) => is_acknowledged,
             stage => stage == FenceStage::Abort,

@@ -33,7 +33,8 @@ pub struct ShardOptions {
     pub copies: usize,
     /// Maximum write pause of the first cutover attempt, in ms.
     pub pause_ms: u64,
-    /// Maximum write pause of later cutover attempts, in ms.
+    /// Maximum write pause of later cutover attempts, in ms. The allowed pause starts at `pause_ms`
+    /// and doubles after every three failed attempts, up to this value.
     pub pause_max_ms: u64,
     /// A shard migration is aborted after this long without progress, in ms.
     pub abort_after_ms: u64,

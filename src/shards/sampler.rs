@@ -19,8 +19,9 @@ pub(super) const URGENT_INTERVAL_US: u64 = 1_000;
 const IMPORT_INTERVAL_US: u64 = 10_000;
 /// Maximum interval between reads while a replica of the group is catching up.
 const CATCH_UP_INTERVAL_US: u64 = 250_000;
-/// Interval between reads just after the group has changed. The interval doubles after each read,
-/// up to the regular reporting interval (`ShardOptions::report_interval_us`).
+/// Interval between reads just after the group's row in the routing table has changed. The interval
+/// doubles after each read, up to the regular reporting interval
+/// (`ShardOptions::report_interval_us`).
 const FIRST_INTERVAL_US: u64 = 4_000;
 
 /// One result of the `position` callback.
@@ -76,8 +77,7 @@ pub(super) struct PositionSampler {
     /// True if `last` is still valid: since it was read, no read has failed and `invalidate` has
     /// not been called.
     is_current: bool,
-    /// Number of times that the position went backwards or changed to a value that does not
-    /// identify the end of the log exactly.
+    /// Number of times that the position went backwards or changed to `Resyncing` or `Unknown`.
     regressions: u64,
     /// The last report that the ledger has recorded.
     recorded: Option<PositionReport>,

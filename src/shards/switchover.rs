@@ -9,14 +9,15 @@
 //!
 //! The group's row names the *successor*, the replica that is to become primary. An operator or the
 //! rebalancer chooses the successor. The primary chooses a successor itself when its node is being
-//! evacuated, is draining or is closing. It also chooses a successor when its own replica is being
-//! removed from the group.
+//! evacuated, is draining or is *closing* (shutting down gracefully). It also chooses a successor
+//! when its own replica is being removed from the group.
 //! 1. Wait until the successor has reached the primary's current position. Writes continue, so a
 //!    stuck successor causes no pause.
 //! 2. Drain the gate (stop admitting writes and wait for those in flight), and then read the final
 //!    position.
 //! 3. Wait until the successor has reached the final position.
-//! 4. Propose the handover, which elects the successor, and release the lease.
+//! 4. Propose the *handover*, the ledger operation that elects the successor. Then release the
+//!    lease.
 //!
 //! On a timeout, the primary cancels the switchover, reopens its gate and keeps the lease. A
 //! primary that is closing cannot keep the lease. Instead, it raises the group's *floor* (the
@@ -286,8 +287,8 @@ impl SwitchoverMachine {
     /// Gives up the primary role without a successor.
     fn close(&mut self, group: &GroupRow, deadline_us: u64, context: &mut PollContext<'_>) {
         // In `sync` mode the other in-sync replicas have every acknowledged write. This primary's
-        // log may end with unacknowledged writes that they lack. Raising the floor to that position
-        // would needlessly prevent their election.
+        // log may end with unacknowledged writes that those replicas lack. Raising the floor to the
+        // end of this log would needlessly prevent their election.
         let is_replicated = group.mode == ReplicationMode::Sync && group.in_sync() > 1;
         if is_replicated || mutant!("close-keeps-floor") {
             self.is_closed = true;

@@ -7,7 +7,7 @@
 //! that commit together. A transaction holds a *catalog lease* on the family version that it uses.
 //! The assertions are labelled with the rule that they check:
 //!
-//! - K1: all replicas have the same catalog.
+//! - K1: all copies of the ledger have the same catalog.
 //! - K2: a batch is applied atomically and at most once.
 //! - K3: versions only increase.
 //! - K4: live hosts use only the latest two versions of a family.
@@ -89,7 +89,7 @@ struct CatalogSim {
     last_id: u64,
     rng: SeededRng,
     ledger: Ledger,
-    /// A second replica, to check that applying the log is deterministic.
+    /// A second copy of the ledger, to check that applying the log is deterministic.
     replica: Ledger,
     hosts: Vec<CatalogMachine>,
     /// Objects at each schema version.

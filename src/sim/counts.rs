@@ -1,5 +1,6 @@
 //! Coverage counters for injected faults and observed results. A simulation run fails if too few
-//! faults or results occurred, because it would then prove little (I-35).
+//! faults or results occurred, because it would then prove little (invariant I-35 in
+//! docs/internals/testing.md).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -350,8 +350,8 @@ impl FaultInjector {
         }
     }
 
-    /// Revokes the gate's lease through another member. In half of the cases the holder is
-    /// partitioned first, so it does not learn of the revocation.
+    /// Revokes the gate's lease through a member other than the holder. In half of the cases the
+    /// holder is partitioned first, so it does not learn of the revocation.
     fn revoke_lease(&mut self) {
         let is_primary =
             |host: &Host| host.process.as_ref().is_some_and(|process| process.gate.check().is_ok());
@@ -541,7 +541,8 @@ impl FaultInjector {
             self.world.counts.record_fault(Fault::DiskClone);
             self.cloned_host = Some(cloned);
         } else {
-            // The member that would have rejected the clone was paused.
+            // The clone failed to start, or was not rejected in time. For example, the member that
+            // would have rejected it was paused.
             cloned.kill(&self.net);
             self.world.counts.record("clone not detected");
         }

@@ -68,7 +68,7 @@ pub enum Op {
         /// Whether the response confirmed that the grant is held.
         held: bool,
     },
-    /// A read of the first holder's token.
+    /// A read of the first holder's token. The *first holder* is the holder with the lowest token.
     Read {
         /// The token returned, or `None` if the lock was free.
         token: Option<u64>,

@@ -159,8 +159,9 @@ pub struct RaftChecker {
     committed: BTreeMap<u64, (ObservedPosition, LeaderId)>,
     /// The voters of each membership entry, keyed by the entry's index and leader.
     memberships: BTreeMap<(u64, LeaderId), Voters>,
-    /// A leader may commit an entry with a new voter set before the membership entry for that set
-    /// reaches any disk. This map holds the committed index and the voter set of each such leader.
+    /// A leader may count a quorum of a new voter set before the membership entry for that set
+    /// reaches any disk. For each such leader, this map holds the index of the last entry committed
+    /// in that way, and the new voter set.
     proposed: BTreeMap<LeaderId, (u64, Voters)>,
     leaders: BTreeMap<LeaderId, String>,
     last_seen: BTreeMap<String, LastProcessState>,

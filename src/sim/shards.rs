@@ -110,8 +110,9 @@ fn aborted(reason: AbortReason) -> MigrationOutcome {
 /// Creates three groups of random sizes and modes on five machines. A sixth machine has data that
 /// belongs to no group.
 fn random_groups(seed: u64) -> Cluster {
-    // Even seeds pass 0, which selects the default lag limit (5 s in `async` mode). Odd seeds use
-    // 1.5 s, so that faults push the replicas of `async` groups over the limit more often.
+    // Even seeds set `lag_ms` to 0, which selects the default lag limit (5 s in `async` mode). Odd
+    // seeds use 1.5 s, so that faults push the replicas of `async` groups over the limit more
+    // often.
     let lag_ms = if seed.is_multiple_of(2) { 0 } else { 1_500 };
     let mut c = Cluster::new(seed, 6, ShardOptions { lag_ms, ..short_timeouts() });
     c.load_data(5, OWN_DATA, 1);
@@ -252,8 +253,8 @@ fn cutover_and_unfence_are_mutually_exclusive() {
         let is_cut_over = c.table.owner(0) != Some(1);
         assert_ne!(unfenced, is_cut_over, "seed {seed}: {outcome:?}");
         if unfenced {
-            // A cutover has no effect if it names the first attempt, or an earlier epoch of the
-            // target.
+            // A cutover has no effect if it names the abandoned attempt (attempt 0), or an earlier
+            // epoch of the target group.
             c.run_until("the fence", 5_000_000, |c| step_of(c, id) == Some(MigrationStep::Fence));
             let current_epoch = c.primaries["g2"].epoch;
             c.run_until("its acknowledgement", 1_000_000, |c| {
@@ -499,7 +500,8 @@ fn stalled_migration_aborts_after_an_hour() {
 fn new_primary_reports_each_open_migration_once() {
     let options = ShardOptions { copies: 3, abort_after_ms: 30_000, ..ShardOptions::default() };
     let mut c = two_groups(options);
-    // This copy reports progress once, and its time limit passes during the failover.
+    // The first migration makes progress once and then stalls. Its `abort_after_ms` limit expires
+    // during the failover below.
     (c.host_params.copy_us, c.host_params.copy_lag_us) = (1, 3_600_000_000);
     let stale = c.execute(migrate("g2", 0, 0)).unwrap();
     c.run_for(28_000_000);

@@ -157,7 +157,8 @@ async fn hold(
     let grant = HeldGrant { process: process.clone(), session: session.clone(), key: name };
     world.held_grants.lock().unwrap().insert(token.0, grant);
     world.invariants.lock().unwrap().check_grant(token.0, max_token);
-    // Sometimes hold the lock for longer than its TTL, so that some holders see it expire.
+    // Sometimes hold the lock for longer than its TTL, so that the grant depends on renewals. If a
+    // fault blocks the renewals, the holder sees the grant expire.
     let max_checks = if rng.below(20) == 0 { 300 } else { 1 + rng.below(4) };
     for _ in 0..max_checks {
         sleep(ms(rng.below(40))).await;

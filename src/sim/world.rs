@@ -186,7 +186,8 @@ impl World {
     }
 
     /// Removes an operation from the history. Use it only if the operation is known to have had no
-    /// effect.
+    /// effect, or is a renewal without a response. The linearizability checker requires such
+    /// renewals to be omitted.
     pub fn discard_call(&self, index: usize) {
         self.history.lock().unwrap()[index] = None;
     }

@@ -45,7 +45,7 @@ pub struct DirectoryIdentity {
     /// Random ID generated when the directory was created. Also stored in the log and the state
     /// store.
     pub disk_id: u128,
-    /// Always 0. The number of recoveries from quorum loss is stored in the ledger instead.
+    /// Unused, and always 0. The ledger, not this field, counts the recoveries from quorum loss.
     pub generation: u64,
     /// Number of times that the directory has been opened.
     pub open_count: u64,
@@ -132,8 +132,9 @@ pub struct DirectoryOwner<'a> {
 pub type DirectoryCreationHook<'a> = &'a mut dyn FnMut(&Arc<dyn Disk>, u128) -> Result<()>;
 
 impl DataDir {
-    /// Opens and locks the data directory at `path`. If the directory has never existed and
-    /// `owner.create` is set, creates it and calls `populate` to create its initial files.
+    /// Opens and locks the data directory at `path`. A missing or empty directory is initialized if
+    /// `owner.create` is set, unless a marker file shows that the directory was initialized before.
+    /// Initialization calls `populate` to create the initial files.
     ///
     /// # Errors
     /// - [`Status::DataLost`], [`Status::DataCorrupt`], [`Status::DataForeign`] or

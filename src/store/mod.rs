@@ -47,7 +47,7 @@ pub trait LogStore: Send {
     /// - [`crate::base::Status::Limit`] if a record is too large or the disk is full. The log is
     ///   unchanged and remains usable. The exception is a batch larger than
     ///   [`LogStore::max_batch`], which may be partially written and then poisons the log.
-    /// - [`crate::base::Status::Io`] if the write failed. Every later call then fails with
+    /// - [`crate::base::Status::Io`] if the write failed. Every later write or sync then fails with
     ///   [`crate::base::Status::Poisoned`].
     fn append(&mut self, first_index: u64, records: &[&[u8]]) -> Result<()>;
 
@@ -55,7 +55,7 @@ pub trait LogStore: Send {
     /// records are already synced.
     ///
     /// # Errors
-    /// [`crate::base::Status::Io`]. Every later call then fails with
+    /// [`crate::base::Status::Io`]. Every later write or sync then fails with
     /// [`crate::base::Status::Poisoned`]. Records appended since the last successful sync may or
     /// may not be present when the log is reopened.
     fn sync(&mut self) -> Result<()>;
@@ -96,9 +96,10 @@ pub trait LogStore: Send {
     /// empty.
     fn last_index(&self) -> u64;
 
-    /// Returns the maximum batch size, in record bytes, for which an append is all-or-nothing when
-    /// the disk fills up. A larger batch may be partially written, which poisons the log. A single
-    /// record is all-or-nothing regardless of its size.
+    /// Returns the maximum batch size, in bytes, for which an append is all-or-nothing when the
+    /// disk fills up. Count each record's frame header and padding as well as its length. A larger
+    /// batch may be partially written, which poisons the log. A single record is all-or-nothing
+    /// regardless of its size.
     fn max_batch(&self) -> usize;
 
     /// Returns a task that preallocates the next segment, or `None` if that segment is ready or

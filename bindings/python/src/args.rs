@@ -59,7 +59,7 @@ pub fn key(value: &Bound<'_, PyAny>) -> PyResult<Key> {
 /// Converts an iterable of lock keys. Rejects a single key, which would be iterated by character.
 pub fn keys(values: &Bound<'_, PyAny>) -> PyResult<Vec<Key>> {
     if values.is_instance_of::<PyString>() || values.is_instance_of::<PyBytes>() {
-        return Err(wrong_type("keys", "several keys", values));
+        return Err(wrong_type("keys", "an iterable of keys", values));
     }
     values.try_iter()?.map(|k| key(&k?)).collect()
 }

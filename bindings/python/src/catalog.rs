@@ -106,8 +106,8 @@ impl CatalogPlug {
     fn take<'py>(&self, py: Python<'py>, idle: f64) -> PyResult<Option<BatchFields<'py>>> {
         node::set_in_callback(false);
         let Some((number, batch, needs_worker)) = self.0.take(py, idle)? else { return Ok(None) };
-        // A core thread is blocked on this worker, so the worker is subject to the same
-        // restrictions as a callback on a core thread.
+        // A core thread waits for this worker's response, so a blocking call into the core could
+        // deadlock. Mark the worker as being in a callback, as if it were that core thread.
         node::set_in_callback(true);
         let position = PyBytes::new(py, &batch.position.to_bytes());
         let effects = batch.effects.into_iter().map(|effect| effect_fields(py, effect)).collect();

@@ -38,7 +38,8 @@ impl Drop for UnclaimedGrants {
     }
 }
 
-/// Assigns tokens to `Grant` objects, which own the locks from then on.
+/// Assigns consecutive tokens, starting at `first`, to `Grant` objects. Those objects own the locks
+/// from then on.
 pub fn assign_tokens(grants: &Bound<'_, PyAny>, first: u64) -> PyResult<()> {
     for (grant, token) in grants.try_iter()?.zip(first..) {
         grant?.setattr(intern!(grants.py(), "_token"), token)?;

@@ -18,8 +18,8 @@ use crate::json::to_json;
 #[pyclass(frozen, module = "tenure._core")]
 pub struct Gate(pub NodeBound<node::Gate>);
 
-/// Builds the exception for a rejected write. Reasons that affect the whole process or node have
-/// their own exception classes.
+/// Builds the exception for a rejected write. Three permanent reasons have their own exception
+/// classes: a fork, a shutdown and a poisoned (failed) node.
 #[cold]
 pub fn denied(py: Python<'_>, reason: DenialReason) -> PyErr {
     let status = match reason {
@@ -141,7 +141,7 @@ impl Gate {
         Ok(())
     }
 
-    /// Drops the lease.
+    /// Drops the lease and invalidates all nonces, for use after the host has changed its role.
     fn reset(&self, py: Python<'_>) -> PyResult<()> {
         self.0.call(py, node::Gate::reset)
     }
@@ -267,7 +267,7 @@ impl Gate {
     }
 }
 
-/// A gate in memory that forked children inherit.
+/// A shared gate. It is stored in shared memory, which forked children inherit.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct SharedGate(gate::SharedGate);
 
@@ -347,8 +347,9 @@ impl From<gate::Verdict> for Verdict {
 /// Permission for one write. The write is in flight until `finish()` or `leave()` is called or the
 /// permit is garbage-collected. Any thread may finish the permit.
 ///
-/// Leaving a `with` block normally finishes the permit, and raises `UncertainError` if the write
-/// must not be acknowledged. If the block raises, the permit is released without a verdict.
+/// If a `with` block exits without an exception, the permit is finished, and `UncertainError` is
+/// raised if the write must not be acknowledged. If the block raises, the permit is released
+/// without a verdict.
 #[pyclass(frozen, module = "tenure")]
 pub struct Permit {
     epoch: u64,
@@ -434,7 +435,8 @@ impl Permit {
         match permit.finish() {
             gate::Verdict::Held => Ok(()),
             gate::Verdict::Uncertain => {
-                let message = "the lease ended or changed during the write; do not acknowledge it";
+                let message = "outcome unknown: the lease expired, was lost or changed during the \
+                     write; the write may still take effect, but do not acknowledge it";
                 Err(raise(py, &Error::new(Status::Uncertain, message).with_token(self.epoch)))
             }
         }

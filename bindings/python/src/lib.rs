@@ -122,10 +122,10 @@ fn set_log_level(level: u32) {
 /// Removes all items from the inbox, waiting up to `timeout` seconds if it is empty. Returns `None`
 /// once the inbox is closed and empty.
 ///
-/// Each item is a tuple. A `tag` identifies the operation, watch or callback that the item belongs
-/// to. A `claim` holds the granted locks, if any. The tuples are `("done", tag, claim, exception)`,
-/// `("event", node, fields)`, `("ready", tag)`, `("task", orchestrator, task)` and `("request",
-/// tag, request)`.
+/// Each item is one of these tuples: `("done", tag, claim, exception)`, `("event", node, fields)`,
+/// `("ready", tag)`, `("task", orchestrator, task)` or `("request", tag, request)`. `tag`
+/// identifies the operation, watch or callback that the item belongs to. `claim` holds the granted
+/// locks, if any.
 #[pyfunction]
 fn inbox_take(py: Python<'_>, timeout: f64) -> PyResult<Option<Vec<Bound<'_, PyTuple>>>> {
     let timeout = Duration::try_from_secs_f64(timeout).unwrap_or(Duration::from_secs(3600));

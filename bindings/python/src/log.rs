@@ -12,9 +12,10 @@ static LEVEL: AtomicU32 = AtomicU32::new(30);
 
 /// Forwards the records of `level` and above to Python.
 ///
-/// The subscriber is not installed on import, because the `tenure` command installs its own
-/// subscriber. A global subscriber cannot affect other extensions, because this extension has a
-/// private copy of `tracing`.
+/// This function also installs the global `tracing` subscriber. That is not done on import, because
+/// the `tenure` command imports this module too and installs its own subscriber. A global
+/// subscriber cannot affect other extensions, because this extension has a private copy of
+/// `tracing`.
 pub fn set_level(level: u32) {
     LEVEL.store(level, Relaxed);
     // Fails only when the subscriber is installed already.

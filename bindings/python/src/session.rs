@@ -200,7 +200,8 @@ impl Session {
         Ok(self.inner.get(py)?.name().to_owned())
     }
 
-    /// The session's ID in the ledger, or 0 while the session is being reopened.
+    /// The session's ID in the ledger, or 0 before the session first opens and while it is being
+    /// reopened.
     #[getter]
     fn id(&self, py: Python<'_>) -> PyResult<u64> {
         Ok(self.inner.get(py)?.id().0)

@@ -375,8 +375,9 @@ impl Shards {
         gate.enter_class(class).map(Permit::new).map_err(|reason| denied(py, reason))
     }
 
-    /// Checks that this node may serve reads of a shard now, and returns the shard's routing table
-    /// entry.
+    /// Checks that this node may serve reads of a shard now, and returns a *stamp*: a number that
+    /// changes whenever the shard's routing entry or the gate's epoch changes. Equal stamps before
+    /// and after a read prove that this node owned the shard throughout.
     fn check(&self, py: Python<'_>, shard: u32) -> PyResult<u64> {
         self.routes(py)?.check(shard).map_err(|reason| shard_denied(py, shard, reason))
     }

@@ -102,7 +102,8 @@ class EpochGuard {
 
   /// Checks whether a full sync may replace this replica's database with the sender's database.
   /// `epoch` is the result of highest() on the sender. Returns Aborted if that epoch is stale. Call
-  /// this function both before and after the transfer.
+  /// this function before the transfer. Call it again before replacing the database, with the
+  /// result of highest() on the received copy.
   rocksdb::Status admits(uint64_t epoch) const {
     uint64_t local = 0;
     if (rocksdb::Status known = highest(db_, family_, &local); !known.ok()) return known;
@@ -212,7 +213,7 @@ class EpochGuard {
                            uint64_t epoch, bool override_record) {
     if (override_record && epoch == 0)
       return rocksdb::Status::InvalidArgument(
-          "cannot adopt the batch: overriding its epoch record requires a lease");
+          "cannot adopt the batch without a lease: the batch modifies the epoch record");
     if (!override_record) {
       // Writers of the same epoch do not wait for each other, so RocksDB can group their commits.
       std::shared_lock<std::shared_mutex> shared(mutex_);

@@ -1,4 +1,4 @@
-"""Celery integration: run ``celery beat`` on several hosts, and send each periodic task once.
+"""Celery integration: run ``celery beat`` on several machines; each periodic task is sent once.
 
 Run ``celery -A app beat -S tenure.contrib.celery:OnceScheduler``, with the cluster's addresses in
 ``TENURE_CONNECT`` or in the app's ``tenure_connect`` setting.

@@ -66,7 +66,9 @@ def _scenario(**groups: str) -> Callable[[_Scenario], _Scenario]:
 def checks(adapter: Adapter) -> list[Check]:
     """Returns the checks that apply to a host. Migration checks apply only to a shard host."""
     if not adapter.modes or not set(adapter.modes) <= set(_MODES):
-        raise InvalidArgumentError(f"modes: expected some of {_MODES}, not {adapter.modes!r}")
+        raise InvalidArgumentError(
+            f"modes: expected one or more of {_MODES}, not {adapter.modes!r}"
+        )
     if adapter.shards and adapter.shards < _MIN_SHARDS:
         raise InvalidArgumentError(f"shards: expected at least {_MIN_SHARDS}, not {adapter.shards}")
     return [
@@ -206,7 +208,8 @@ def _lose_disk(bed: Testbed, history: History, name: str, backup: Path | None) -
     history.protect("g1", Mistake.WRONG_POSITION)
     bed.switch_over(name)
     bed.wait_healthy("g1")
-    # An `async` group is not durable, so its other replicas need not survive a crash.
+    # Crash the other servers only in `sync` mode. An `async` group is not durable, so it may lose
+    # writes if all its servers crash.
     others = [other for other in bed.servers if other != name and bed.mode == "sync"]
     bed.kill(name, *others)
     bed.replace_disk(name, backup)
@@ -321,9 +324,9 @@ def lagging_cutover(bed: Testbed, history: History) -> None:
     bed.note("delayed the copy, so that it always lacks the latest write")
 
     def is_fenced() -> bool:
-        # Traffic is delivered only once a later write has been acknowledged. The copy therefore
-        # makes progress, but is still incomplete when the migration pauses writes for the cutover
-        # (the step `fence`).
+        # Deliver the traffic received so far only after the source has acknowledged a newer write,
+        # and hold back that write's traffic. The copy therefore makes progress, but is still
+        # incomplete when the migration pauses writes for the cutover (the step `fence`).
         received = network.chunks
         if history.try_write("a", history.new_key(moved)):
             network.hold(after=received)

@@ -22,8 +22,9 @@ class Mistake(enum.Enum):
     )
     WRONG_POSITION = (
         "position() does not describe the data that the replica has",
-        "return the epoch and offset of the last stored record, covering every acknowledged write "
-        "and nothing that a restart loses; apply all received records in promote()",
+        "return the epoch and offset of the end of the log; this position must include every "
+        "write that the server has acknowledged or confirmed and, in a durable group, only "
+        "records that are on disk; apply all received records in promote()",
     )
     DIVERGED_LOG = (
         "follow() keeps records that the new primary does not have",

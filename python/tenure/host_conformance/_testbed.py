@@ -322,7 +322,10 @@ class Testbed:
         return self.wait(running, f"a primary of group {group}")
 
     def wait_failover(self, old: str) -> bool:
-        """Waits until the failed primary ``old`` is replaced. Returns false if it cannot be."""
+        """Waits until the failed primary ``old`` is replaced.
+
+        Returns false if no other replica is in sync, so that none can replace ``old``.
+        """
         group = self.servers[old].group
 
         def has_successor() -> bool:

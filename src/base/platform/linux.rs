@@ -1,4 +1,5 @@
-//! The Linux implementation. It needs only glibc 2.17, so it makes newer system calls directly.
+//! The Linux implementation. It must work with glibc 2.17, so it uses syscall(2) for the system
+//! calls that have no wrapper in that version.
 
 use std::ffi::{CStr, c_long, c_void};
 use std::fs::{self, File};

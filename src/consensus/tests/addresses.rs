@@ -55,8 +55,8 @@ async fn rolling_restart_changes_every_address() {
         let token = rig.acquire(0, session, "k").await.unwrap();
         for i in [0, 1, 2, 0, 1, 2] {
             relocate(&mut rig, i).await;
-            // The seed's DNS name does not resolve, so the member must use the addresses in its
-            // stored membership.
+            // The seed address is a DNS name that does not resolve, so the member must use the
+            // addresses in its stored membership.
             rig.boot_with_seeds(i, vec![SERVICE.into()]).await.unwrap();
             renew_after_restart(&rig, i, session).await;
             assert_adopted(&rig).await;

@@ -48,7 +48,8 @@ async fn lost_early_release_leaves_the_lock_held() {
     rig.net.heal();
     rig.converge().await;
     assert_eq!(rig.holder(old, "k").await.unwrap(), Some(token), "C30: the lock changed hands");
-    // The retried release commits. A release of a lock that is not held is not acknowledged early.
+    // The retried release commits. A further release finds that the lock is not held, so it must
+    // return `NotHolder` instead of an early `Released`.
     assert_eq!(
         release_early(&rig, old, session, key("k"), token).await.unwrap(),
         Outcome::Released

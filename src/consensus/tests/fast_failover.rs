@@ -50,8 +50,8 @@ async fn leader_that_crashes_with_a_follower_is_replaced_immediately() {
         let start = Instant::now();
         rig.kill(leader).await;
         rig.leader().await;
-        // Followers start their elections one after another, to avoid a split vote. Up to two
-        // voters may precede the winner in that order.
+        // Followers take turns to start an election, half a heartbeat interval apart, to avoid a
+        // split vote. The bound allows for two turns before the winner's turn.
         assert!(start.elapsed() < Duration::from_millis(200), "{seed}: {:?}", start.elapsed());
     }
 }

@@ -31,8 +31,9 @@ async fn former_leader_drops_forwarded_operations() {
     let new = rig.leader_among(&others).await;
     assert!(matches!(rx.await, Ok(Ok(Outcome::Granted { .. }))));
 
-    // Block forwarded operations to the new leader. If the former leader forwarded its copy, the
-    // copy would then stay in its queue, and the last wait would fail.
+    // Block all forwarding to the new leader. If the former leader tried to forward its copy of the
+    // operation instead of dropping it, the copy would stay in the former leader's queue, and the
+    // last wait below would fail.
     rig.net.heal();
     rig.net.block_lane(&rig.machines[new].name, MessageLane::Client);
     wait_until_virtual("the former leader follows", || !rig.is_leader(old)).await;

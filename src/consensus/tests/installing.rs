@@ -144,7 +144,7 @@ async fn cluster(behind: bool) -> StoppedCluster {
 }
 
 /// Starts all members, injects a power loss at the victim's `n`-th disk operation, and checks the
-/// victim's recovery. Returns false if the disk performed fewer operations.
+/// victim's recovery. Returns false if the disk never reached operation `n`.
 async fn inject_power_loss(
     cluster: &StoppedCluster,
     n: u64,
@@ -171,7 +171,7 @@ async fn inject_power_loss(
     let hit = disk.faults_fired() > 0;
     assert!(hit || booted.is_ok(), "{what}: {booted:?}");
     rig.kill(VICTIM).await;
-    // Use the disk as it was at the power loss, which happened before the member was killed.
+    // Restart from what the disk held when the power failed, not when the member was killed.
     let survivor = match outcome {
         PowerLossOutcome::Everything => disk.kill_process(),
         PowerLossOutcome::Synced => disk.power_cycle_synced_only(),

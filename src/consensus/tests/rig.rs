@@ -177,7 +177,7 @@ impl TestNetwork {
         server.iter().for_each(PeerServer::connection_lost);
     }
 
-    /// Blocks one lane to the node at address `to`, as if an endless message were in transit.
+    /// Blocks one lane to the node at address `to`: requests on that lane hang until they time out.
     pub fn block_lane(&self, to: &str, lane: MessageLane) {
         self.0.lock().unwrap().blocked.insert((to.to_owned(), lane));
     }

@@ -95,7 +95,8 @@ impl ServiceLocks {
             None => return,
         };
         let ttl = Duration::from_millis(u64::from(ttl_ms));
-        // Time out after a third of the TTL, which leaves another third for a retry.
+        // Automatic renewal starts after the first third of the TTL. Limit the call to another
+        // third, so that the last third is left for a retry.
         let timeout = timeout.min(ttl / 3);
         let operation = ServiceOperation::Renew { token: service_token, ttl: caps.round_ttl(ttl) };
         self.start_call(
@@ -128,9 +129,9 @@ impl ServiceLocks {
                 effects,
             ),
             Some(_) if now.boottime_ns < entry.next_attempt_ns => {}
-            // Use a blocking acquire only if the service also supports renewal. The TTL is measured
-            // from the send time, so after a long wait the grant must be renewed before it is
-            // reported.
+            // A blocking acquire needs a service that supports both waiting and renewal. The
+            // adapter counts the TTL from the send time of the acquire, so a long wait uses up the
+            // TTL. The grant must then be renewed before it is reported.
             Some(until) if caps.wait && caps.renew => {
                 let wait =
                     WAIT_MAX.min(Duration::from_nanos(until.saturating_sub(now.boottime_ns)));
@@ -579,8 +580,9 @@ impl ServiceLocks {
         let seen = self.highest_tokens.get(key).copied().unwrap_or(0);
         if token <= seen || self.held_tokens.contains(&token) {
             let message = format!(
-                "token {token} from the lock service is invalid: fencing tokens must be \
-                 unique across keys and increasing; the key's previous token was {seen}"
+                "token {token} from the lock service is invalid: either it did not increase (the \
+                 key's previous token was {seen}), or another grant of this process has it; \
+                 fencing tokens must increase and be unique across keys"
             );
             return Err(Error::new(Status::ServiceFailed, message).with_token(seen));
         }

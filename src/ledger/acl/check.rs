@@ -236,8 +236,8 @@ impl AclTable {
     }
 }
 
-/// Checks that the client keeps its `admin` permission under the new ACL. Otherwise a mistyped
-/// name could lock out all operators.
+/// Checks that the client who sets a new ACL keeps its `admin` permission under that ACL. Otherwise
+/// a mistyped name could lock out all operators.
 ///
 /// # Errors
 /// [`Status::InvalidArgument`].
@@ -264,7 +264,8 @@ fn forbidden(client: Option<&str>, reason: &str) -> Error {
 fn schedule_names(op: &OrchOp) -> Vec<&str> {
     match op {
         // A budget is a named limit that schedules share. This schedule's runs take units that
-        // other schedules may need, so the client also needs the permission on each budget.
+        // other schedules may need, so the client also needs the `schedule` permission on the name
+        // of each budget that this schedule uses.
         OrchOp::Define { schedule, .. } => {
             [&schedule.id].into_iter().chain(schedule.budgets.keys()).map(String::as_str).collect()
         }

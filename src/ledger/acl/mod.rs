@@ -1,11 +1,12 @@
 //! Client permissions (the ACL) and quotas.
 //!
 //! An operator defines both in one text document; see [`AclTable::parse`]. The ledger replicates
-//! that text, so all members have the same ACL. The member that receives a request enforces the ACL
-//! before it proposes the request.
+//! that text to all members. If the text has no permission rules, each member uses those of its own
+//! `acl_file` setting, if any. The member that receives a request enforces the ACL before it
+//! proposes the request.
 //!
-//! That member's copy of the ledger may be stale. Some checks depend on the state of a *component*,
-//! a sub-state-machine of the ledger such as the catalog. Those checks therefore run later, when
+//! Some checks depend on the state of a *component*, a sub-state-machine of the ledger such as the
+//! catalog. The receiving member's copy of that state may be stale, so those checks run later, when
 //! the operation is applied. They use the client's name and limits, which the member attaches to
 //! the operation as a [`Caller`].
 //!

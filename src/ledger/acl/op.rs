@@ -36,8 +36,9 @@ pub struct ClientOp {
 /// An operation on the ACL.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum AclOp {
-    /// Replaces the entire ACL text. If the text is empty, each member falls back to its own
-    /// `acl_file` setting.
+    /// Replaces the entire ACL text. If the text has no permission rules, each member falls back to
+    /// the permissions in its own `acl_file` setting. If the text has no quota rules either, the
+    /// quotas also come from that file.
     Set(String),
 }
 

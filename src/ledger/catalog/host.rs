@@ -25,8 +25,8 @@ pub struct CatalogHost {
     pub(super) registration: u64,
     /// Sequence number of the latest report.
     pub(super) last_report_seq: u64,
-    /// False once the host has closed. The record remains as a tombstone until the session ends, so
-    /// a delayed operation cannot revive the host.
+    /// False once the host has closed the catalog. The record remains as a tombstone until the
+    /// session ends, so a delayed operation cannot revive the host.
     pub(super) is_open: bool,
     /// Schema version at registration. The host grants no leases until it has applied this version.
     pub(super) start_version: u64,

@@ -25,10 +25,11 @@
 //!
 //! Once a host has applied a change, it never grants a new lease on the older version, so a
 //! converged change stays converged. A new host grants no leases until it has applied the schema
-//! version at which it registered. The ledger stops waiting for a host when the host closes or its
-//! session ends. It is safe to stop waiting after session expiry, because each lease checks the
-//! host's local deadline for the session. That deadline passes before the session expires in the
-//! ledger, so the leases are already invalid by then. `node::catalog` implements the host side.
+//! version at which it registered. The ledger stops waiting for a host when the host closes the
+//! catalog or its session ends. It is safe to stop waiting after session expiry, because each lease
+//! checks the host's local deadline for the session. That deadline passes before the session
+//! expires in the ledger, so the leases are already invalid by then. `node::catalog` implements the
+//! host side.
 //!
 //! Invariants after every operation:
 //! - A batch is applied atomically, and a retry with the same ID is not applied again.

@@ -255,8 +255,9 @@ pub enum CatalogRejection {
     },
     /// An earlier step of the batch freed the name, and a host may still be using it.
     NameFreedInBatch,
-    /// An earlier step of the batch set the object's payload, and a host may be using the object's
-    /// family.
+    /// The step sets a payload that an earlier step of the batch already set, so hosts would skip
+    /// the first definition. This is allowed only if the batch created the family or no host is
+    /// live.
     DefinedTwiceInBatch,
     /// The step affects a parent or child on which the client lacks the `ddl` permission.
     Forbidden,
@@ -267,9 +268,8 @@ pub enum CatalogRejection {
 pub enum CatalogOutcome {
     /// The host is registered.
     Opened {
-        /// Current schema version. The host must not grant leases until it has applied this
-        /// version, because changes up to this version can converge without waiting for the host's
-        /// leases.
+        /// Current schema version. The host must not lease any family until it has applied this
+        /// version, because changes up to this version can converge without waiting for this host.
         version: u64,
         /// True if the host must discard its schema and reload the whole catalog.
         reset: bool,

@@ -568,7 +568,8 @@ impl Component for CatalogState {
         if *head == CatalogHead::default() {
             return;
         }
-        // The incarnation is 0 if no host has registered since the previous recovery.
+        // The incarnation is 0 if there has been neither a registration nor a batch since the
+        // previous recovery.
         if head.incarnation != 0 {
             head.ancestors.push_back(std::mem::take(&mut head.incarnation));
         }

@@ -14,8 +14,8 @@ use crate::base::{Error, Key, Result, Token};
 const TICK_AHEAD_MAX: Duration = Duration::from_secs(86_400);
 
 /// Checks a tick against [`TICK_AHEAD_MAX`]. The ledger cannot make this check, because it has no
-/// wall clock. `now_ms` is the current Unix time. `owner` names, for the error message, whose clock
-/// `now_ms` was read from.
+/// wall clock. `now_ms` is the current Unix time. `owner` tells the error message whose clock was
+/// read, for example "this node".
 ///
 /// # Errors
 /// [`crate::base::Status::InvalidArgument`].

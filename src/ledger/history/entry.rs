@@ -41,9 +41,11 @@ pub struct HistoryEvent {
     pub kind: HistoryKind,
     /// The name of the lock or schedule.
     pub name: Key,
-    /// The name of the session that held the lock or executed the run.
+    /// The name of the session that held the lock or executed the run. For a replica group's change
+    /// of primary, the name of the previous primary.
     pub holder: String,
-    /// The fencing token of the grant or run; 0 if there is none.
+    /// The fencing token of the grant or run; 0 if there is none. For a replica group's change of
+    /// primary, the new primary's epoch.
     pub token: Token,
     /// The session name of the actual or requested successor. Empty if the switchover command named
     /// no successor, or if the event does not concern a change of holder.

@@ -1,13 +1,15 @@
 //! Granter-issued leases. This module records how long each lease holder may still act.
 //!
-//! A granter is a controller that promotes holders and sends them leases. The granter itself can
-//! fail over, and its messages can be delayed. A new granter must not promote a successor while a
-//! lease from an earlier granter may still be valid.
+//! A *controller* is an external service that chooses each lease's holder and sends it the lease.
+//! The controller issues leases through a *granter*, which records them in the ledger. The
+//! controller can fail over together with its granter, and its messages can be delayed. A new
+//! granter must not promote a successor while a lease from an earlier granter may still be valid.
 //!
 //! The ledger acts as a write-ahead log for these leases:
 //!
-//! 1. The granter commits [`IssuedLeaseOp::Extend`] *before* it sends a lease. The ledger records
-//!    the latest time at which the lease can expire, including a margin for clock drift.
+//! 1. The granter commits [`IssuedLeaseOp::Extend`] *before* the controller sends a lease. The
+//!    ledger records the latest time at which the lease can expire, including a margin for clock
+//!    drift.
 //! 2. [`IssuedLeaseOp::Promote`] installs a new holder with a higher epoch. The ledger accepts the
 //!    promotion only after the recorded expiry has passed, or after [`IssuedLeaseOp::Acknowledge`]
 //!    has confirmed that the previous holder has stopped.
@@ -16,7 +18,7 @@
 //!    earlier records remain valid.
 //!
 //! Every lease that was sent is covered by a record. Two holders therefore never act at the same
-//! time, regardless of which granter sent a lease or the order in which messages arrive.
+//! time, regardless of which granter issued a lease or the order in which messages arrive.
 
 mod op;
 mod state;

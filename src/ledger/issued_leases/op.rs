@@ -1,8 +1,8 @@
 //! Operations and queries for granter-issued leases.
 //!
-//! A *granter* acts for an external controller: it chooses each lease's holder, and records the
-//! lease in the ledger before the lease is sent. Only the granter that holds the *granter's lock*
-//! may record leases. The parent module describes the protocol.
+//! An external controller chooses each lease's holder. The controller's *granter* records the lease
+//! in the ledger before the lease is sent. Only the granter that holds the *granter's lock* may
+//! record leases. The parent module describes the protocol.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Key, Token};
@@ -28,7 +28,8 @@ pub enum IssuedLeaseOp {
         lease_key: Key,
         /// The new holder's name.
         holder: String,
-        /// The new holder's epoch; 0 selects the last epoch plus one.
+        /// The new holder's epoch; 0 selects the last epoch plus one. After a forced recovery, 0
+        /// also skips the epochs that lost log entries may have used.
         epoch: u64,
     },
     /// Extends the lease, allowing the holder to act for one TTL from now.
@@ -63,7 +64,8 @@ pub enum IssuedLeaseOutcome {
     },
     /// The lease was extended.
     Extended {
-        /// How long the holder may act, including the clock drift margin, in ms.
+        /// Upper bound on the holder's remaining lease time, in ms. It includes the margin for
+        /// clock drift, so it is longer than the TTL that the holder may use.
         remaining_ms: u64,
     },
     /// The holder was recorded as having stepped down and may no longer act.
@@ -81,8 +83,8 @@ pub enum IssuedLeaseOutcome {
         current: Token,
     },
     /// The epoch is stale, and nothing was changed. `Promote` requires an epoch above the current
-    /// one. `Extend` and `Acknowledge` require the current epoch, and `Extend` also requires that
-    /// the holder has not stepped down.
+    /// one. `Extend` and `Acknowledge` require the current epoch. `Extend` also fails if the holder
+    /// has stepped down, or was promoted before the last forced recovery.
     Stale {
         /// The current epoch; 0 if the lease has never had a holder.
         epoch: u64,

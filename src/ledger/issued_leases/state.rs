@@ -1,8 +1,8 @@
 //! [`IssuedLeases`]: the ledger component that stores granter-issued leases.
 //!
-//! A *granter* acts for an external controller: it chooses each lease's holder, and records the
-//! lease in the ledger before the lease is sent. Only the granter that holds the *granter's lock*
-//! may record leases. The parent module describes the protocol.
+//! An external controller chooses each lease's holder. The controller's *granter* records the lease
+//! in the ledger before the lease is sent. Only the granter that holds the *granter's lock* may
+//! record leases. The parent module describes the protocol.
 
 use std::collections::BTreeMap;
 
@@ -212,9 +212,9 @@ impl Component for IssuedLeases {
         self.infos(&KeyRange::prefix(&query.prefix), limit_to_usize(query.limit), cx.now)
     }
 
-    // Nothing to do here: `apply` compares epochs and granter tokens with the lower bound that the
-    // forced recovery has set. That bound also protects leases that are missing from the recovered
-    // state.
+    // Nothing to do here: the forced recovery has set a lower bound on tokens. `Promote` starts
+    // automatic epochs above that bound, even for a lease that is missing from the recovered state.
+    // `Extend` uses the bound to reject holders that were promoted before the recovery.
     fn recover(&mut self, _: Recovery, _: &mut ComponentContext<'_>) {}
 
     fn write_snapshot(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {

@@ -51,7 +51,7 @@ pub(crate) struct CommonState {
     /// checked may then no longer hold.
     pub(crate) concurrent: bool,
     pub(crate) sessions: Sessions,
-    /// This replica's watches. Not part of the replicated state.
+    /// The watches on this copy of the ledger. Not part of the replicated state.
     pub(crate) watch_registry: Arc<WatchRegistry>,
     hasher: DefaultHashBuilder,
     seeds: [u64; 3],

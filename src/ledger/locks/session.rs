@@ -94,7 +94,7 @@ pub(crate) struct SessionSlot {
     /// `n % 64`. Bits are never cleared during the session's lifetime.
     stripe_mask: AtomicU64,
     ttl: AtomicU32,
-    /// Lower bound on the TTLs of the grants that this session's renewals extend, in ms.
+    /// Renewing the session also extends grants. This is a lower bound on their TTLs, in ms.
     min_ttl: AtomicU32,
     /// The length of `details.cancelled`, so that acquisitions can skip the mutex when that list is
     /// empty.
@@ -494,7 +494,7 @@ impl Sessions {
     }
 
     /// Opens a session and returns its ID and deadline. Always uses the lowest free slot, so that a
-    /// replica restored from a snapshot assigns the same IDs.
+    /// member restored from a snapshot assigns the same IDs as the other members.
     pub(crate) fn open(&self, secret: u128, name: &str, ttl: u32, now: u64) -> (SessionId, u64) {
         let mut index = self.index();
         let slot = index.lowest_free();

@@ -419,7 +419,8 @@ impl Stripe {
 
     // ---- timers --------------------------------------------------------------------------------
 
-    /// Arms a grant's expiry timer, except if the grant cannot expire before its session does.
+    /// Arms a grant's expiry timer. A grant needs no timer if it is renewed with its session and
+    /// its TTL is at least the session's TTL, because the session's timer then covers the grant.
     #[inline]
     pub(crate) fn arm_grant_timer(
         &mut self,

@@ -1,7 +1,7 @@
-//! [`WatchRegistry`]: the keys that are watched on one replica of the ledger.
+//! [`WatchRegistry`]: the keys that are watched on one node's copy of the ledger.
 //!
 //! The registry is not replicated state. It affects only which watch events are generated. When a
-//! replica replaces its ledger, for example by installing a snapshot, the new ledger keeps the old
+//! node replaces its ledger, for example by installing a snapshot, the new ledger keeps the old
 //! registry.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::*};
@@ -12,7 +12,7 @@ use crate::base::Key;
 use super::super::pattern_map::PatternMap;
 use super::super::view::KeyPattern;
 
-/// The keys that are watched on one replica. Thread-safe.
+/// The keys that are watched on one node's copy of the ledger. Thread-safe.
 #[derive(Debug, Default)]
 pub struct WatchRegistry {
     any: AtomicBool,

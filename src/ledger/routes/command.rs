@@ -399,7 +399,8 @@ impl RouteChange<'_> {
             let id = active.id;
             return if same {
                 if active.step == MigrationStep::Rollback {
-                    // Resume the aborted replacement, for example because the old replica is lost.
+                    // Repeating the command during a rollback resumes the replacement. An operator
+                    // needs this if, for example, the old replica was lost after the abort.
                     self.put_migration(Migration {
                         step: MigrationStep::Replace,
                         ..active.clone()
@@ -594,9 +595,10 @@ impl RouteChange<'_> {
         {
             let is_removed = |r: &GroupReplica| r.node == *node && !r.in_sync;
             if group.replicas.iter().any(is_removed) {
-                // If the membership change that added the learner is still in progress,
-                // `set_replicas` swaps the old and the new membership. An election then still needs
-                // reports from both memberships.
+                // In `async` mode, `set_replicas` overwrites `previous_members`. That is safe even
+                // if the membership change that added the learner is still in progress. Removing
+                // the learner restores the previous membership, so the two memberships merely trade
+                // places, and an election still needs reports from both.
                 let remaining = group.replicas.iter().filter(|r| !is_removed(r)).cloned();
                 group.set_replicas(remaining.collect());
                 self.put_group(group.clone());

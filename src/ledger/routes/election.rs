@@ -26,8 +26,8 @@
 //!   them is in sync; or all replicas have reported.
 //!
 //! The winner must also have reached the group's *floor*, the highest position that all in-sync
-//! replicas have reported. This check catches the case in which every reporting disk was rolled
-//! back.
+//! replicas have reported reaching. This check blocks the election if the disks of all reporting
+//! replicas were rolled back to an older state.
 //!
 //! # Why it is safe
 //! - A detached replica cannot confirm further writes of the old primary, so its report stays true.
@@ -36,8 +36,8 @@
 //!   If at least one of them has kept its data, that replica's report covers those writes.
 //! - `async`: any half of the replicas intersects every majority, so a write that the host has
 //!   replicated to a majority is on at least one reporting replica. After a membership change, half
-//!   of the old replicas must report as well. This requirement ends once a majority of the new
-//!   replicas hold the log up to the change.
+//!   of the previous membership must report as well. This requirement ends once a majority of the
+//!   new membership holds the log up to the change.
 //! - `async`: the floor trails the primary by at most the *lag limit* (the `lag_ms` option), and
 //!   the primary accepts writes for at most one lease TTL after it loses contact with the ledger.
 //!   A failover therefore loses at most the writes of one lag limit plus one lease TTL.
@@ -66,7 +66,8 @@ use crate::base::{SessionId, Token};
 
 /// How long an election that has enough reports waits for the remaining ones, in ms.
 pub const REPORT_WAIT_MS: u64 = 200;
-/// How long an election waits for enough reports before an unsafe option takes effect, in ms.
+/// How long an election waits for enough reports before an unsafe option takes effect, in ms. The
+/// wait starts with the first report.
 pub const UNSAFE_WAIT_MS: u64 = 10_000;
 
 /// The reason why an election cannot choose a primary.
@@ -234,10 +235,10 @@ impl<'a> ElectionReports<'a> {
         }
     }
 
-    /// Returns the winner of a regular election if a data loss that an operator has accepted is no
-    /// longer necessary. This happens when the missing replicas come back. The operator's decision
-    /// becomes final once a replica has been elected: that replica's log may then be in a later
-    /// epoch, and would also win a regular election.
+    /// An operator may accept a data loss that becomes unnecessary because the missing replicas
+    /// come back. In that case, returns the winner of a regular election. Returns `None` once the
+    /// operator's choice has been elected. That replica's log may then be in a later epoch, so it
+    /// would win a regular election too, although it lacks the lost writes.
     fn avoid_accepted_loss(&self) -> Option<ElectionWinner<'a>> {
         let is_revocable = matches!(self.group.basis, ElectionBasis::AcceptedLoss(_))
             && self.group.epoch.0 != 0
@@ -283,8 +284,9 @@ impl<'a> ElectionReports<'a> {
         }
         let (replica, position) =
             furthest.ok_or_else(|| ElectionBlocker::MissingReports(group.members()))?;
-        // A log in a later epoch comes from a promotion that the ledger never recorded. That log
-        // wins by its epoch, but contains only the writes that the earlier election validated.
+        // A log whose epoch is above the group's epoch comes from a winner whose promotion the
+        // ledger never recorded. That log wins by its epoch, but contains only the writes that the
+        // winner had when it was first elected.
         let is_unrecorded = reached.is_some_and(|log| log.epoch > group.epoch.0)
             && !mutant!("unrecorded-promotion-hides-loss");
         let is_bounded = is_safe && !(is_unrecorded && group.trust_restarted_disks);
@@ -434,9 +436,9 @@ impl RouteChange<'_> {
             } else if is_reset {
                 (replica.in_sync, replica.unproven_rev, report.before_restart) = (false, rev, None);
             } else if is_election && !has_reported && !mutant!("silent-replica-stays-in-sync") {
-                // Drop a replica that has not reported from the in-sync set, as far as
-                // `min_in_sync` allows. Otherwise the first writes would wait for the failed
-                // primary.
+                // This replica has not reported, so remove it from the in-sync set. Otherwise the
+                // first writes would wait for a replica that is down, such as the failed primary.
+                // In `sync` mode, keep at least `min_in_sync` replicas in the set.
                 replica.in_sync &= group.mode == ReplicationMode::Sync && !is_above_min;
             }
         }

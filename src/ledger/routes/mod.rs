@@ -14,10 +14,12 @@
 //! owner).
 //!
 //! Invariants after every operation:
-//! - A shard has at most one owner. At most one of the shard's migrations has not reached cutover.
+//! - A shard has at most one owner. A new migration of a shard can start only after the previous
+//!   one has cut over or been aborted.
 //! - The group's lock is granted only to the process that an election or a switchover has chosen.
 //! - A learner joins the in-sync set only when the primary admits it, or when the learner itself
-//!   becomes primary.
+//!   becomes primary. There are two exceptions, which mark every replica as in sync: the first
+//!   election of a group that has no data, and a forced recovery (see `Routes::freeze`).
 //! - From `Fence` until `Cutover` or `Unfence`, a migrating shard stays fenced against writes, even
 //!   across a failover.
 //! - A group that owns shards cannot be deleted, nor can a node that has replicas.

@@ -108,11 +108,12 @@ pub struct GroupSpec {
     pub min_in_sync: u32,
     /// When a write is acknowledged.
     pub mode: ReplicationMode,
-    /// Whether replicas confirm and report only what they have persisted. The default is true in
+    /// Whether replicas confirm and report only what they have persisted. `None` means true in
     /// `sync` mode and false in `async` mode.
     pub durable: Option<bool>,
-    /// The first primary: the replica whose existing data replaces that of the other replicas. An
-    /// empty name requires that all replicas have no data; otherwise the group does not start.
+    /// The first primary: the replica whose existing data replaces that of the other replicas. If
+    /// no replica is named, the group elects a primary only once every replica has reported that it
+    /// has no data.
     pub primary: String,
     /// Unassigned shards to assign to the new group.
     pub ranges: Vec<ShardRange>,
@@ -175,7 +176,7 @@ pub enum RouteCommand {
         node: String,
     },
     /// Evacuates a node: each group whose primary is on the node switches over to another replica.
-    /// From then on, the node becomes primary only if no other replica can.
+    /// From then on, the node loses ties in elections; see [`super::NodeState::Evacuating`].
     Evacuate(String),
     /// Makes an evacuated or decommissioned node active again.
     Restore(String),
@@ -441,8 +442,8 @@ pub enum RouteQuery {
     Page(Option<PageCursor>),
     /// Rows that have changed after this revision.
     Changes(u64),
-    /// One human-readable message for each group whose replicas could not all be placed after this
-    /// decommission command.
+    /// Checks a `Decommission` command without executing it. Returns one human-readable message for
+    /// each group that would be left with too few nodes for its replicas.
     Rejections(RouteCommand),
     /// An empty page, which carries the table's revision.
     Revision,

@@ -43,8 +43,9 @@ pub enum NodeState {
     /// The node may become primary and may receive new replicas.
     #[default]
     Active,
-    /// Each group whose primary is on the node switches over to another replica. The node becomes
-    /// primary only if no other replica can.
+    /// Each group whose primary is on the node switches over to another replica. The node can still
+    /// win an election if its replica has the highest position, but it loses a tie to a replica on
+    /// an active node that is not draining.
     Evacuating,
     /// The node is being decommissioned: it is evacuated, and its replicas migrate to other nodes.
     Decommissioning,
@@ -255,7 +256,8 @@ pub enum ElectionBasis {
     FirstPrimary(String),
     /// An operator has named a replica, and accepts the loss of the writes that it lacks.
     AcceptedLoss(String),
-    /// Like `Positions`, but a loss has been accepted since the last promotion.
+    /// Like `Positions`, but an operator or `unclean_election` has accepted a data loss since the
+    /// last promotion. The next failover event therefore reports no bound on the lost writes.
     Unclean,
 }
 
@@ -266,9 +268,9 @@ pub struct GroupRow {
     pub number: u32,
     /// Name of the group.
     pub name: String,
-    /// The replicas. An election compares their positions, whether their nodes are available,
-    /// whether they were the last primary, and whether they are in sync. If two replicas still tie,
-    /// the replica that is earlier in this list wins.
+    /// The replicas. An election chooses the replica with the highest position. It breaks a tie by
+    /// preferring, in this order: a replica on an available node, the last primary, an in-sync
+    /// replica, and the replica that is earlier in this list.
     pub replicas: Vec<GroupReplica>,
     /// Target number of replicas.
     pub size: u32,
@@ -299,10 +301,10 @@ pub struct GroupRow {
     /// In `async` mode, the group's replicas before the current membership change (the addition or
     /// removal of a replica); empty if no change is in progress.
     pub previous_members: Vec<String>,
-    /// The smallest range that covers the shards of all migrations into or out of the group. A
-    /// replica may have data for shards that its group does not own. A migration can have left such
-    /// data only inside this range. Outside the range, such data predates the group and is never
-    /// deleted.
+    /// The smallest range that covers the shards of all past and current migrations into or out of
+    /// the group. A replica may have data for shards that its group does not own. A migration can
+    /// have left such data only inside this range. Outside the range, such data predates the group
+    /// and is never deleted.
     pub migrated: Option<ShardRange>,
     /// Target node of a pending switchover; empty if none.
     pub successor: String,
@@ -340,7 +342,8 @@ impl GroupRow {
         }
         self.void_election_of(node);
         if matches!(&self.basis, ElectionBasis::AcceptedLoss(named) if named == node) {
-            // The operator's choice applied only to the data that the replica had at that time.
+            // The operator chose this replica for the data that it had then. That data may have
+            // changed, so discard the choice.
             self.basis = ElectionBasis::Unclean;
         }
     }

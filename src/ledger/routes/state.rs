@@ -446,8 +446,8 @@ impl Routes {
         page
     }
 
-    /// Returns one message for each group whose replicas could not all be placed after a
-    /// decommission command.
+    /// Returns one message for each group that a `Decommission` command would leave with too few
+    /// nodes for its replicas. Does not execute the command.
     fn rejections(&self, command: &RouteCommand) -> Vec<String> {
         let RouteCommand::Decommission(nodes) = command else { return Vec::new() };
         let mut placement = Placement::new(&self.table, nodes.iter().map(String::as_str));

@@ -299,9 +299,8 @@ pub enum OrchOp {
         /// The wall clock, in Unix ms.
         now_ms: i64,
     },
-    /// Rewinds each watermark that is in the future to the current time, to recover from a clock
-    /// that ran ahead. Ticks that started too early because of that clock can then run a second
-    /// time.
+    /// Lowers every future watermark to the current time. This recovers from a clock that ran
+    /// ahead. Ticks that started too early because of that clock can then run a second time.
     Reset {
         /// Schedule ID; `None` for all schedules.
         schedule: Option<String>,
@@ -501,7 +500,10 @@ impl From<OrchOutcome> for Error {
             ),
             OrchOutcome::Limit { max } => Error::new(
                 Status::Limit,
-                format!("cannot add a schedule, run, budget or task kind: limit of {max} reached"),
+                format!(
+                    "cannot add a schedule, run, budget or task kind: limit of {max} reached; \
+                     remove unused ones, or wait for active runs to finish"
+                ),
             ),
             other => Error::new(Status::Internal, format!("unexpected response: {other:?}")),
         }

@@ -118,7 +118,8 @@ fn one() -> u32 {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MisfirePolicy {
-    /// Record all late ticks as missed.
+    /// Run the latest tick only if it is within the start deadline (60 s by default). Record all
+    /// other ticks as missed.
     Skip,
     /// Run the latest tick and record the others as missed.
     #[default]
@@ -236,8 +237,8 @@ impl Task {
 #[serde(default, deny_unknown_fields)]
 pub struct Throttle {
     /// Duty cycle: the share of time that the handler works, per mille. At 1000, the handler never
-    /// sleeps. After a unit of work that took `d`, the handler sleeps for `d * (1000 / intensity -
-    /// 1)`.
+    /// sleeps. After a unit of work that took `d`, the handler sleeps for
+    /// `d * (1000 / intensity - 1)`.
     pub intensity: u32,
     /// Maximum bytes per second; 0 for no limit.
     pub bytes_per_s: u64,

@@ -50,7 +50,8 @@ pub enum RunState {
     Cancelled,
     /// The run exceeded a time limit.
     TimedOut,
-    /// The run's lease expired, and no retries remain.
+    /// The run's lease expired, and no retries remain. A run that was waiting when the cluster was
+    /// restored from a snapshot also ends in this state.
     Lost,
     /// The handler did not stop within the grace period. Its later operations are rejected.
     Stuck,

@@ -346,9 +346,8 @@ impl OrchestratorState {
         self.update_history_digest(id, target, [watermark.unwrap_or(i64::MIN) as u64, 0, 0, 0, 98]);
     }
 
-    /// Rewinds each watermark that is in the future to the current time, for one schedule or for
-    /// all. This also forgets the early ticks, so a tick that has already started can then run a
-    /// second time.
+    /// Lowers every future watermark to the current time, in one schedule or in all schedules. This
+    /// also forgets the early ticks, so a tick that has already started can then run a second time.
     pub(super) fn reset(&mut self, schedule: Option<&str>) -> OrchOutcome {
         if schedule.is_some_and(|id| !self.schedules.contains_key(id)) {
             return OrchOutcome::NotFound;

@@ -3,9 +3,9 @@
 use super::simulator::{GossipProcess, GossipSimulator, LAN, Observation, StallKind};
 use crate::membership::{GossipInput, PeerState};
 
-/// Returns the cluster sizes to test, each with a time limit in milliseconds. All processes must
-/// detect a crash within that limit. The environment variable `TENURE_HOSTS` selects a single size,
-/// up to 1000.
+/// Returns the cluster sizes to test, each with a time limit in milliseconds. The median time until
+/// all processes detect a crash must be within that limit. The environment variable `TENURE_HOSTS`
+/// selects a single size, up to 1000.
 fn sizes() -> Vec<(usize, u64)> {
     let bound = |hosts| match hosts {
         0..=9 => 7_000,

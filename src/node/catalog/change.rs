@@ -201,8 +201,8 @@ impl CatalogChange {
     }
 
     /// Passes the steps to a host for validation. The local host validates them if it implements
-    /// `check_batch`. If it does not, or if this node is a client, the steps are sent to a member's
-    /// host.
+    /// `check_batch`. Otherwise the steps are sent to a member's host. A client always sends them
+    /// to a member's host, even after its own host has accepted them.
     fn check(&self, is_checked: bool) -> Result<()> {
         let request = self.request(self.steps.clone());
         let Some((_, steps)) = validation::checked_steps(&request) else { return Ok(()) };

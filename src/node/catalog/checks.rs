@@ -2,7 +2,7 @@
 //! changes from clients, SQL statements and other members.
 //!
 //! The *check* is the callback `SchemaHost::check_batch`, with which the host accepts or rejects a
-//! schema change before the change is committed. That decision is the check's *verdict*.
+//! schema change before the change is committed.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -21,14 +21,14 @@ const MAX_THREADS: usize = 16;
 /// one check.
 const MAX_PENDING: usize = 64;
 
-/// Receives the host's verdict. Called at most once, on a pool thread.
+/// Receives the result of the host's check. Called at most once, on a pool thread.
 type CheckCallback = Box<dyn FnOnce(Result<()>) + Send>;
 
 /// A queued or running check.
 struct PendingCheck {
     id: u128,
     steps: Vec<CatalogStep>,
-    /// Callers waiting for the verdict. A caller that times out and retries joins the same check.
+    /// Callers waiting for the result. A caller that times out and retries joins the same check.
     callers: Vec<CheckCallback>,
     /// Deadline after which the check counts as hung; `None` until the check starts.
     deadline: Option<Deadline>,
@@ -83,7 +83,7 @@ impl HostChecks {
     }
 
     /// Runs the host's check of `change` (its ID and its steps) on a pool thread. If the same
-    /// change is already being checked, `done` receives that check's verdict.
+    /// change is already being checked, `done` receives that check's result.
     ///
     /// # Errors
     /// [`Status::Unavailable`] if too many checks are pending, all threads are hung, or another
@@ -99,7 +99,10 @@ impl HostChecks {
         let mut pending = lock(&self.pending);
         let existing = pending.iter().position(|check| check.matches(change));
         if existing.map_or(pending.len(), |index| pending[index].callers.len()) >= MAX_PENDING {
-            return reject(format!("cannot check the change: {MAX_PENDING} checks are pending"));
+            return reject(format!(
+                "cannot check the change: {MAX_PENDING} requests are already waiting for the \
+                 host's check; retry later"
+            ));
         }
         if let Some(index) = existing {
             pending[index].callers.push(done);

@@ -8,8 +8,8 @@
 //! One thread, `tenure-catalog`, runs [`CatalogFollower::round`]. A *round* delivers the
 //! outstanding batches and reports progress. The thread wakes when the ledger's catalog changes and
 //! when the last lease on a superseded version is released. A cluster member reads batches from its
-//! local ledger replica, so it can apply and report a change without first fetching the change over
-//! the network.
+//! own copy of the ledger, so it can apply and report a change without first fetching the change
+//! over the network.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};

@@ -1,10 +1,10 @@
 //! The node's catalog API: registering a host, leasing schema objects for transactions, and
 //! committing schema changes. `ledger::catalog` describes the protocol.
 //!
-//! A *host* is a database process that applies the catalog's changes in order. Its *position*
-//! identifies the last change that it has applied. A catalog *lease* pins the object versions that
-//! one transaction reads. A *batch* is one committed schema change. An object's *kind* is its type,
-//! such as `collection`.
+//! In this module, *host* means a catalog host: a database process that applies the catalog's
+//! changes in order. Its *position* identifies the last change that it has applied. A catalog
+//! *lease* pins the object versions that one transaction reads. A *batch* is one committed schema
+//! change. An object's *kind* is its type, such as `collection`.
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
@@ -72,9 +72,9 @@ fn check_engine(context: &NodeContext) -> Result<()> {
 impl Node {
     /// Registers this process as a host of the cluster's catalog.
     ///
-    /// From then on, a change to an object waits for this host. The host must first apply the
-    /// previous change and release its leases on older versions. The wait also ends if the host's
-    /// session ends.
+    /// From then on, a change to an object can commit only after this host has applied the previous
+    /// change to that object and released its leases on the object's older versions. Changes stop
+    /// waiting for this host when the host's session ends.
     ///
     /// # Errors
     /// [`Status::DataForeign`] if the position belongs to another catalog or is ahead of this

@@ -16,7 +16,7 @@ use crate::ledger::{ComponentQuery, ComponentResult, Query, QueryResult};
 /// Maximum number of children listed in an error message.
 const MAX_LISTED_CHILDREN: usize = 10;
 
-/// Returns the node's local ledger replica; `None` on a client.
+/// Returns the node's own copy of the ledger; `None` on a client.
 fn local_replica(engine: &Engine) -> Option<LocalLedger<'_>> {
     (!engine.is_client()).then_some(LocalLedger(engine))
 }
@@ -71,8 +71,9 @@ pub(super) fn read_checkers(ledger: &impl LedgerReader) -> Result<Vec<String>> {
     }
 }
 
-/// Returns the names of the hosts on which the selected changes have not converged. For `version`
-/// and `family`, 0 matches any change.
+/// Returns the names of the hosts on which the selected changes have not converged. `version`
+/// selects the change with that schema version, and `family` selects the changes to that family. A
+/// value of 0 disables that filter.
 ///
 /// # Errors
 /// Any engine error.
@@ -87,8 +88,8 @@ pub(super) fn read_pending_hosts(
     }
 }
 
-/// Returns the names of the hosts on which a committed change has not converged. Reads the local
-/// ledger replica if that replica contains the change. The replica may be stale, but a converged
+/// Returns the names of the hosts on which a committed change has not converged. Reads this node's
+/// copy of the ledger if that copy contains the change. The copy may be stale, but a converged
 /// change stays converged, so a stale read may list too many hosts but never too few.
 ///
 /// # Errors
@@ -124,8 +125,8 @@ pub(super) fn read_batches(
     {
         return Ok(Some(batches));
     }
-    // The local replica may be missing the position merely because the replica lags behind the
-    // host. Confirm with a linearizable read before forcing a reload.
+    // This node's copy of the ledger may lack the host's position merely because that copy has not
+    // caught up yet. Confirm with a linearizable read before forcing a reload.
     Ok(later(query_catalog(engine, query)?))
 }
 
@@ -368,9 +369,13 @@ pub(super) fn rejection_error(
         CatalogRejection::NotOpen => {
             error(Status::Unavailable, "the catalog host is re-registering; retry".to_owned())
         }
-        CatalogRejection::Full { max } => {
-            error(Status::Limit, format!("{name}: catalog or schedule limit of {max} reached"))
-        }
+        CatalogRejection::Full { max } => error(
+            Status::Limit,
+            format!(
+                "cannot add or change {name}: limit of {max} reached (catalog bytes, object kinds, \
+                 catalog hosts or schedules); remove unused objects, hosts or schedules"
+            ),
+        ),
         CatalogRejection::InvalidSchedule => {
             error(Status::InvalidArgument, format!("the definition of {name} is invalid"))
         }

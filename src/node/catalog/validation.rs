@@ -1,10 +1,11 @@
 //! Finds a host to validate a catalog change before it is proposed.
 //!
-//! A committed change cannot be rejected, so one host with a `check` callback must check the change
-//! before the commit. Such a host is a *checker*. A client sends the change to a member. That
-//! member tries its own host first, and then the hosts of the other members. A member that starts a
-//! change itself tries the hosts in the same order. A member called by another member tries only
-//! its own host, so calls never form a cycle.
+//! A host cannot reject a change once it is committed, so the change is checked before the commit.
+//! A *checker* is a host that implements `check_batch`. One checker's decision suffices. If there
+//! is no checker, the change is committed without a check. A client sends the change to a member.
+//! That member tries its own host first, and then the hosts of the other members. A member that
+//! starts a change itself tries the hosts in the same order. A member called by another member
+//! tries only its own host, so calls never form a cycle.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc;

@@ -282,10 +282,11 @@ impl Gate {
     }
 
     /// Reports that another node, `holder`, owns `epoch`. An epoch higher than any seen so far
-    /// closes the gate immediately.
+    /// closes the gate immediately. Any other epoch leaves the gate unchanged.
     ///
     /// # Errors
-    /// The epoch errors of [`Gate::heartbeat`].
+    /// [`Status::InvalidArgument`] if `holder` is not a valid node ID or the epoch increases by too
+    /// much; a storage error if the epoch cannot be persisted.
     pub fn observe(&self, epoch: u64, holder: &str) -> Result<()> {
         NodeId::from_argument("holder", holder)?;
         let is_stored = self.step(|publisher, _, events| {
@@ -301,8 +302,9 @@ impl Gate {
     }
 
     /// Resets the gate after the host changes role, for example from primary to replica. Drops the
-    /// lease and invalidates all outstanding nonces, but remembers the epochs seen. A lease
-    /// acquired with [`Gate::hold`] is released once no write is in flight.
+    /// lease and invalidates all outstanding nonces, but remembers the epochs seen. If
+    /// [`Gate::hold`] was called, the gate also stops campaigning, and releases the lock once no
+    /// write is in flight.
     ///
     /// # Errors
     /// The common errors; see [`super::Node`].
@@ -449,8 +451,9 @@ impl Gate {
     /// other.
     ///
     /// # Errors
-    /// - [`Status::Timeout`] if an earlier write is still in flight. Each call starts a new grace
-    ///   period, so the timeout must exceed the duration of the longest write.
+    /// - [`Status::Timeout`] if an earlier write is still in flight. A retry also waits for the
+    ///   writes admitted since the failed call, so the timeout must exceed the duration of the
+    ///   longest write.
     /// - [`Status::Unsafe`] in [`GateMode::Disabled`] and [`GateMode::LogOnly`].
     /// - [`Status::WouldDeadlock`] inside a callback.
     pub fn grace(&self, timeout: Duration) -> Result<()> {
@@ -485,9 +488,9 @@ impl Gate {
     /// campaigning for it. Candidates ahead of `to` in the queue keep waiting.
     ///
     /// # Errors
-    /// [`Status::Unavailable`] if `to` is not a candidate; the gate is not drained. The same status
-    /// is returned if `to` withdraws during the drain, in which case the lease is released to the
-    /// next candidate. Otherwise see [`Gate::resign`].
+    /// [`Status::Unavailable`] in two cases. If `to` is not a candidate at the start of the call,
+    /// the gate is not drained and keeps its lease. If `to` withdraws during the drain, the lease
+    /// is released to the next candidate. Otherwise see [`Gate::resign`].
     pub fn resign_to(&self, to: &str, timeout: Duration) -> Result<()> {
         self.check_successor(to)?;
         let mut campaign = self.drain_then(timeout, Option::take)?;
@@ -550,8 +553,8 @@ impl Gate {
         self.state.status()
     }
 
-    /// Closes the gate permanently: it denies all further writes. Its lease is released when the
-    /// last in-flight write finishes or the lease expires, whichever comes first. Idempotent.
+    /// Shuts down the gate: it denies all further writes. Its lease is released when the last
+    /// in-flight write finishes or the lease expires, whichever comes first. Idempotent.
     ///
     /// # Errors
     /// [`Status::Forked`].

@@ -1,8 +1,7 @@
 //! Registry of a node's gates, indexed by name and by lease token.
 //!
-//! In this file, an *open* gate is one that has not been shut down with `Gate::close`. Such a gate
-//! need not be admitting writes. Likewise, a *closed* gate has been shut down. A gate's *campaign*
-//! is its standing request for its lease.
+//! A gate stays registered until `Gate::close` shuts it down, whether or not the gate is admitting
+//! writes. A gate's *campaign* is its standing request for its lease.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Bound;
@@ -17,13 +16,13 @@ use crate::gate::DenialReason;
 
 /// All gates of a node. They share the node's default session.
 pub(in crate::node) struct GateRegistry {
-    /// Open gates by name.
+    /// Registered gates by name.
     open: RwLock<BTreeMap<String, Arc<GateState>>>,
     pub(super) leases: Arc<GateLeaseIndex>,
     pub(super) epoch_writer: Arc<EpochWriter>,
     pub(super) switchovers: SwitchoverInbox,
-    /// Gates, including closed ones, that must wait for in-flight writes before releasing their
-    /// leases.
+    /// Gates that must wait for in-flight writes before releasing their leases. Includes gates that
+    /// have been shut down.
     releasing: Mutex<Vec<Arc<GateState>>>,
     /// Set if the machine was restored or cloned since the data directory was last open. Another
     /// copy of the machine may be using the epochs stored in that directory.
@@ -45,21 +44,25 @@ impl GateRegistry {
     /// Registers a gate.
     ///
     /// # Errors
-    /// [`Status::Misuse`] if a gate with this name is already open.
+    /// [`Status::Misuse`] if a gate with this name is already registered.
     pub(super) fn add(&self, gate: &Arc<GateState>) -> Result<()> {
         let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
         if open.contains_key(gate.name()) {
             return Err(Error::new(
                 Status::Misuse,
-                format!("cannot open gate {}: a gate with this name is already open", gate.name()),
+                format!(
+                    "cannot create gate {}: this node already has a gate with this name; call \
+                     close() on that gate first",
+                    gate.name()
+                ),
             ));
         }
         open.insert(gate.name().to_owned(), gate.clone());
         Ok(())
     }
 
-    /// Iterates over the open gates in name order. The registry is unlocked between items, so gates
-    /// can be opened and closed during the iteration.
+    /// Iterates over the registered gates in name order. The registry is unlocked between items, so
+    /// gates can be added and removed during the iteration.
     pub(in crate::node) fn iter(&self) -> impl Iterator<Item = Arc<GateState>> + '_ {
         let next = |after: Bound<&str>| {
             let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
@@ -74,20 +77,20 @@ impl GateRegistry {
         self.open.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
     }
 
-    /// Closes a gate permanently. Its lease is released after its last write finishes.
+    /// Shuts down a gate. Its lease is released after its last write finishes.
     pub(super) fn close(&self, gate: &Arc<GateState>) {
-        // Close before removing. Otherwise a concurrent node shutdown could miss this gate and
-        // close the session while the gate still admits writes.
+        // Shut the gate down before removing it. Otherwise a concurrent node shutdown could miss
+        // this gate and close the session while the gate still admits writes.
         gate.close();
         self.release_when_idle(gate);
         let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
-        // On a repeated close, the name may already belong to a newer gate.
+        // If the gate was already shut down, the name may already belong to a newer gate.
         if open.get(gate.name()).is_some_and(|registered| Arc::ptr_eq(registered, gate)) {
             open.remove(gate.name());
         }
     }
 
-    /// Closes all gates permanently, which also stops their campaigns.
+    /// Shuts down all gates, which also stops their campaigns.
     pub(in crate::node) fn close_all(&self) {
         self.iter().for_each(|gate| self.close(&gate));
     }
@@ -109,8 +112,8 @@ impl GateRegistry {
     /// Releases the leases of the gates in `releasing` whose writes have finished. Returns true if
     /// no lease is still waiting to be released.
     pub(in crate::node) fn release_idle_leases(&self) -> bool {
-        // Do not hold the mutex while releasing: the next holder may be in this process and close a
-        // gate from its callback.
+        // Do not hold the mutex while releasing: the next holder may be in this process and shut
+        // down a gate from its callback.
         let gates = lock(&self.releasing).clone();
         gates.iter().for_each(|gate| gate.release_idle_leases());
         let mut releasing = lock(&self.releasing);
@@ -135,8 +138,8 @@ impl GateRegistry {
         }
     }
 
-    /// Returns the tokens of the session's gate leases, including those of closed gates with
-    /// in-flight writes. Returns `None` if the session has no gate.
+    /// Returns the tokens of the session's gate leases, including the leases of gates that were
+    /// shut down but still have writes in flight. Returns `None` if the session has no gate.
     pub(in crate::node) fn leases(&self, session: SessionId) -> Option<HashSet<Token>> {
         let gate = self.iter().next().or_else(|| lock(&self.releasing).first().cloned())?;
         gate.belongs_to(session).then(|| lock(&self.leases.0).keys().copied().collect())

@@ -73,7 +73,7 @@ pub(in crate::node) struct GateState {
     clock_anomaly_ns: AtomicU64,
     /// Set from an involuntary loss of the lease until the next grant.
     lease_lost: AtomicBool,
-    /// Set once the gate is permanently closed. A grant that arrives afterwards is released.
+    /// Set once the gate is shut down. A grant that arrives afterwards is released.
     closed: AtomicBool,
     /// Leases to release once no write is in flight, each with the time at which the lease expires
     /// locally (BOOTTIME ns).
@@ -407,7 +407,7 @@ impl GateState {
             let accepted =
                 gate.is_some_and(|gate| gate.handle_lease_result(&request_campaign, &result));
             if let (Ok(token), false) = (result, accepted) {
-                // The gate was closed or no longer wants the lease.
+                // The gate was shut down or no longer wants the lease.
                 session.release_later(lease_key.as_bytes(), token);
             }
         });
@@ -649,7 +649,7 @@ impl GateState {
         self.closed.load(SeqCst)
     }
 
-    /// Closes the gate permanently. [`GateState::release_idle_leases`] releases its lease.
+    /// Shuts down the gate. [`GateState::release_idle_leases`] releases its lease.
     pub(super) fn close(&self) {
         self.closed.store(true, SeqCst);
         self.stop_campaign(|publisher, events| publisher.close(events));

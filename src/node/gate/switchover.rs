@@ -1,7 +1,7 @@
 //! The lease holder's side of a *switchover*, a planned transfer of a gate's lease to another node.
 //! `node::switchover` describes the protocol.
 //!
-//! Switchover commands are stored in the ledger. A process with a ledger replica learns of them
+//! Switchover commands are stored in the ledger. A process with a copy of the ledger learns of them
 //! from ledger events, and a client learns of them from a watch. One worker thread reads this
 //! node's commands and executes them sequentially. Before executing a command, the worker records
 //! its acceptance in the ledger. The ledger rejects the acceptance if the command has expired, so a

@@ -51,8 +51,8 @@ impl Watchdog {
         }
     }
 
-    /// Disarms and closes the device. Called once the gate has drained or is closed permanently,
-    /// when a machine reset is no longer wanted.
+    /// Disarms and closes the device. Called once the gate has drained or has been shut down, when
+    /// a machine reset is no longer wanted.
     pub(super) fn disarm(&mut self) {
         if let Some(device) = self.device.take()
             && let Err(error) = device.get().and_then(|mut device| device.write_all(b"V"))

@@ -330,9 +330,9 @@ impl Orchestrator {
     /// is `None`. A target's *watermark* is the time up to which its ticks have been started,
     /// buffered or skipped.
     ///
-    /// Use this after a wall clock has run ahead, so that future ticks were started or skipped.
-    /// Such a schedule stays idle until real time passes those ticks. After the reset, these ticks
-    /// run at their scheduled times. Ticks that were already started run a second time.
+    /// Use this if a wall clock ran ahead and caused future ticks to be started or skipped. Without
+    /// a reset, the schedule stays idle until real time passes those ticks. After the reset, those
+    /// ticks run at their scheduled times. Ticks that were already started run a second time.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if the schedule does not exist.
@@ -381,7 +381,7 @@ impl Orchestrator {
 
     /// Returns a warning for each schedule whose run lock (the optional lock around a run) may
     /// expire mid-run. Checks only schedules that were written in the format of the ThemisDB
-    /// database. The list is always empty on a client, which has no ledger replica.
+    /// database. The list is always empty on a client, which has no copy of the ledger.
     pub(super) fn short_ttl_warnings(&self) -> Vec<String> {
         let collect = |state: &OrchestratorState, _| {
             state.changed_since(0).0.filter_map(themis::short_ttl_warning).collect()

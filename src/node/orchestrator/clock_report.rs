@@ -31,7 +31,7 @@ const SKEWED_REPORT_INTERVAL_MS: u64 = 10_000;
 #[derive(Default)]
 pub(super) struct WallClockReport {
     /// Session of the last confirmed report. A report is *confirmed* once this node has read it
-    /// back from its local replica of the ledger.
+    /// back from its local copy of the ledger.
     confirmed_session: SessionId,
     /// Wall clock minus BOOTTIME at that report, in ms. A change reveals a clock step or drift.
     base_ms: i64,
@@ -47,7 +47,7 @@ pub(super) struct WallClockReport {
     /// afterwards have larger offsets. Compared with those reports, this node's older report would
     /// make its clock appear behind. `ahead_ms` is therefore updated only while this period lasts.
     period: Option<ClockPeriod>,
-    /// An acknowledged report that has not been read back from the local replica yet.
+    /// An acknowledged report that has not been read back from the local copy of the ledger yet.
     acked: Option<AckedReport>,
     /// When the last report was sent, in BOOTTIME ms.
     sent_ms: u64,
@@ -117,9 +117,10 @@ impl OrchestratorCore {
             if let Some(acked) = reporting.acked.take().filter(|acked| acked.period == clock.period)
             {
                 let latency_ms = waited_ms as i64 + 1;
-                // The local replica may still hold a report from an earlier `ClockPeriod`, whose
-                // offset is too small because the ledger clock has stalled since. Accept the stored
-                // offset only if the acknowledged report could have produced it.
+                // The local copy of the ledger may still hold a report from an earlier
+                // `ClockPeriod`, whose offset is too small because the ledger clock has stalled
+                // since. Accept the stored offset only if the acknowledged report could have
+                // produced it.
                 let latest_ms = (clock.now_ms as i64).saturating_add(latency_ms);
                 if stored
                     .is_some_and(|(_, offset)| acked.wall_ms.saturating_sub(offset) <= latest_ms)
@@ -187,8 +188,8 @@ impl OrchestratorCore {
         reporting.in_flight = false;
         match response {
             Ok(OrchOutcome::Done) => {
-                // The next call of `report_time_if_due` reads the report back from the local
-                // replica, and thereby learns this clock's offset from cluster time.
+                // The next call of `report_time_if_due` reads the report back from the local copy
+                // of the ledger, and thereby learns this clock's offset from cluster time.
                 reporting.acked = Some(report);
                 drop(reporting);
                 self.wake.raise();

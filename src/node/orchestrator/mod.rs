@@ -260,8 +260,8 @@ impl Session {
     ///
     /// # Errors
     /// - [`Status::InvalidArgument`] for invalid options, or for `lock_only` with `manual`.
-    /// - [`Status::Misuse`] if the node is backed by a host's lock service, or if this session
-    ///   already has an open orchestrator.
+    /// - [`Status::Misuse`] if the node is backed by a lock service, or if this session already has
+    ///   an open orchestrator. Neither restriction applies with `lock_only`.
     /// - [`Status::Io`] if a thread cannot be spawned.
     /// - The common errors.
     pub fn orchestrator(&self, options: OrchestratorOptions, manual: bool) -> Result<Orchestrator> {

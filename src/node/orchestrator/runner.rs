@@ -228,8 +228,8 @@ impl OrchestratorCore {
         }
     }
 
-    /// Removes a finished attempt and remembers its key. The ledger or its local replica may still
-    /// list the attempt as assigned, and `reconcile_runs` would otherwise start it again.
+    /// Removes a finished attempt and remembers its key. The ledger or this node's copy of it may
+    /// still list the attempt as assigned, and `reconcile_runs` would otherwise start it again.
     fn retire(&self, runs: &mut AttemptTable, key: (u64, u64)) {
         runs.remove(&key);
         lock(&self.excluded_attempts).insert(key);

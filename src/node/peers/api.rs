@@ -163,8 +163,8 @@ impl NodePeers {
         Ok(peers)
     }
 
-    /// Returns whether this process sends requests to `peer`. If so, this process probes the peer
-    /// directly instead of relying on other nodes' suspicions.
+    /// Returns whether this process sends requests to `peer`. When other nodes suspect such a peer,
+    /// this process checks the suspicion by probing the peer itself.
     fn depends_on(&self, peer: &str) -> bool {
         lock(&self.primaries).contains(peer) || self.directory.uses_member(peer)
     }

@@ -34,9 +34,9 @@ pub struct AcquireId(pub u64);
 /// Receives the result of a request, exactly once.
 type AcquireCallback = Box<dyn FnOnce(Result<Token>) + Send>;
 
-/// Maximum number of attempts to refresh a new grant before releasing it. A grant must be returned
-/// with half its TTL left. If each response takes longer than half the TTL, no attempt can succeed,
-/// so the attempts must be limited.
+/// Maximum number of attempts to refresh a new grant before releasing it. A grant is passed to the
+/// caller only if half its TTL is left. If each response takes longer than half the TTL, no attempt
+/// can succeed, so the attempts must be limited.
 const REFRESH_ATTEMPTS_MAX: u32 = 5;
 
 /// Lower bound of [`Session::min_response_wait`]. On a fast network, a wait derived from the
@@ -246,8 +246,8 @@ impl Session {
     }
 
     /// Returns whether the grant is tracked in the holder's view. A manually renewed grant needs no
-    /// tracking if the ledger is in this process, because its remaining time can then always be
-    /// read from the ledger.
+    /// tracking on an in-memory node, because its remaining time can then always be read from the
+    /// ledger.
     fn is_tracked(&self, options: &LockOptions) -> Result<bool> {
         Ok(needs_tracking(&options.terms())?
             || self.context.engine.has_per_grant_deadlines()

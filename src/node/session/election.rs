@@ -39,7 +39,8 @@ pub struct Leader {
 /// may be stale.
 pub(in crate::node) struct LeaderView {
     key: Key,
-    /// Watch on the election's lock. `None` if this process reads its own ledger replica instead.
+    /// Watch on the election's lock. `None` if this process reads its own copy of the ledger
+    /// instead.
     watch: Option<engine::KeyWatch>,
     last_seen: Option<Leader>,
 }

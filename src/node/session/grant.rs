@@ -42,7 +42,8 @@ impl Grant {
         !self.remaining().is_zero()
     }
 
-    /// Extends the grant to `ttl` from now. Returns the remaining time.
+    /// Extends the grant to `ttl` from now, and returns the remaining time. For an automatically
+    /// renewed grant, see [`Session::renew`].
     ///
     /// # Errors
     /// As [`Session::renew`].

@@ -69,7 +69,7 @@ impl Drop for Reentrancy {
 /// Start of a grant's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LeaseStart {
-    /// The later of the last acknowledged session renewal and the request for the grant.
+    /// The send time of the last acknowledged session renewal, or `requested_at` if that is later.
     Session {
         /// Send time of the request for the grant.
         requested_at: Moment,
@@ -174,8 +174,9 @@ pub(in crate::node) struct Grants {
     /// after the last grant is gone. It is set with the grant's stripe locked, and cleared with all
     /// stripes locked.
     has_grants: AtomicBool,
-    /// Shortest TTL of the automatically renewed grants, or 0 if there are none. Only decreases
-    /// until all grants are gone. Same locking rules as `has_grants`.
+    /// Shortest TTL of the automatically renewed grants, or 0 if there are none. Removing a grant
+    /// does not raise the value, which is reset only when no grant is left. Same locking rules as
+    /// `has_grants`.
     min_ttl_ns: AtomicU64,
     /// The session TTL, which bounds every grant. `u64::MAX` if grants do not depend on a session.
     session_ttl_ns: u64,
@@ -404,7 +405,7 @@ impl Grants {
     /// returned to the caller (I-37).
     pub(super) fn is_fresh(&self, ttl_ns: u64, start: LeaseStart, now: Moment) -> bool {
         let renewed = *lock(&self.renewed);
-        // A lagging replica can deliver a grant late. If the grant's TTL is shorter than the
+        // A lagging member can deliver a grant late. If the grant's TTL is shorter than the
         // session's, the grant may have expired in the ledger before the session's last renewal.
         // That renewal then did not extend the grant, so measure the lease from the request
         // instead.

@@ -21,8 +21,8 @@ use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 use crate::engine::{Completion, GRANTS_PER_QUERY};
 use crate::ledger::{GrantId, GrantStatus, Op, Outcome, Rejection};
 
-/// Delay before an acknowledged release is verified. Unless the leader fails, every ledger replica
-/// applies the release within this delay.
+/// Delay before an acknowledged release is verified. Unless the leader fails, every member applies
+/// the release within this delay.
 const CONFIRM_AFTER_NS: u64 = 400 * NS_PER_MS;
 
 /// Acknowledged releases that are not known to have committed. A release is added to `recent`. Each
@@ -137,8 +137,8 @@ impl SessionState {
                     match status {
                         GrantStatus::Ended => {}
                         GrantStatus::Unknown if mutant!("unapplied-release-dropped") => {}
-                        // This replica lags and has not applied the grant yet, so the replica
-                        // cannot tell whether the release committed. Check again later.
+                        // The queried member lags and has not applied the grant yet, so it cannot
+                        // tell whether the release committed. Check again later.
                         GrantStatus::Unknown => state.confirm_later(grant),
                         GrantStatus::Held | GrantStatus::Revoked => {
                             state.release_lost(grant.key, grant.token);

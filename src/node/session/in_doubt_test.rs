@@ -15,7 +15,7 @@ use crate::node::{Env, LockOptions, Node};
 struct Faults {
     /// Number of upcoming releases that the backend acknowledges but does not execute.
     lost_releases: u32,
-    /// Number of upcoming queries that return `GrantStatus::Unknown`, as a lagging replica would.
+    /// Number of upcoming queries that return `GrantStatus::Unknown`, as a lagging member would.
     lagging_queries: u32,
     releases_seen: u32,
 }

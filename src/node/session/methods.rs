@@ -21,8 +21,8 @@ impl Session {
     /// `reason` (at most 256 bytes). Returns the number of holders notified.
     ///
     /// With `force_after`, grants still held after that time on the ledger clock are revoked. The
-    /// lock then remains unavailable for the grant's lock-delay. A later request can shorten this
-    /// deadline but not extend it.
+    /// lock then remains unavailable for the grant's lock-delay. A later request can bring the
+    /// forced revocation forward, but cannot postpone it.
     ///
     /// The lease of a gate is not reassigned until its holder confirms that the gate is closed, or
     /// until the lease expires.
@@ -69,9 +69,9 @@ impl Session {
         ))
     }
 
-    /// Reads a lock's holder from the local ledger replica, or on a client from the replica of the
-    /// connected member. No other node is contacted, so the result may be stale. The result
-    /// includes the age of its data.
+    /// Reads a lock's holder from this node's copy of the ledger. A client reads the copy of the
+    /// member that it is connected to. The copy is not checked against the leader, so the result
+    /// may be stale. The result includes the age of its data.
     ///
     /// # Errors
     /// The common errors; see [`crate::node::Node`].
@@ -131,8 +131,8 @@ impl Session {
     }
 
     /// Returns the keys and new tokens of the locks that this session inherited when it replaced an
-    /// earlier session (see [`crate::node::Node::take_over`]). Ownership passes to the caller, and
-    /// later calls return an empty list.
+    /// earlier session (see [`crate::node::Node::take_over`]). The caller becomes responsible for
+    /// releasing these locks. Later calls return an empty list.
     ///
     /// # Errors
     /// The common errors; see [`crate::node::Node`].

@@ -258,9 +258,9 @@ impl Session {
         Err(Error::invalid(argument, cause))
     }
 
-    /// Extends a grant to `ttl` from now, and returns its remaining time in the holder's view. An
-    /// automatically renewed grant keeps its original TTL; the call only confirms that the grant is
-    /// still held.
+    /// Extends a grant to `ttl` from now, and returns its remaining time in the holder's view. If
+    /// session renewals extend the grant, as they do by default, the call renews the grant with its
+    /// original TTL instead of `ttl`.
     ///
     /// # Errors
     /// [`Status::NotHolder`] if the grant is no longer held.
@@ -454,8 +454,8 @@ impl Session {
     /// Closes the session, releasing its locks and cancelling its pending requests. Idempotent.
     ///
     /// # Errors
-    /// The common errors. The session is still closed locally, and expires in the ledger after its
-    /// TTL.
+    /// The common errors. If the request to the ledger fails, the session is closed locally anyway,
+    /// and expires in the ledger after its TTL.
     pub fn close(&self) -> Result<()> {
         self.context.check()?;
         if self.state.closed.swap(true, SeqCst) {

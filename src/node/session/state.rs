@@ -548,8 +548,8 @@ impl SessionState {
         self.id.store(id.0, SeqCst);
         self.notify(|node| node.session_opened(self));
         if self.closed.load(SeqCst) {
-            // The host closed the session while the open request was in flight. There was no ID to
-            // close at that time, so close the ledger session now.
+            // The host closed the session while the open request was in flight. The ledger
+            // session's ID was not known at that time, so close the ledger session now.
             self.notify(|node| node.session_ended(id));
             self.context.engine.submit_op(id, Op::CloseSession, Box::new(|_| {}));
         }

@@ -14,8 +14,9 @@
 //! The host can collect inherited locks with `Session::inherited`, or simply request them again.
 //! Such a request would wait forever behind the session's own grant. For an exclusive lock, this
 //! module therefore queues the request, and then hands the lock over to that request under a new
-//! token. No other waiter can acquire the lock in between. Non-exclusive locks, and locks in a
-//! multi-key request, are released and acquired normally.
+//! token. No other waiter can acquire the lock in between. If the inherited lock is not exclusive,
+//! or the request has several keys, this module instead releases the inherited lock. The request
+//! then competes with the other waiters.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc;
@@ -29,8 +30,8 @@ use crate::node::convert::granted_token;
 use crate::node::delivery::in_callback;
 use crate::node::options::LockOptions;
 
-/// Timeout for acquiring an inherited lock if the caller did not want to wait. Even then, the
-/// request must be queued briefly, so that the lock can be handed over to it.
+/// Timeout for acquiring an inherited lock in a non-waiting request, such as `try_acquire`. Even
+/// such a request must be queued briefly, so that the lock can be handed over to it.
 const INHERITED_LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Session {

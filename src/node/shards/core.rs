@@ -74,7 +74,8 @@ pub(super) struct ShardsState {
     stale: bool,
     /// True if the holders of the group locks must be read again. A newly opened watch does not
     /// report earlier releases, so the holders must be read after the watch has opened. Otherwise
-    /// this node could keep a former holder on record, which would prevent an election.
+    /// this node could go on believing that a released lock is held, and would not start an
+    /// election.
     stale_holders: bool,
     /// Time of the last read of the table.
     last_read_us: u64,
@@ -546,7 +547,7 @@ impl ShardsCore {
         }
     }
 
-    /// Closes the gates, abandons the waiting writes and stops the worker pool.
+    /// Shuts down the gates, completes the waiting writes as `Uncertain` and stops the worker pool.
     pub(super) fn shutdown(&self) {
         let gates: Vec<Gate> = lock(&self.state).gates.iter().cloned().collect();
         for gate in gates {

@@ -29,7 +29,7 @@ fn named_nodes(command: &RouteCommand) -> Vec<&str> {
     }
 }
 
-/// Lists the nodes that the command names and the routing table lacks. If no node is missing, lists
+/// Lists the command's nodes that are missing from the routing table. If no node is missing, lists
 /// all the nodes that the command names.
 fn missing_nodes(command: &RouteCommand, table: &RouteTable) -> String {
     let named = named_nodes(command);
@@ -126,7 +126,10 @@ pub(super) fn rejection_error(
         ),
         RouteRejection::NodeFull => error(
             Status::Limit,
-            format!("{node} has reached its `max_groups` limit (1 by default)"),
+            format!(
+                "{node} has reached its `max_groups` limit (1 by default); raise it, or choose \
+                 another node"
+            ),
         ),
         RouteRejection::Decommissioned => error(
             Status::Refused,
@@ -185,9 +188,12 @@ pub(super) fn rejection_error(
             let group = command.and_then(named_group).unwrap_or_default();
             error(Status::Unsafe, format!("group {group} has no primary; retry once it has one"))
         }
-        RouteRejection::TooFewInSync => {
-            error(Status::Unsafe, "too few replicas of the group would be in sync".to_owned())
-        }
+        RouteRejection::TooFewInSync => error(
+            Status::Unsafe,
+            "cannot change the group: too few replicas would be in sync (fewer than \
+             `min_in_sync`); wait until more replicas have caught up, or add a replica"
+                .to_owned(),
+        ),
         RouteRejection::TooFewNodes { group, count } => {
             let first = table.group_name(group);
             let mut message =

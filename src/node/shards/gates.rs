@@ -93,9 +93,9 @@ impl GroupGates {
         lost.map(|(epoch, group)| (group.clone(), epoch)).collect()
     }
 
-    /// Publishes every shard's routing entry. Then closes the gates of groups that no longer have a
-    /// replica on the node `name`. The gate of `only_group` is kept, because a single-group host
-    /// holds a direct reference to that gate.
+    /// Publishes every shard's routing entry. Then shuts down the gates of groups that no longer
+    /// have a replica on the node `name`. A gate that still holds a lease is kept. So is the gate
+    /// of `only_group`, because a single-group host holds a direct reference to that gate.
     pub(super) fn publish(&mut self, table: &RouteTable, name: &str, only_group: &str) {
         if self.published_rev.replace(table.rev) == Some(table.rev) {
             return;

@@ -32,7 +32,7 @@ pub struct ReplicaStatus {
     pub state: &'static str,
     /// True if the node has a session.
     pub alive: bool,
-    /// True if gossip reports the node as unreachable.
+    /// True if gossip has started to report the node as unreachable within the last two lease TTLs.
     pub unreachable: bool,
     /// True if the replica is in the in-sync set.
     pub in_sync: bool,
@@ -61,14 +61,14 @@ pub struct GroupStatus {
     pub name: String,
     /// The replication mode, which determines when a write is acknowledged.
     pub mode: ReplicationMode,
-    /// The primary, if one has been promoted and holds the lease. [`Shards::groups`] also omits a
-    /// primary that gossip reports as unreachable.
+    /// The primary, if one has been promoted and holds the lease. In the result of
+    /// [`Shards::groups`], this is also `None` if gossip reports the primary as unreachable.
     pub primary: Option<String>,
     /// The primary's epoch.
     pub epoch: Option<u64>,
     /// No replica behind this position is elected automatically.
     pub floor: Option<LogPosition>,
-    /// If the primary fails, at most the writes of its last `max_loss_ms` milliseconds are lost.
+    /// If the primary fails, at most the last `max_loss_ms` milliseconds of writes are lost.
     pub max_loss_ms: u64,
     /// Target of the pending switchover.
     pub successor: Option<String>,

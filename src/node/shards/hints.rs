@@ -11,8 +11,9 @@ use crate::shards::GroupPrimary;
 /// The highest epoch that a node is known to hold in any group.
 struct LatestEpoch {
     epoch: Token,
-    /// When this process learned of the epoch. The value is 0 if the epoch may be old, because an
-    /// old election does not show that the node is still alive.
+    /// When this process learned of the epoch. The value is 0 if the election may have happened
+    /// long before that, as for the epochs that this process reads at startup. An old election does
+    /// not show that the node is still alive.
     since_ms: u64,
 }
 

@@ -20,13 +20,14 @@ use crate::shards::{
 /// `promote` is called.
 ///
 /// Callbacks run on `tenure-replica` threads, with no library lock held, and never before `start`.
-/// For one group, `follow` and `promote` never overlap. `position` may run concurrently with any
-/// callback. Callbacks must be idempotent, because they are retried.
+/// There is one exception: [`super::Shards::read_index_respond`] calls `position` on its caller's
+/// thread. For one group, `follow` and `promote` never overlap. `position` may run concurrently
+/// with any callback. Callbacks must be idempotent, because they are retried.
 ///
 /// Any callback may return [`Status::Again`] to mean "not ready yet". The callback is then called
 /// again after 0.5 to 50 ms. The call fails if the host is still not ready after
-/// `callback_timeout_ms`. Any other error is logged and shown in the status. A failed call is
-/// retried after a backoff, unless the callback's documentation says otherwise.
+/// `callback_timeout_ms`. Any error other than `Again` is logged and shown in the status. A failed
+/// call is retried after a backoff, unless the callback's documentation says otherwise.
 ///
 /// A callback that has not returned within `callback_timeout_ms` is also logged and shown as an
 /// error, but is not retried until it returns. A late result of `position`, `promote`,
@@ -154,9 +155,11 @@ impl HostKind {
 
     pub(super) fn shards(&self) -> Result<&dyn ShardHost> {
         match self {
-            HostKind::Replica { .. } => {
-                Err(Error::new(Status::Unsupported, "this host cannot store shards"))
-            }
+            HostKind::Replica { .. } => Err(Error::new(
+                Status::Unsupported,
+                "cannot store shards: the host was opened as a single-group replica, not as a \
+                 shard host",
+            )),
             HostKind::Shards(host) => Ok(&**host),
         }
     }

@@ -165,8 +165,8 @@ fn run_loop(core: &Weak<ShardsCore>, wake: &WakeSignal) {
 }
 
 impl Shards {
-    /// Registers the node and starts calling the host. No callback runs before this call.
-    /// Idempotent.
+    /// Adds the node to the routing table and starts calling the host's callbacks. No callback runs
+    /// before this call. Idempotent.
     ///
     /// # Errors
     /// [`Status::Misuse`] if the shards were opened without a host; the common errors.
@@ -193,8 +193,8 @@ impl Shards {
         lock(&self.0.core.state).gates.routes().ok_or_else(error)
     }
 
-    /// Executes a command. Returns the ID of the migration that it started, or 0 if the command is
-    /// complete.
+    /// Executes a command. If the command starts a migration, returns the migration's ID without
+    /// waiting for it to finish (see [`Shards::wait`]). Otherwise returns 0.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] for an invalid command; [`Status::Unsafe`] if the command would

@@ -84,8 +84,8 @@ impl Shards {
     }
 
     /// Decides whether this replica may serve a read of a shard. `applied` is the position up to
-    /// which the replica has applied the primary's log. A replica that is not in sync must forward
-    /// every read to the primary.
+    /// which the replica has applied the primary's log. On a replica that is not in sync, the
+    /// result is always [`ReadDecision::Forward`].
     ///
     /// Take the read's snapshot before this call, or repeat this call after the read. Otherwise the
     /// shard could migrate away and be deleted between this call and the read.
@@ -124,7 +124,7 @@ impl Shards {
     /// Builds a read-index request for all groups that this node replicates from the primary
     /// `peer`. Returns no bytes if there are no such groups.
     ///
-    /// Send a request every 200 ms, and an extra one when a strong read gets
+    /// Send a request every 200 ms, and an extra one when [`Shards::may_read`] returns
     /// [`ReadDecision::Request`].
     ///
     /// # Errors
@@ -146,7 +146,8 @@ impl Shards {
     }
 
     /// On the primary, builds the response to a request from [`Shards::read_index_request`]. Calls
-    /// the host for the log positions. Omits groups whose primary is not this node.
+    /// the host's `position` callback on the caller's thread, once per group. Omits groups whose
+    /// primary is not this node.
     ///
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`] for a malformed request; any error from the host.

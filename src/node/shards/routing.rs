@@ -44,7 +44,8 @@ pub struct RouteReplica {
     /// True if the replica may serve reads: it is in sync, and has caught up since its last
     /// restart, resynchronization or rollback.
     pub in_sync: bool,
-    /// True if the node has a session and gossip does not report the node as unreachable.
+    /// True if the node has a session and gossip does not report the node as unreachable. An outage
+    /// that started more than two lease TTLs ago is ignored.
     pub is_reachable: bool,
 }
 
@@ -105,7 +106,10 @@ impl TableView<'_> {
 
     fn owner(&self, shard: u32) -> Result<&GroupRow> {
         let shards = self.table.settings.shards;
-        let invalid = || Error::invalid("shard", format_args!("{shard} is not in 0..{shards}"));
+        let invalid = || {
+            let last = shards.saturating_sub(1);
+            Error::invalid("shard", format_args!("{shard} is not between 0 and {last}"))
+        };
         let unassigned =
             || Error::new(Status::Unavailable, format!("shard {shard} is not assigned to a group"));
         let owner = self.table.owner(shard).ok_or_else(invalid)?;
@@ -148,8 +152,8 @@ impl Shards {
     /// never sends a client back and forth between two nodes.
     ///
     /// To avoid missing a change, read [`Shards::routing_version`] before attempting the request.
-    /// If the request is rejected, hold it only if the version is still the same. Otherwise retry
-    /// it immediately.
+    /// If this call then returns [`Redirect::Wait`], read the version again. Hold the request if
+    /// the version is unchanged, and otherwise retry the request immediately.
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if the shard does not exist; [`Status::Unavailable`] if it is

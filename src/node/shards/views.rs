@@ -169,8 +169,8 @@ impl TableView<'_> {
             "route" => {
                 let shard = u32::try_from(number).ok().filter(|s| *s < self.table.settings.shards);
                 let shard = shard.ok_or_else(|| {
-                    let shards = self.table.settings.shards;
-                    Error::invalid("shard", format_args!("{number} is not in 0..{shards}"))
+                    let last = self.table.settings.shards.saturating_sub(1);
+                    Error::invalid("shard", format_args!("{number} is not between 0 and {last}"))
                 })?;
                 let owner = self.table.owner(shard).unwrap_or(0);
                 json!(self.range(ShardRange { first: shard, last: shard }, owner))

@@ -110,7 +110,7 @@ impl PendingWrites {
         completed.into_iter().map(complete).collect()
     }
 
-    /// Abandons all waiting writes, and all later ones.
+    /// Completes all waiting writes as `Uncertain`. Later writes become `Uncertain` immediately.
     pub(super) fn close(&self) -> Vec<WriteCompletion> {
         let closed = TrackerIndex { is_closed: true, ..TrackerIndex::default() };
         let mut index = self.0.write().unwrap_or_else(PoisonError::into_inner);
@@ -199,8 +199,9 @@ impl CopyPermit {
     }
 
     /// Finishes the batch, which the host has written to its log up to `offset`, and waits until
-    /// the batch would survive a failover. Unlike a client's write, a batch also waits in `async`
-    /// mode. Confirm the batch to the source only if the result is [`Verdict::Held`].
+    /// the batch would survive a failover. Unlike a client's write, a batch waits for the replicas
+    /// even in `async` mode. Confirm the batch to the source only if the result is
+    /// [`Verdict::Held`].
     pub fn finish_at(self, offset: u64, timeout: Duration) -> Verdict {
         let core = self.exclusion.core.clone();
         drop(self.exclusion);

@@ -12,7 +12,8 @@
 //! The value of a key is the node's name. *Preemption* stops a holder from renewing its grant: it
 //! appends [`PREEMPTED`] to the value of the holder's key. A renewal reads the key first, and sends
 //! no keep-alive if it finds that suffix. The lease therefore expires even if the holder keeps
-//! trying. The handover record is the key `{prefix}{name}@handover`, which has no lease.
+//! trying to renew it. The handover record is the key `{prefix}{name}@handover`, which has no
+//! lease.
 //!
 //! No state is kept between calls: each call reads the holder's key from etcd. A request with an
 //! unknown outcome thus cannot leave this process with stale state. Every write is conditional, so
@@ -271,8 +272,8 @@ impl EtcdLock {
         // Both requests go to the same member. A keep-alive does not pass through Raft, so a
         // deposed leader can acknowledge it without effect. The linearizable read proves that the
         // member knew the current leader after this call began. If the leader changes after the
-        // read, the new leader restarts the TTL of every lease. In both cases, the lease lasts for
-        // a full TTL from the start of this call.
+        // read, the new leader restarts the TTL of every lease. With or without a leader change,
+        // the lease therefore lasts for a full TTL from the start of this call.
         let attempt = |channel: Channel| async move {
             let read = self.first_key(rpc::SORT_ASCEND);
             let holder = rpc::unary(channel.clone(), read).await?.kvs.pop();
@@ -288,8 +289,8 @@ impl EtcdLock {
     pub(super) async fn release(self, token: u64) -> Result<bool> {
         let Some(key) = self.own_grant(token).await? else { return Ok(false) };
         let exists = Compare::created_at(key.key.clone(), key.create_revision);
-        // A duplicate of this transaction may delete the key first, which makes the condition
-        // false. The result therefore depends only on the read above.
+        // Ignore whether the condition held: it is also false if a duplicate of this transaction
+        // has already deleted the key. The read above has shown that the grant was current.
         self.client.send(TxnRequest::when(exists, [RequestOp::delete(key.key)])).await?;
         tokio::spawn(revoke(self.client, key.lease));
         Ok(true)
@@ -322,7 +323,8 @@ impl EtcdLock {
             if self.client.send(txn).await?.succeeded {
                 return Ok(true);
             }
-            // A duplicate of the transaction may have succeeded before the grant was lost.
+            // The condition failed, so read the key again and retry. If the grant is gone, the
+            // outcome is unknown: a duplicate of the transaction may have written the record.
             key = self.own_grant(token).await?.ok_or_else(|| {
                 let message = "outcome unknown: the grant was lost during the write to etcd";
                 Error::new(Status::Unavailable, message)

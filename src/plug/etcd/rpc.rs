@@ -2,8 +2,8 @@
 //!
 //! Field numbers come from `api/etcdserverpb/rpc.proto` and `api/mvccpb/kv.proto` in the etcd
 //! repository. The messages are declared here so that the build needs no protobuf compiler. Unused
-//! fields are omitted, and each `oneof` is declared as a set of optional fields. Both forms have
-//! the same encoding.
+//! fields are omitted, and each `oneof` is declared as a set of optional fields. A `oneof` has the
+//! same wire encoding as those optional fields.
 
 use http::uri::PathAndQuery;
 use prost::Message;

@@ -32,8 +32,8 @@ struct ShardWrite {
     shard: usize,
     epoch: Token,
     acknowledged_us: Option<u64>,
-    /// True if no failover may lose the write, because it was acknowledged in `sync` mode,
-    /// confirmed on a majority, or migrated.
+    /// True if the write was acknowledged in `sync` mode, confirmed by a majority of the replicas,
+    /// or migrated. A failover that reports a bounded loss must not lose such a write.
     is_guaranteed: bool,
     /// True if a replica's copy of the write was destroyed.
     is_damaged: bool,
@@ -141,8 +141,9 @@ impl Checks {
         assert!(!is_fenced, "admitted a write to fenced shard {shard}: {row:?}");
     }
 
-    /// Checks that `session`, which has just acquired a group's lock, was elected. An elected
-    /// session of 0 also passes: the operation that granted the lock may have voided the election.
+    /// Checks that `session`, which has just acquired a group's lock, was elected. The check also
+    /// passes if the election has been voided, which resets the winner's session ID to 0. One
+    /// ledger operation can both grant the lock and void the election.
     pub fn check_holder(&self, group: &GroupRow, session: SessionId) {
         let is_elected = matches!(&group.phase, GroupPhase::Elected(elect)
             if [session, SessionId(0)].contains(&elect.session));

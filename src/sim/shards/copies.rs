@@ -33,7 +33,7 @@ pub struct CopyJob {
     oldest_unconfirmed_us: Option<u64>,
 }
 
-/// The last batch of a migration that the target has admitted.
+/// The latest batch that the target has admitted for one migration.
 #[derive(Clone, Copy, Debug)]
 pub struct ImportedBatch {
     source_epoch: Token,

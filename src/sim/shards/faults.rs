@@ -70,15 +70,15 @@ impl Cluster {
             if elapsed_us > ACCEPT_LOSS_AFTER_US {
                 self.accept_losses();
             }
-            // A process that was still closing when the faults were healed may have exited since.
-            // Restart it.
+            // A process that was still shutting down when the faults were healed may have exited
+            // since. Restart it.
             let stopped = self.machines.iter().position(|m| !m.is_clone && m.process.is_none());
             stopped.into_iter().for_each(|machine| self.start(machine));
             self.run_for(100_000);
         }
         let converged_us = self.now_us;
-        // A slow callback, or a process that is still closing, can cause one more failover. Keep
-        // writing until every shard has acknowledged a write.
+        // A slow callback, or a process that is still shutting down, can cause one more failover.
+        // Keep writing until every shard has acknowledged a write.
         while let Some(shard) = self.checks.last_ack_us.iter().position(|us| *us <= converged_us) {
             let elapsed_us = self.now_us - converged_us;
             assert!(

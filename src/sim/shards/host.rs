@@ -65,8 +65,8 @@ pub struct HostGroup {
     /// On the primary, the offset and ID of each client write that a majority of the replicas has
     /// yet to confirm, as with Redis's `WAIT`. The writes keep waiting after the lease has expired.
     pub waiting: VecDeque<(u64, EntryId)>,
-    /// Earliest end of a full resynchronization. The first later message from the primary completes
-    /// the resynchronization.
+    /// A full resynchronization completes with the first message from the primary that arrives at
+    /// or after this time.
     resynced_us: u64,
     /// If set, the next `position` call finds that the running host has lost records.
     pub rolls_back: bool,

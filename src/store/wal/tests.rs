@@ -226,8 +226,8 @@ fn corruption_is_rejected_and_a_torn_tail_is_dropped() {
 }
 
 // I-16.
-/// Flips each bit of the last record synced before a process crash. Recovery must report the
-/// corruption and never silently drop the record.
+/// Flips each bit of the last record synced before a process crash. Recovery must never silently
+/// drop the record: it must report the corruption or keep the record.
 #[test]
 fn corruption_of_the_last_synced_record_is_not_a_torn_write() {
     for end in ["append", "purge", "truncate", "reopen"] {

@@ -322,7 +322,7 @@ def test_capability_without_its_method_is_rejected(table):
     class Claims(Plain):
         capabilities = tenure.plug.Capabilities(renew=True)
 
-    with pytest.raises(TypeError, match="claims renew"):
+    with pytest.raises(TypeError, match="has no method renew"):
         tenure.Node(lock_service=Claims(table, "n1"))
 
 

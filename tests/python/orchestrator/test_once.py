@@ -97,7 +97,7 @@ def test_once_command_runs_a_program_on_one_host_per_tick(cluster):
     second = tenure_command("once", *options, "--tick", tick, "job", "--", *show)
     assert (second.returncode, second.stdout, second.stderr) == (0, "", "")
     third = tenure_command("once", *options, "-v", "-E", "9", "--tick", tick, "job", "true")
-    assert (third.returncode, "claimed by another host" in third.stderr) == (9, True)
+    assert (third.returncode, "claimed by another machine" in third.stderr) == (9, True)
     assert (
         tenure_command("once", "job", "--cron", "* * * * *", *options, "--", "true").returncode == 0
     )

@@ -67,7 +67,7 @@ def test_join_token_for_an_oversized_name_is_rejected(tmp_path):
         for address in cluster.addresses:
             with wire.RawConnection(address, "mallory") as client:
                 with pytest.raises(
-                    wire.Rejected, match=r"node_id: length 70000 is not in 1\.\.=64 bytes"
+                    wire.Rejected, match="node_id: length 70000 is not in the range 1 to 64 bytes"
                 ):
                     client.call(join_token_request("n" * 70_000))
                 client.call(join_token_request("n" * 64))

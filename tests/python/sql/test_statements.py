@@ -33,7 +33,7 @@ def test_transaction_block_is_scoped_to_one_command(member):
     assert node.admin.execute("SHOW OBJECTS").rows == ()
     committed = run_exec(address, "BEGIN", create, "COMMIT")
     assert committed.returncode == 0
-    assert "no host is running to validate this object kind" in committed.stderr
+    assert "no catalog host is running to validate this object kind" in committed.stderr
     assert [row["name"] for row in node.admin.execute("SHOW OBJECTS").dicts()] == ["orders"]
     with pytest.raises(tenure.MisuseError, match=r"node.admin.statements\(\)"):
         node.admin.execute("BEGIN")

@@ -30,7 +30,7 @@ pub enum Action {
         #[arg(long, value_name = "SECONDS", default_value = "3", value_parser = time::duration)]
         wait: Duration,
     },
-    /// Replace all encryption keys with a new one within a day
+    /// Add a new key, encrypt with it after a minute, and remove the old keys after a day
     RotateKey,
     /// Add a new key, which peers accept from now on
     InstallKey,

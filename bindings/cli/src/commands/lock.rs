@@ -42,10 +42,10 @@ pub struct Args {
     /// Exit status if the lock is not acquired
     #[arg(short = 'E', long, value_name = "N", default_value_t = 1)]
     conflict_exit_code: u8,
-    /// Lock TTL: how long the lock stays held if this machine fails
+    /// Lock TTL: how long the lock stays held if this machine fails, at most session_ttl_ms
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = time::duration)]
     ttl: Duration,
-    /// Holder metadata, visible to other clients [default: host, process ID and command]
+    /// Holder metadata, visible to other clients [default: hostname, process ID and program]
     #[arg(long, value_name = "TEXT")]
     metadata: Option<OsString>,
     /// What to do with COMMAND and its descendants if the lock is lost or this process is killed

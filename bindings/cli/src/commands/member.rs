@@ -34,7 +34,7 @@ pub enum Action {
     Remove {
         /// The member's node ID
         name: Name,
-        /// Remove the member even if the cluster then has no quorum
+        /// Remove a healthy member even while another is unhealthy; the cluster may lose its quorum
         #[arg(long)]
         force: bool,
     },
@@ -140,7 +140,7 @@ fn diagnose(view: &StatusView) -> (&'static str, &'static str) {
     let is_stopped =
         |m: &MemberRow| m.error.as_ref().is_some_and(|error| error.contains("Connection refused"));
     if voters.responding >= voters.quorum {
-        ("no leader", "an election takes a second or two, and longer if disks are slow")
+        ("no leader", "an election takes less than a second, or longer if disks are slow")
     } else if view.members.iter().all(is_stopped) {
         ("no quorum", "start the members, or correct the addresses")
     } else if view.members.iter().all(MemberRow::is_unreachable) {

@@ -84,8 +84,8 @@ pub enum Command {
     ///
     /// Use this only if a majority of the data directories is permanently lost. The other members
     /// can never rejoin with their existing directories, and are shut down if they are running.
-    /// Stop the member first, and follow docs/operations/recover.md. Exit status 1: the recovery
-    /// failed and the directory is unchanged.
+    /// Stop the surviving member first, and follow docs/operations/recover.md. Exit status 1: the
+    /// recovery failed and the directory is unchanged.
     Recover(recover::Args),
 
     // Backup.

@@ -1,4 +1,5 @@
-//! `tenure once` runs a program on one machine per tick, and `tenure schedule jobs` lists the runs.
+//! `tenure once` runs a program on one machine per tick, and `tenure schedule jobs` lists the last
+//! claimed tick of each job.
 //!
 //! A *tick* is one scheduled time of a job. Every machine runs the same command and tries to
 //! *claim* the tick in the cluster. Only the machine whose claim succeeds runs the program.
@@ -29,8 +30,8 @@ COMMAND receives the job name in TENURE_JOB, the tick in TENURE_TICK and the fen
 TENURE_TOKEN. It should pass the token to every resource that it writes to.
 
 Exit status: that of COMMAND (128 + N if signal N killed it); 0, or the value of -E, if another \
-host claimed the tick; 69 if the cluster has no quorum, in which case COMMAND does not run; 126 or \
-127 if COMMAND cannot be started.";
+machine claimed the tick; 69 if the cluster has no quorum, in which case COMMAND does not run; 126 \
+or 127 if COMMAND cannot be started.";
 
 /// The search path of execvp(3) if `PATH` is not set.
 const DEFAULT_PATH: &str = "/bin:/usr/bin";
@@ -40,23 +41,23 @@ const DEFAULT_PATH: &str = "/bin:/usr/bin";
 pub struct Args {
     #[command(flatten)]
     ticks: Ticks,
-    /// Time zone for --cron, such as Europe/Berlin [default: the host's]
+    /// Time zone for --cron, such as Europe/Berlin [default: this machine's zone]
     #[arg(long)]
     zone: Option<String>,
     /// How long to wait for a quorum
     #[arg(short = 'w', long, value_name = "SECONDS", default_value = "30")]
     #[arg(value_parser = time::duration)]
     timeout: Duration,
-    /// Exit status if another host claimed the tick
+    /// Exit status if another machine claimed the tick
     #[arg(short = 'E', long, value_name = "N", default_value_t = 0)]
     conflict_exit_code: u8,
     /// Time between SIGTERM and SIGKILL when the descendants of COMMAND are stopped
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = time::duration)]
     grace: Duration,
-    /// Report whether this host claimed the tick
+    /// Report whether this machine claimed the tick
     #[arg(short, long)]
     verbose: bool,
-    /// Job name, the same on all hosts
+    /// Job name, the same on all machines
     job: Name,
     /// The program and its arguments
     #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true)]
@@ -96,8 +97,8 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
         let claimed = claim(args, tick_ms, context)?;
         let tick = time::utc_time(tick_ms);
         if args.verbose {
-            let host = claimed.map_or("another host".to_owned(), |Token(token)| {
-                format!("this host, token {token}")
+            let host = claimed.map_or("another machine".to_owned(), |Token(token)| {
+                format!("this machine, token {token}")
             });
             output::notice(format_args!("{}, {tick}: claimed by {host}", args.job));
         }

@@ -40,7 +40,7 @@ pub struct ServeArgs {
     /// User file; without it, any local client has read-only access
     #[arg(long, value_name = "FILE")]
     users: Option<PathBuf>,
-    /// Server certificate (PEM); requires TLS on all connections
+    /// Server certificate (PEM); all connections must then use TLS
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
     /// Private key of the certificate (PEM)

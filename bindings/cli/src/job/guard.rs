@@ -38,10 +38,10 @@ pub fn run(supervisor: Pid, mut socket: UnixStream, policy: StopPolicy) -> io::R
     status.signal().map_or(Ok(Exit::from(status)), |signal| os::die_by(signal))
 }
 
-/// Returns whether the supervisor left a job behind. The guard's children need not belong to a job:
-/// as PID 1 the guard adopts unrelated orphans, and a shell may have started children before it
-/// executed this command. The answer therefore comes from the supervisor's last report on the
-/// socket, either `JOB_STARTING` or `JOB_FINISHED`.
+/// Returns whether the supervisor left a job behind. It is not enough to check whether the guard
+/// has children, because they may be unrelated to the job. As PID 1, the guard adopts any orphan.
+/// It also inherits the children of a shell that started it with `exec`. The answer therefore comes
+/// from the supervisor's last report on the socket, either `JOB_STARTING` or `JOB_FINISHED`.
 fn job_was_running(mut socket: UnixStream) -> bool {
     let mut reports = Vec::new();
     // If the supervisor exited without reading a signal that the guard had relayed, the socket is

@@ -10,9 +10,9 @@
 //!    └─ program
 //! ```
 //!
-//! The guard and the supervisor are both child subreapers: an orphaned descendant becomes their
-//! child instead of init's. The job has therefore finished exactly when `wait` reports that there
-//! are no children.
+//! The guard and the supervisor are both child subreapers: an orphaned descendant becomes the child
+//! of the supervisor, or of the guard if the supervisor has died, instead of init's. The job has
+//! therefore finished exactly when `wait` reports that there are no children.
 //!
 //! | event | consequence |
 //! |---|---|

@@ -21,7 +21,7 @@ use crate::error::{Exit, Result};
 use crate::signals;
 
 /// The channel that receives events. It is `None` until the job starts; until then, a signal or the
-/// guard's death interrupts the command.
+/// guard's death interrupts the `tenure` command.
 type EventSenderSlot = Mutex<Option<Sender<Event>>>;
 
 /// Runs one job.
@@ -62,8 +62,8 @@ impl Supervisor {
         result
     }
 
-    /// Fails if the command has been interrupted. Otherwise returns a channel that receives all
-    /// later events.
+    /// Fails if the `tenure` command has been interrupted. Otherwise returns a channel that
+    /// receives all later events.
     fn take_events(&self) -> Result<Receiver<Event>> {
         let mut route = lock(&self.route);
         signals::check()?;
@@ -115,7 +115,7 @@ impl Supervisor {
 }
 
 /// Starts a thread that sends `events` to the channel in `route`. While `route` has no channel, the
-/// thread interrupts the command instead.
+/// thread interrupts the `tenure` command instead.
 fn dispatch(
     events: impl Iterator<Item = Event> + Send + 'static,
     route: &Arc<EventSenderSlot>,

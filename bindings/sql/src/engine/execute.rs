@@ -76,7 +76,7 @@ impl Plan {
     }
 
     fn load(&self, db: &Database, values: &[&Value], read: ReadTable<'_>) -> Result<()> {
-        // The SQL contains no client text, so it contains `pg_` exactly when it uses the catalog.
+        // The SQL contains no client text, so it contains `pg_` exactly when it uses `pg_catalog`.
         if self.sql.contains("pg_") {
             catalog::load(&db.connection)?;
         }
@@ -189,8 +189,8 @@ impl Database {
             if (0..arguments.len()).any(|index| arguments.get_raw(index) == ValueRef::Null) {
                 return Ok(Value::Null);
             }
-            // A few slow calls can take longer than the progress handler's whole interval, so each
-            // call checks for an interrupt too.
+            // The progress handler runs only every `PROGRESS_INTERVAL` instructions, which can
+            // include many slow calls. Each call therefore checks for an interrupt too.
             interrupt.check().and_then(|()| body(arguments)).map_err(|error| {
                 rusqlite::Error::UserFunctionError(failure.get_or_init(|| error).code.into())
             })

@@ -277,9 +277,8 @@ impl Translator<'_> {
             }
             _ => preferred.into_iter().find(|ty| types.contains(ty)).unwrap_or(Type::TEXT),
         };
-        // With three or more operands, PostgreSQL may choose a different type for each comparison
-        // with the first operand. Reject the cases in which one common type could give another
-        // result.
+        // In `a IN (b, c)`, PostgreSQL may compare `a` with `b` in one type and `a` with `c` in
+        // another. Reject the cases in which one common type could give another result.
         if let [first, _, _, ..] = &operands[..]
             && first.ty().map_or(ty != Type::TEXT, |first| ty == Type::FLOAT8 && first != ty)
         {
@@ -402,8 +401,8 @@ impl Translator<'_> {
     }
 
     fn call(&mut self, name: &str, arguments: &[&Expr], scope: Scope<'_>) -> Result<Operand> {
-        // `nullif` is supported only in the form that JDBC uses. With other types, the result type
-        // depends on operator resolution.
+        // `nullif` is supported only in the form that JDBC uses: a `"char"` or `text` value and a
+        // literal. With other types, the result type depends on operator resolution.
         if let ("nullif", [value, other @ Expr::Value(_)]) = (name, arguments)
             && let (value, ty @ (Type::CHAR | Type::TEXT)) = self.value(value, scope)?
         {

@@ -69,7 +69,8 @@ pub struct Plan {
 #[derive(Debug)]
 struct Scan {
     table: Table,
-    /// A name or `LIKE` pattern that all matching rows satisfy.
+    /// The value with which the `WHERE` clause compares the table's name column, by `=` or `LIKE`,
+    /// such as `orders/%` in `key LIKE 'orders/%'`.
     pattern: Option<String>,
     limit: Option<String>,
 }

@@ -113,7 +113,8 @@ fn serve(server: &Server, entry: &ClientEntry, socket: TcpStream, peer: SocketAd
         Ok(Some((channel, login))) => Session::run(server, entry, channel, login),
         // The login was rejected, or the connection was a cancel request.
         Ok(None) => {}
-        // Only protocol violations are logged; other errors mean that the client disconnected.
+        // Only protocol violations are logged; other errors are usually a disconnect or a login
+        // timeout.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             tracing::warn!("{peer}: {error}");
         }

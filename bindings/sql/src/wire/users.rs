@@ -95,8 +95,8 @@ impl Users {
             return Ok((Some(class), verifier));
         }
         // A real user's salt is the same at every login, so the mock salt must be too. Derive the
-        // mock salt from the name and from the first user's verifier. That verifier changes only
-        // when the first user's password changes.
+        // mock salt from the name and from the verifier of the alphabetically first user. Changes
+        // to the entries of later users then do not affect the mock salt.
         let template = users.into_values().next().map(|(_, verifier)| verifier);
         let secret = template.as_ref().map_or(&[][..], |template| &template.server_key);
         let mut salt = sign(secret, name.as_bytes());

@@ -106,7 +106,7 @@ pub struct Create {
     /// The nodes, with the preferred primary first
     #[arg(long, value_name = "NODE,...", value_delimiter = ',', required = true)]
     replicas: Vec<Id>,
-    /// Acknowledge a write once all in-sync replicas have it, or immediately
+    /// When a write is acknowledged: once all in-sync replicas have it (sync), or at once (async)
     #[arg(long, default_value = "sync", value_parser = mode_parser())]
     mode: ReplicationMode,
     /// The first primary, whose data replaces that of the others; required if any node has data
@@ -115,8 +115,8 @@ pub struct Create {
     /// Target number of replicas [default: the number in --replicas]
     #[arg(long, value_name = "N")]
     size: Option<u32>,
-    /// In sync mode, the number of replicas that must store a write before it is acknowledged
-    /// [default: half, rounded up]
+    /// In sync mode, the minimum number of replicas, including the primary, that must have a write
+    /// before it is acknowledged [default: half of --size, rounded up]
     #[arg(long, value_name = "N")]
     min_in_sync: Option<u32>,
     /// Replicas confirm only what they have persisted (default in sync mode)
@@ -125,7 +125,7 @@ pub struct Create {
     /// Replicas confirm writes before persisting them (default in async mode)
     #[arg(long, conflicts_with = "durable")]
     not_durable: bool,
-    /// Unassigned shards for the group, as ranges such as 0-4095,5000
+    /// Shards to assign to the group, such as 0-4095,5000; no other group may own them
     #[arg(long)]
     shards: Option<String>,
 }
@@ -136,7 +136,8 @@ pub struct Changes {
     /// Target number of replicas
     #[arg(long, value_name = "N")]
     size: Option<u32>,
-    /// Number of replicas that must store a write before it is acknowledged
+    /// Minimum number of replicas, including the primary, that must have a write before it is
+    /// acknowledged
     #[arg(long, value_name = "N")]
     min_in_sync: Option<u32>,
     /// Unsafe: if no safe election is possible, elect the replica with the highest position
@@ -287,7 +288,7 @@ fn print_primary(group: &str, shards: &Shards, out: &Output) -> Result<Exit> {
     let (group, primary) = (Name::new(group), primary.map(Name::new));
     let text = match primary.as_ref().zip(epoch) {
         Some((primary, epoch)) => format!("{primary} is the primary of {group}, epoch {epoch}"),
-        None => format!("group {group} has lost its new primary"),
+        None => format!("group {group} has lost its new primary; see `tenure group status`"),
     };
     out.value(&json!({ "group": group, "primary": primary, "epoch": epoch }), text)?;
     Ok(Exit::success_if(primary.is_some()))

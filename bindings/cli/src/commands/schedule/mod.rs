@@ -97,7 +97,7 @@ pub struct Run {
     /// Target of an each_node or each_target schedule
     #[arg(long)]
     target: Option<Name>,
-    /// Run even outside the schedule's windows
+    /// Run even outside the schedule's windows (the periods in which its runs may start)
     #[arg(long)]
     force: bool,
     /// Parameters of this run

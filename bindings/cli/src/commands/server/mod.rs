@@ -54,7 +54,8 @@ pub enum Action {
     /// Nodes are restarted one at a time. The roll checks that all replicas of the node's groups
     /// are in sync and proven, and evacuates the node. Once those groups have other primaries, it
     /// runs COMMAND. It restores the node when the node's new process has been in sync and proven
-    /// for the --settle time. The roll stops at the first failure, and leaves that node evacuated.
+    /// for the --settle time. The roll stops at the first failure. If the initial check fails, the
+    /// node stays in service; after any later failure, the node stays evacuated.
     ///
     /// Example: `tenure server roll -- ssh {node} systemctl restart mydb`
     Roll(roll::Roll),

@@ -34,7 +34,8 @@ pub struct Roll {
     /// How long a node must stay in sync before the next one is restarted
     #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = time::duration)]
     settle: Duration,
-    /// Timeout for evacuating a node, and a separate timeout for the node to catch up
+    /// Timeout for each of two waits per node: for its evacuation, and for it to catch up after the
+    /// restart
     #[arg(long, value_name = "SECONDS", default_value = "600", value_parser = time::duration)]
     timeout: Duration,
     /// The command that restarts one node; {node} is replaced with the node's name
@@ -221,7 +222,8 @@ fn degraded(groups: &[GroupStatus]) -> Vec<String> {
     problems
 }
 
-/// Returns the ID of the process that is registered as `node`; `None` if the node is down.
+/// Returns the random ID (not the PID) of the process that is registered as `node`, or `None` if
+/// the node is down. The ID changes when the server restarts.
 fn process(node: &str, shards: &Shards) -> Result<Option<u64>> {
     let found = shards.nodes()?.into_iter().find(|known| known.name == node && known.alive);
     Ok(found.map(|known| known.process))
