@@ -64,9 +64,9 @@ def recover(
 
     Use it only if a majority of the data directories is permanently lost. The lost members may have
     granted locks that the survivor has no record of. The call therefore first waits for
-    ``longest_lease_ms``, so that those locks expire. If you know of a granted token higher than
-    ``last_token``, pass it as ``tokens_above``. Recovery is atomic: after a crash the directory is
-    either unchanged or recovered.
+    ``longest_lease_ms``, but at least for the default session TTL of 10 s, so that those locks can
+    expire. If you know of a granted token higher than ``last_token``, pass it as ``tokens_above``.
+    Recovery is atomic: after a crash the directory is either unchanged or recovered.
 
     Raises ``MisuseError`` if the member needs no recovery or was already recovered. The same error
     is raised if another member's address accepts connections, because that member may still be

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::raft::{INCARNATION, REMOVED};
-use crate::base::{Error, Result, Rng, Status, SystemRng};
+use crate::base::{Config, Error, Result, Rng, Status, SystemRng};
 use crate::consensus::{Survivor, SurvivorStatus};
 use crate::store::disk::Disk;
 use crate::store::{DataDir, DirectoryOwner, RedbState, StateStore, Wal};
@@ -85,8 +85,9 @@ pub fn inspect_survivor(path: &Path) -> Result<SurvivorReport> {
 /// belong to unrelated processes, set `skip_member_check` to skip this check.
 ///
 /// The lost members may have granted locks that the survivor never saw. `pause` is called with the
-/// time to wait for such locks to expire: the longest session TTL in the survivor's ledger, plus
-/// 5%. `pause` must either sleep that long or return an error, which aborts the recovery.
+/// time to wait for such locks to expire: the longest session TTL in the survivor's ledger or the
+/// default session TTL, whichever is longer, plus 5%. `pause` must either sleep that long or return
+/// an error, which aborts the recovery.
 /// `known_token` is the highest fencing token that the caller knows was granted, or 0 to use only
 /// the token counter in the data directory.
 ///
@@ -106,10 +107,12 @@ pub fn recover_survivor(
     let cluster = DataDir::inspect(path)?.identity().cluster_id.clone();
     let owner =
         DirectoryOwner { cluster_id: &cluster, node_id: None, create: false, use_marker: false };
+    let default_ttl_ms = Config::new().number("session_ttl_ms")?;
     let mut rng = SystemRng::new()?;
     let dir = DataDir::open(path, &owner, &mut rng, &mut |_, _| Ok(()))?;
     let (mut survivor, state) = read(dir.disk(), dir.identity().disk_id, true)?;
-    let longest_lease = with_drift_margin(survivor.status().longest_lease_ms);
+    // The survivor may know no session at all, although the lost members opened some.
+    let longest_lease = with_drift_margin(survivor.status().longest_lease_ms.max(default_ttl_ms));
     let others =
         || if skip_member_check { Ok(()) } else { check_others_stopped(&dir, &survivor.status()) };
     let checked = survivor.check(known_token).and_then(|_| others());

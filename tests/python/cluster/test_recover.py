@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 import shutil
 
 import pytest
@@ -61,6 +62,8 @@ def test_recovery_from_quorum_loss_keeps_tokens_increasing(tmp_path):
             assert (before["node"], sorted(before["members"])) == ("n0", ["n0", "n1", "n2"])
             recovered = tenure_command("recover", "--data-dir", survivor)
             assert recovered.returncode == 0, recovered.stderr
+            # The survivor knows only short sessions, but a lost one may have the default TTL.
+            assert int(re.search(r"waiting (\d+) s", recovered.stderr)[1]) > 10
             again = tenure_command("recover", "--data-dir", survivor)
             assert (again.returncode, "needs no recovery" in again.stderr) == (1, True)
 
