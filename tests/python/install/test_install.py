@@ -86,7 +86,10 @@ def test_no_debugging_information_is_installed(installed: Path, artifacts: Path)
         sections = run(["readelf", "-SW", installed / LIBDIR / name]).stdout
         assert sections.count(" .text") >= 1
         assert ".debug_info" not in sections
-        assert (installed / LIBDIR / name).stat().st_size < (artifacts / name).stat().st_size
+    # The archive that cargo builds contains the standard library's debugging information.
+    assert ".debug_info" in run(["readelf", "-SW", artifacts / "libtenure.a"]).stdout
+    shared = "libtenure.so"
+    assert (installed / LIBDIR / shared).stat().st_size < (artifacts / shared).stat().st_size
 
 
 def test_cmake_finds_a_multiarch_library(installed: Path, tmp_path: Path) -> None:
