@@ -30,7 +30,8 @@
  * sets `struct_size` and the defaults. Unknown flags and nonzero reserved fields are rejected.
  *
  * Results. A result of variable size is allocated by the library. One call of tenure_free() frees
- * it, with everything that it points to. Only status reports are returned as JSON.
+ * it, with everything that it points to. Only reports, such as a status or a run history, are
+ * returned as JSON.
  *
  * Threads. Every function documents its thread rules. No function is async-signal-safe. A call
  * needs at most 64 KiB of stack. See #tenure_done_fn for the rules that apply to callbacks.

@@ -353,9 +353,9 @@ extern "C" {
 #endif // __cplusplus
 
 /**
- * Registers this process as a catalog host. From then on, a change of an object waits for this
- * host. The host must have applied the object's previous change, and the host's leases on older
- * versions must have ended. The wait also ends if the host's session expires.
+ * Registers this process as a catalog host. From then on, an object can change again only after
+ * this host has applied the object's previous change and has ended its leases on older versions of
+ * the object. Changes stop waiting for this host if its session expires.
  *
  * @param node Node handle.
  * @param opts Options and callbacks. On success the library owns `opts->user` until it calls
@@ -365,8 +365,8 @@ extern "C" {
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_DATA_FOREIGN if `opts->position` belongs to another catalog or is ahead of
  *   this catalog; #TENURE_ERR_UNSUPPORTED if the catalog has object kinds that the host does not
- *   support; #TENURE_ERR_MISUSE on a lock service, or if the node already has a catalog. Otherwise
- *   #TENURE_OK or a common error.
+ *   support; #TENURE_ERR_MISUSE if the node uses an external lock service, or if the node already
+ *   has a catalog. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_catalog_open(tenure_node node,
@@ -487,9 +487,9 @@ int32_t tenure_catalog_lease_open(struct tenure_catalog catalog,
  * @param name Object name.
  * @param out_object Receives the object. Initialize it with TENURE_CATALOG_OBJECT_INIT.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_NOT_FOUND; #TENURE_ERR_REPLACED if the object has changed since the lease
- *   was opened, so the transaction must restart; #TENURE_ERR_EXPIRED if the session has expired.
- *   Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_NOT_FOUND; #TENURE_ERR_REPLACED if the object changed after the lease was
+ *   opened but before the lease first read it, so the transaction must restart;
+ *   #TENURE_ERR_EXPIRED if the session has expired. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe. May be called from a callback.
  */
 int32_t tenure_catalog_lease_get(struct tenure_catalog_lease lease,

@@ -313,7 +313,8 @@ int32_t tenure_node_acl(tenure_node node, char **out_text, size_t *out_len, tenu
  * Safe to retry.
  *
  * @param node Node handle.
- * @param acl The whole document, at most 65536 bytes. Empty removes all permissions and quotas.
+ * @param acl The whole document, at most 65536 bytes. If it is empty, each member falls back to
+ *   its `acl_file` setting.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_INVALID_ARGUMENT for an invalid line, or if a client would remove its own
  *   `admin` permission; #TENURE_ERR_FORBIDDEN without that permission. Otherwise #TENURE_OK or a
@@ -346,7 +347,8 @@ int32_t tenure_node_client_usage(tenure_node node,
  * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
  * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE on a lock service. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_MISUSE if the node uses an external lock service. Otherwise #TENURE_OK or a
+ *   common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_node_gate_leases(tenure_node node,
@@ -356,7 +358,7 @@ int32_t tenure_node_gate_leases(tenure_node node,
 
 /**
  * Makes the holder of a gate's lease drain its gate and transfer the lease. Waits for the
- * transfer. Succeeds if `to` already holds the lease.
+ * transfer. If `to` already holds the lease, the call succeeds without a transfer.
  *
  * @param node Node handle.
  * @param gate Lease key or gate name.

@@ -281,8 +281,8 @@ extern "C" {
 #endif // __cplusplus
 
 /**
- * Creates a gate. It rejects writes until tenure_gate_hold() or tenure_gate_heartbeat() provides a
- * lease.
+ * Creates a gate. It rejects writes until it gets a lease through tenure_gate_hold(),
+ * tenure_gate_campaign() or tenure_gate_heartbeat().
  *
  * @param node Node handle.
  * @param name Gate name: 1 to 64 printable ASCII characters.
@@ -407,9 +407,9 @@ int32_t tenure_gate_observe(struct tenure_gate gate,
                             tenure_error *err);
 
 /**
- * Drops the gate's lease, and stops the campaign of tenure_gate_hold(). Call it when this node has
- * become a replica. The gate remembers the epochs it has seen. The lock that provides the lease is
- * released once no write is in flight.
+ * Drops the gate's lease, and stops the campaign of tenure_gate_hold(). Call it when this node is
+ * no longer the primary. The gate remembers the epochs it has seen. The lock that provides the
+ * lease is released once no write is in flight.
  *
  * @param gate Gate handle.
  * @param err Receives error details. May be NULL.
@@ -430,9 +430,9 @@ int32_t tenure_gate_reset(struct tenure_gate gate, tenure_error *err);
  * @param metadata Published through tenure_gate_leader(), such as the service address; at most
  *   1024 bytes.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE if the gate is already campaigning; #TENURE_ERR_UNSUPPORTED on a lock
- *   service if `metadata` is not empty, or if the service has no fencing tokens and
- *   `service_unfenced_gates` is off. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_MISUSE if the gate is already campaigning; #TENURE_ERR_UNSUPPORTED if the
+ *   node uses an external lock service and either `metadata` is not empty, or the service has no
+ *   fencing tokens and `service_unfenced_gates` is off. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and non-blocking. May be called from a callback.
  */
 int32_t tenure_gate_hold(struct tenure_gate gate,
@@ -442,8 +442,9 @@ int32_t tenure_gate_hold(struct tenure_gate gate,
                          tenure_error *err);
 
 /**
- * Returns the holder of the lease most recently passed to tenure_gate_hold(), which may be this
- * node. The result is a local view that may be stale: use it only to redirect clients.
+ * Returns the holder of the lease whose key was most recently passed to tenure_gate_hold(). The
+ * holder may be this node. The result is a local view that may be stale: use it only to redirect
+ * clients.
  *
  * @param gate Gate handle.
  * @param out_leader Receives the holder, or NULL if there is none or it is unknown. Free it with
@@ -563,8 +564,9 @@ int32_t tenure_gate_state_of(struct tenure_gate gate,
                              tenure_error *err);
 
 /**
- * Closes the gate permanently, without waiting. In-flight writes finish as uncertain. The lease is
- * released when the last of those writes finishes, unless it expires first. Idempotent.
+ * Shuts down the gate without waiting: it never admits a write again. In-flight writes finish as
+ * uncertain. The lease is released when the last of those writes finishes, unless it expires
+ * first. Idempotent.
  *
  * @param gate Gate handle.
  * @param err Receives error details. May be NULL.
@@ -574,7 +576,8 @@ int32_t tenure_gate_state_of(struct tenure_gate gate,
 int32_t tenure_gate_close(struct tenure_gate gate, tenure_error *err);
 
 /**
- * Closes the gate permanently and frees the handle. Writes may still be in flight.
+ * Shuts down the gate like tenure_gate_close(), and frees the handle. Writes may still be in
+ * flight.
  *
  * @param gate Handle to free. May be zero or already freed.
  * @note Thread-safe, even during other calls on the handle. May be called from a callback. Does

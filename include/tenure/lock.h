@@ -13,7 +13,7 @@
 
 /**
  * Lock flag: the caller renews the grant, which expires `ttl_ms` after the last renewal. Without
- * this flag, the library renews the grant for as long as the process runs.
+ * this flag, the library renews the grant until it is released or lost.
  */
 #define TENURE_LOCK_MANUAL 2
 
@@ -386,8 +386,9 @@ int32_t tenure_session_renew(tenure_session session,
  *   ledger does not respond.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
- * @note Thread-safe. May be called from a callback. For a manually renewed grant, the call queries
- *   the ledger, so in a cluster it blocks.
+ * @note Thread-safe. May be called from a callback. In a cluster, the call normally uses a local
+ *   deadline. It queries the ledger, and therefore blocks, only if the session has no record of
+ *   the grant.
  */
 int32_t tenure_session_remaining(tenure_session session,
                                  tenure_bytes key,
@@ -406,7 +407,8 @@ int32_t tenure_session_remaining(tenure_session session,
  * @param out_remaining_ms Receives the remaining time in ms. May be NULL.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_EXPIRED if less time remains. Otherwise #TENURE_OK or a common error.
- * @note Thread-safe and non-blocking. May be called from a callback.
+ * @note Thread-safe. May be called from a callback. Blocks only if the session has no record of
+ *   `token`, in which case it queries the ledger.
  */
 int32_t tenure_session_require_ttl(tenure_session session,
                                    tenure_bytes key,
@@ -451,7 +453,8 @@ int32_t tenure_session_annotate(tenure_session session,
 
 /**
  * Requests the holders of a lock to release the lock. Each holder receives a
- * #TENURE_EVENT_KIND_REVOKE_REQUESTED event. Succeeds if the lock is free.
+ * #TENURE_EVENT_KIND_REVOKE_REQUESTED event. If the lock is free, the call succeeds and does
+ * nothing.
  *
  * A gate's lease is not reassigned until its holder confirms that the gate is closed, or the lease
  * expires.
@@ -518,12 +521,14 @@ int32_t tenure_session_holder(tenure_session session,
                               tenure_error *err);
 
 /**
- * Returns the holder of a lock from this node's own state, which may be stale.
+ * Returns the holder of a lock from this node's copy of the ledger, which may be stale. A client
+ * has no copy, so it reads the copy of the member to which it is connected.
  *
  * @param session Session handle.
  * @param key Lock key, 1 to 1024 bytes.
  * @param out_holder Receives the holder, or NULL if the lock is free. Free it with tenure_free().
- * @param out_applied Receives this node's applied log index; 0 for an in-memory node. May be NULL.
+ * @param out_applied Receives the applied log index of that copy; 0 for an in-memory node. May be
+ *   NULL.
  * @param out_age_ms Receives an upper bound on the staleness; 0 for a standalone node. May be
  *   NULL.
  * @param err Receives error details. May be NULL.

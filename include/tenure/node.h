@@ -354,9 +354,9 @@ int32_t tenure_node_wait_ready(struct tenure_node node, uint64_t timeout_ms, ten
  * Closes a node. Idempotent, and allowed on a poisoned node.
  *
  * Orchestrators close first, within half of `timeout_ms` or 30 s, whichever is shorter. Next the
- * gates close, and then the sessions close and release their locks. Finally the threads exit and
- * pending callbacks run. No callback runs after this call returns. With `delivery = fd`, callbacks
- * run inside this call.
+ * gates are shut down, and then the sessions close and release their locks. Finally the threads
+ * exit and pending callbacks run. No callback runs after this call returns. With `delivery = fd`,
+ * callbacks run inside this call.
  *
  * @param node Node handle.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.

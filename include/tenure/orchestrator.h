@@ -5,8 +5,8 @@
  * docs/guides/orchestrator.md.
  *
  * A tick is a scheduled time. A run executes a schedule's tasks for one tick and one target: the
- * whole cluster (a singleton), one node, or a named unit such as a shard group. A worker is a node
- * that has task handlers, and the driver is the node that currently assigns runs to workers.
+ * whole cluster (a singleton), one node, or a named unit such as a replica group. A worker is a
+ * node that has task handlers, and the driver is the node that currently assigns runs to workers.
  *
  * @warning Experimental: this API may change in any release.
  */
@@ -846,8 +846,8 @@ extern "C" {
  * @param out_orchestrator Receives the handle. Call tenure_orchestrator_close() and then
  *   tenure_orchestrator_free() on it.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE on a lock service, or if the node already has an orchestrator.
- *   Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_MISUSE if the node uses an external lock service, or if the node already has
+ *   an orchestrator. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_orchestrator_open(tenure_node node,
@@ -953,7 +953,8 @@ int32_t tenure_orchestrator_pause(struct tenure_orchestrator orchestrator,
  * Resumes a paused schedule. The schedule's misfire policy decides which of the missed ticks run.
  *
  * @param orchestrator Orchestrator handle.
- * @param schedule Schedule ID, or empty to lift the pause of all schedules.
+ * @param schedule Schedule ID, or empty to lift the global pause. Lifting the global pause does
+ *   not resume schedules that were paused by ID.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_INVALID_ARGUMENT for an unknown schedule. Otherwise #TENURE_OK or a common
  *   error.

@@ -52,7 +52,7 @@ enum tenure_reason
    */
   TENURE_REASON_FORKED = 7,
   /**
-   * The gate was closed permanently.
+   * The gate was shut down, for example by tenure_gate_close().
    */
   TENURE_REASON_CLOSED = 8,
   /**

@@ -215,9 +215,11 @@ typedef int32_t (*tenure_promote_fn)(void *user,
  * must start detached: it neither serves nor accepts records until `follow` or `promote`.
  *
  * Callbacks run on library threads with all signals blocked, 2 MiB of stack and no library lock
- * held. For one group, `follow` and `promote` never overlap. `position` may run concurrently with
- * any callback. Callbacks may call the library, but must not close the node, call longjmp or exit
- * their thread. Arguments are valid until the callback returns.
+ * held. There is one exception: tenure_shards_read_index_respond() calls `position` on its
+ * caller's thread, with that thread's signal mask and stack. For one group, `follow` and `promote`
+ * never overlap. `position` may run concurrently with any callback. Callbacks may call the
+ * library, but must not close the node, call longjmp or exit their thread. Arguments are valid
+ * until the callback returns.
  *
  * A callback returns #TENURE_OK, or #TENURE_ERR_AGAIN to be called again within milliseconds. Any
  * other status is a failure, which is logged and shown in the group's status with `err->message`.
@@ -289,9 +291,9 @@ typedef struct tenure_replica_opts {
    */
   uint64_t lease_ttl_ms;
   /**
-   * The lag limit: how far a replica may lag before it is removed from the in-sync set. 0
-   * selects 1000 in `sync` mode and 5000 in `async` mode. In `sync` mode, a lagging replica can
-   * delay writes for this long.
+   * The lag limit: how long a replica may be behind the primary before it is removed from the
+   * in-sync set. 0 selects 1000 in `sync` mode and 5000 in `async` mode. In `sync` mode, a
+   * lagging replica can delay writes for this long.
    */
   uint64_t lag_ms;
   /**
@@ -430,8 +432,8 @@ extern "C" {
  * @param out_replica Receives the handle. Call tenure_replica_close() and then
  *   tenure_replica_free() on it.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE on a lock service, or if the node already has a replica host or a
- *   shard host. Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_MISUSE if the node uses an external lock service, or if the node already has
+ *   a replica host or a shard host. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_replica_open(tenure_node node,
@@ -442,7 +444,8 @@ int32_t tenure_replica_open(tenure_node node,
                             tenure_error *err);
 
 /**
- * Registers the node under its node ID, and starts invoking the host's callbacks. Idempotent.
+ * Registers the node in the ledger under its node ID, and starts invoking the host's callbacks.
+ * Idempotent.
  *
  * @param replica Replica handle.
  * @param err Receives error details. May be NULL.
@@ -458,8 +461,9 @@ int32_t tenure_replica_start(struct tenure_replica replica, tenure_error *err);
  * @param replica Replica handle.
  * @param opts Definition of the group.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT if one of the replicas has not registered yet; the errors
- *   of tenure_shards_execute(). Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_INVALID_ARGUMENT if one of the replicas has not yet registered (see
+ *   tenure_replica_start()); the errors of tenure_shards_execute(). Otherwise #TENURE_OK or a
+ *   common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_replica_create_group(struct tenure_replica replica,
@@ -540,10 +544,10 @@ int32_t tenure_replica_resign(struct tenure_replica replica,
 /**
  * Closes the replica gracefully. Idempotent.
  *
- * A primary switches over to a replica that has caught up. If no replica has caught up, the
- * primary records its final position in the ledger. A replica that lacks the primary's last writes
- * then cannot be elected. Keep sending the log to replicas until this call returns. No callback
- * starts afterwards.
+ * If this replica is the primary, it first switches over to a replica that has caught up. If no
+ * replica has caught up, the primary records its final position in the ledger, so that a replica
+ * that lacks the primary's last writes cannot be elected. Keep sending the log to replicas until
+ * this call returns. No callback starts afterwards.
  *
  * @param replica Replica handle.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.

@@ -134,8 +134,9 @@ int32_t tenure_node_take_over(tenure_node node,
                               tenure_error *err);
 
 /**
- * Returns the locks inherited by tenure_node_take_over(), sorted by token. Each lock is returned
- * only once, and the caller must then release it like any other.
+ * Returns the locks inherited by tenure_node_take_over(), sorted by token. Only the first call
+ * returns them; later calls return an empty array. The caller must release these locks like any
+ * other lock.
  *
  * @param session Session handle.
  * @param out_grants Receives the array, or NULL if it is empty. Free it with tenure_free().

@@ -6,8 +6,8 @@
  * tenure/replica.h.
  *
  * A shard is a subset of the keys. A group is a primary and its replicas. A migration copies
- * shards to another group, and ends with a cutover: a short write pause during which ownership
- * changes.
+ * shards to another group, and ends with a cutover, which makes that group the owner. Writes to
+ * those shards pause briefly for the cutover.
  *
  * @warning Experimental: this API may change in any release.
  */
@@ -41,7 +41,7 @@ enum tenure_shard_action
    */
   TENURE_SHARD_ACTION_CREATE_GROUP = 2,
   /**
-   * Deletes an empty group: group.
+   * Deletes a group that owns no shards: group.
    */
   TENURE_SHARD_ACTION_DISSOLVE = 3,
   /**
@@ -61,7 +61,7 @@ enum tenure_shard_action
    */
   TENURE_SHARD_ACTION_EVACUATE = 7,
   /**
-   * Undoes an evacuation: node.
+   * Makes an evacuated or decommissioned node active again: node.
    */
   TENURE_SHARD_ACTION_RESTORE = 8,
   /**
@@ -89,7 +89,8 @@ enum tenure_shard_action
    */
   TENURE_SHARD_ACTION_BALANCE_NOW = 14,
   /**
-   * Corrects the routing table after cluster recovery: shards, group.
+   * Corrects the routing table after cluster recovery, by assigning shards to a group without
+   * copying data: shards, group.
    */
   TENURE_SHARD_ACTION_ASSIGN = 15,
   /**
@@ -229,11 +230,11 @@ typedef struct tenure_shard_copy {
    */
   tenure_bytes target;
   /**
-   * Address at which clients reach the target group's primary.
+   * Address at which clients reach the target.
    */
   tenure_bytes address;
   /**
-   * Epoch of the target group's primary.
+   * The target's epoch.
    */
   uint64_t target_epoch;
 } tenure_shard_copy;
@@ -482,7 +483,8 @@ typedef struct tenure_shards_opts {
    */
   uint32_t max_groups;
   /**
-   * Maximum number of shard ranges in a migration from or to this node; 0 for the limit of 64.
+   * Maximum number of shard ranges in a migration from or to this node; 0 means 64, the highest
+   * possible limit.
    */
   uint32_t max_ranges;
   /**
@@ -658,8 +660,8 @@ typedef struct tenure_route_replica {
    */
   tenure_bytes address;
   /**
-   * Whether the replica is in the in-sync set and has not restarted since it caught up. Such a
-   * replica may serve reads.
+   * Whether the replica is in the in-sync set, and has caught up since its last restart,
+   * resynchronization or rollback. Such a replica may serve reads.
    */
   bool in_sync;
   /**
@@ -772,7 +774,7 @@ int32_t tenure_shards_open(tenure_node node,
 int32_t tenure_shards_start(struct tenure_shards shards, tenure_error *err);
 
 /**
- * Leaves all groups gracefully, like tenure_replica_close(). Idempotent.
+ * Shuts down this node's replicas gracefully, like tenure_replica_close(). Idempotent.
  *
  * @param shards Shards handle.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
@@ -853,7 +855,7 @@ int32_t tenure_shards_wait(struct tenure_shards shards,
                            tenure_error *err);
 
 /**
- * Waits until an evacuated node has no primaries, or a decommissioned node is gone.
+ * Waits until an evacuated node has no primaries, or until a node's decommission is complete.
  *
  * @param shards Shards handle.
  * @param node Node ID.
@@ -1207,8 +1209,8 @@ int32_t tenure_shards_locate(struct tenure_shards shards,
  *
  * If the call returns no location, then a cutover, an election or a switchover is in progress.
  * Hold the request, and retry it when the routing version (tenure_shards_routing_version())
- * changes. To avoid missing a change, read the version before each attempt. After a rejection,
- * hold the request only if the version is still the same.
+ * changes. To avoid missing a change, read the version before each try of the request. If the
+ * version has already changed when the request is rejected, retry at once.
  *
  * @param shards Shards handle.
  * @param shard Shard number.
@@ -1313,9 +1315,9 @@ int32_t tenure_shards_may_read(struct tenure_shards shards,
                                tenure_error *err);
 
 /**
- * Builds a read-index request for the groups that this node replicates from a primary. Send a
- * request over the replication link every 200 ms, and whenever tenure_shards_may_read() calls for
- * a new request. The result is empty if this node replicates no group from `peer`.
+ * Builds a read-index request for the groups that this node replicates from the primary `peer`.
+ * Send a request over the replication link every 200 ms, and whenever tenure_shards_may_read()
+ * calls for a new request. The result is empty if this node replicates no group from `peer`.
  *
  * @param shards Shards handle.
  * @param peer Node ID of the primary.
@@ -1333,8 +1335,8 @@ int32_t tenure_shards_read_index_request(struct tenure_shards shards,
                                          tenure_error *err);
 
 /**
- * Builds the primary's response to a read-index request. Calls the host's `position` callback, and
- * waits up to 100 ms per group for in-flight writes.
+ * Builds the primary's response to a read-index request. Calls the host's `position` callback on
+ * the caller's thread, and waits up to 100 ms per group for in-flight writes.
  *
  * @param shards Shards handle.
  * @param request Bytes from tenure_shards_read_index_request().

@@ -48,8 +48,9 @@ int32_t tenure_shared_gate_init(void *memory, uint32_t slots, tenure_error *err)
 
 /**
  * Makes this process the owner of a shared gate, whose workers can then write under the lease of
- * `gate`. Ownership ends when `gate` is closed or the process exits. A new owner can then take
- * over the same memory while the workers keep running.
+ * `gate`. Ownership ends when tenure_gate_close() shuts `gate` down, or when the process exits.
+ * A new owner can then take over the same memory while the workers keep running. Losing the lease
+ * does not end ownership.
  *
  * @param gate Gate handle.
  * @param memory An initialized shared gate. It must stay mapped until this process exits.
