@@ -32,6 +32,13 @@ slow=(
   million_missed_ticks_produce_one_history_entry
   minutely_schedule_matches_the_golden_journal
   consensus::tests::installing
+  ledger::model_check::ledger_matches_the_model
+  orchestrator::fault_injection::guarantees_hold_under_faults
+  sim::liveness::lease_of_60_s_survives_an_outage_of_32_s
+  sim::shards::stalled_migration_aborts_after_an_hour
+  lagging_follower_receives_a_snapshot
+  halt_after_failures_applies_per_tick
+  restored_disk_is_rejected_after_a_full_cluster_restart
 )
 
 skip() {
