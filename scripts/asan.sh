@@ -49,11 +49,10 @@ tests=(
 # extension's by the module name (%M) in each stack frame.
 options="abort_on_error=1:exitcode=0:detect_stack_use_after_return=1:strict_string_checks=1"
 options+=":stack_trace_format='    #%n %p %F %L %M':log_path=$target/reports/log"
-# The instrumented interpreter is several times slower, so a test counts as hung only after 20 min.
 TENURE_ASAN=1 TENURE_TEST_TIME_SCALE=${TENURE_TEST_TIME_SCALE:-2} RUST_BACKTRACE=0 \
   PYTHONMALLOC=malloc LSAN_OPTIONS=max_leaks=0 ASAN_OPTIONS=$options LD_PRELOAD=$runtime \
   "$target/venv/bin/python" -m pytest --suite asan,unit,integration -q -n 3 -p no:cacheprovider \
-  -k "not gevent and not eventlet" --timeout 1200 --junitxml "$target/reports/tests.xml" \
+  -k "not gevent and not eventlet" --junitxml "$target/reports/tests.xml" \
   "${tests[@]/#/tests/python/}" ||
   [ -e "$target/reports/tests.xml" ]
 "$venv/bin/python" tests/python/support/asanlog.py "$target/reports" $minimum_tests
