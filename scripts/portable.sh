@@ -34,4 +34,5 @@ echo '#include <tenure.hpp>' | "$tools/zig/bin/python-zig" c++ "${flags[@]}" -st
 
 echo "portable: testing the fallback"
 scripts/progress.sh cargo test --no-run --tests --features tenure-cli/portable
-cargo test -q --tests --features tenure-cli/portable -- "${tests[@]}"
+# The socket test needs descriptor 0, which a test on another thread could take.
+cargo test -q --tests --features tenure-cli/portable -- --test-threads=1 "${tests[@]}"

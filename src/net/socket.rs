@@ -123,8 +123,8 @@ mod tests {
             assert!(socket.as_raw_fd() > 2);
             let dialled =
                 prepare(socket.connect(at).await.unwrap(), &TcpOptions::default()).unwrap();
-            // This socket gets descriptor 0, unless a test on another thread takes it first.
             let (accepted, _) = listener.accept().await.unwrap();
+            assert_eq!(accepted.as_raw_fd(), 0, "the kernel allocates the lowest descriptor");
             let accepted = prepare(accepted, &TcpOptions::default()).unwrap();
             for fd in [dialled.as_raw_fd(), accepted.as_raw_fd()] {
                 assert!(fd > 2);
