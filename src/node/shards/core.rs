@@ -74,7 +74,7 @@ pub(super) struct ShardsState {
     stale: bool,
     /// True if the holders of the group locks must be read again. A newly opened watch does not
     /// report earlier releases, so the holders must be read after the watch has opened. Otherwise
-    /// this node could go on believing that a released lock is held, and would not start an
+    /// this node could still assume that a released lock is held, and would not start an
     /// election.
     stale_holders: bool,
     /// Time of the last read of the table.
