@@ -117,7 +117,7 @@ def test_sigterm_on_another_thread_stops_an_idle_event_loop(start):
 
 
 POOL = """
-import asyncio, multiprocessing, signal, time, warnings
+import asyncio, itertools, multiprocessing, signal, warnings
 import tenure, tenure.aio
 warnings.simplefilter("ignore", DeprecationWarning)
 
@@ -125,16 +125,23 @@ fork = multiprocessing.get_context("fork")
 
 def run_child(started):
     started.set()
-    time.sleep(3600)
+    # A Python signal handler would not run during this native call.
+    sum(itertools.repeat(0))
 
-def work(leadership):
+def terminate_child(wait):
     started = fork.Event()
     child = fork.Process(target=run_child, args=(started,))
     child.start()
-    started.wait()
+    if wait:
+        started.wait()
     child.terminate()
     child.join()
-    print("child", child.exitcode == -signal.SIGTERM, flush=True)
+    return child.exitcode
+
+def work(leadership):
+    codes = {terminate_child(wait) for wait in (True, False) * 10}
+    is_blocked = signal.SIGTERM in signal.pthread_sigmask(signal.SIG_BLOCK, [])
+    print("child", codes == {-signal.SIGTERM} and not is_blocked, flush=True)
 
 async def aio_work(leadership):
     work(leadership)
@@ -154,7 +161,7 @@ asyncio.run(main())
 
 
 def test_leader_can_terminate_its_forked_children(start):
-    """A forked child must not inherit the leader's SIGTERM handler."""
+    """SIGTERM terminates a forked child, even right after the fork or during a native call."""
     result = start(POOL).wait()
     assert (result.code, result.out) == (0, "child True\nchild True\ndone\n"), result.err
 
