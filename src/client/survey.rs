@@ -22,9 +22,8 @@ pub struct MemberReport {
     pub members: Vec<Member>,
     /// Round-trip time of the first query.
     pub round_trip: Duration,
-    /// The member's response to the `payload` that was passed to the survey; `None` if the call
-    /// failed.
-    pub report: Option<Vec<u8>>,
+    /// The member's response to the `payload` that was passed to the survey.
+    pub report: Result<Vec<u8>>,
 }
 
 /// Queries a member for the Raft term and the member list.
@@ -46,11 +45,11 @@ async fn call(
     connection: &Connection,
     payload: Vec<u8>,
     timeout: Duration,
-) -> Option<Vec<u8>> {
+) -> Result<Vec<u8>> {
     let request = ClientRequest::Query(ClientQuery::Call(payload));
-    match dispatcher.send(connection, &request, timeout).await.ok()?.query_result {
-        Some(ClientQueryResult::Call(response)) => Some(response),
-        _ => None,
+    match dispatcher.send(connection, &request, timeout).await?.query_result {
+        Some(ClientQueryResult::Call(response)) => Ok(response),
+        _ => Err(Error::new(Status::Internal, "the member's response has no report")),
     }
 }
 

@@ -117,9 +117,11 @@ pub struct MemberReportResult {
     /// Round-trip time, or `None` if the member is unreachable.
     pub round_trip: Option<Duration>,
     /// The member's [`NodeReport`], as JSON whose fields depend on the member's Tenure version.
-    /// `None` if the member is unreachable, runs a version without reports, or denies this client
-    /// access.
+    /// `None` if the member is unreachable, runs a version without reports, did not send the report
+    /// in time, or denies this client access.
     pub report: Option<Value>,
+    /// Whether the member withheld the report because this client lacks the permission to read it.
+    pub forbidden: bool,
     /// The Raft term, if the member reported to this client that it is the leader. This field needs
     /// no permission, unlike `report`. Always `None` if the caller is a member.
     pub leader_term: Option<u64>,
@@ -497,7 +499,8 @@ fn from_survey(surveyed: Vec<(String, Result<MemberReport>)>) -> Vec<MemberRepor
             name: member.name,
             address,
             round_trip: Some(member.round_trip),
-            report: member.report.and_then(|report| serde_json::from_slice(&report).ok()),
+            forbidden: member.report.as_ref().is_err_and(|e| e.status() == Status::Forbidden),
+            report: member.report.ok().and_then(|report| serde_json::from_slice(&report).ok()),
             error: String::new(),
         },
         Err(error) => MemberReportResult {

@@ -213,6 +213,7 @@ fn from_reports(
         engine: own.status.engine.clone(),
         now_ms: own.now_ms,
         leader,
+        reports_forbidden: responses.unwrap_or_default().iter().any(|member| member.forbidden),
         term: reports.values().map(|(report, _)| term(report)).max().filter(|term| *term != 0),
         tls: cluster.and_then(|c| c.net.as_ref()).is_some_and(|net| net.security == "tls"),
         members,

@@ -43,6 +43,9 @@ pub struct StatusView {
     /// empty because they are unknown, and `gates` may be incomplete. Reading the ledger requires a
     /// quorum and, for a client, the `read` permission on all keys.
     pub ledger_known: bool,
+    /// Whether a member withheld its report because this client may not read all keys.
+    #[serde(skip)]
+    pub reports_forbidden: bool,
     /// The `tenure` command with the options that connect it to this cluster. Null for a standalone
     /// node, which the command cannot reach.
     pub command: Option<String>,

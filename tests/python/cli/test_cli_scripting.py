@@ -162,9 +162,11 @@ def test_killed_and_stopped_members_are_reported_unreachable(tmp_path):
         assert [m["state"] for m in json.loads(healthy.stdout)["members"]] == ["healthy"] * 3
         killed, stopped = cluster.others(cluster.leader())
         cluster.kill(killed)
-        # Status 69 means that an election is in progress.
+        # Status 69 means that an election is in progress. A new leader then has to measure the
+        # members' health.
         one = run_until(
-            lambda result: result.returncode != 69, "member", "list", "--json", *STATUS_TIMEOUT, *at
+            lambda result: result.returncode != 69 and '"unknown"' not in result.stdout,
+            *("member", "list", "--json", *STATUS_TIMEOUT, *at),
         )
         states = {row["name"]: row["state"] for row in values(one.stdout)}
         assert (one.returncode, states.pop(f"n{killed}"), set(states.values())) == (

@@ -18,7 +18,7 @@ from cluster import (
     PATIENT,
     free_address,
 )
-from shell import tenure_command
+from shell import STATUS_TIMEOUT, run_until, tenure_command
 from waiting import LIMIT, scaled, scaled_ms, wait_until
 
 pytestmark = pytest.mark.suite("integration")
@@ -314,16 +314,25 @@ async def test_asyncio(acl_cluster: TlsCluster) -> None:
         assert tenure.types.ClientUsage("asyncio", 1, 0) in await client.admin.client_usage()
 
 
+def command_options(cluster: TlsCluster, name: str, directory: Path) -> list[str | Path]:
+    """Returns the options that connect the ``tenure`` command as the client ``name``."""
+    config = directory / f"{name}.conf"
+    settings = {"node_id": name, "request_timeout_ms": scaled_ms(30_000), **cluster.ca.client(name)}
+    config.write_text("".join(f"{key} = {value}\n" for key, value in settings.items()))
+    return ["--connect", ",".join(cluster.addresses), "--config", config]
+
+
+def test_status_succeeds_for_a_client_that_may_not_read_the_members_health(
+    acl_cluster: TlsCluster, tmp_path: Path
+) -> None:
+    at = command_options(acl_cluster, "locker", tmp_path)
+    status = run_until(lambda result: result.returncode == 0, "status", *STATUS_TIMEOUT, *at)
+    assert "3 of 3 members reachable" in status.stdout
+
+
 def test_acl_command(cluster: TlsCluster, tmp_path: Path) -> None:
     """``tenure acl`` prints and replaces the ACL, and ``tenure status`` lists the clients."""
-    config = tmp_path / "ops.conf"
-    files = {
-        "node_id": "ops",
-        "request_timeout_ms": scaled_ms(30_000),
-        **cluster.ca.client("ops"),
-    }
-    config.write_text("".join(f"{name} = {value}\n" for name, value in files.items()))
-    at = ["--connect", ",".join(cluster.addresses), "--config", config]
+    at = command_options(cluster, "ops", tmp_path)
     empty = tenure_command("acl", "show", *at)
     assert (empty.returncode, empty.stdout) == (0, "")
     assert "no ACL is set" in empty.stderr

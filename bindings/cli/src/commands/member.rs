@@ -24,8 +24,8 @@ const COLUMNS: [&str; 5] = ["name", "address", "role", "state", "behind"];
 pub enum Action {
     /// List the members
     ///
-    /// Exit status 0: all members are healthy; 1: a member is unreachable or lagging; 69: the
-    /// cluster has no quorum or is unreachable.
+    /// Exit status 0: all members are healthy; 1: a member is unreachable or lagging, or its health
+    /// has not been reported; 69: the cluster has no quorum or is unreachable.
     List(Query),
     /// Remove a member permanently
     ///
@@ -131,7 +131,17 @@ pub fn report_problems(view: &StatusView, out: &Output) -> Exit {
         out.error("UNAVAILABLE", format_args!("{problem}: {}; {remedy}", summary(view)));
         return Exit::UNAVAILABLE;
     }
-    Exit::success_if(!view.members.iter().any(|m| m.is_unreachable() || m.state == "lagging"))
+    // A client without the read permission never learns the members' health, so for that client
+    // reachable members are a success.
+    if !view.reports_forbidden && view.members.iter().any(|member| member.state == "unknown") {
+        out.error(
+            "unknown",
+            "cannot determine the members' health: the leader has not reported it yet; \
+             retry, or increase --timeout",
+        );
+        return Exit::FAILURE;
+    }
+    Exit::success_if(!view.members.iter().any(|m| m.is_unreachable() || m.is_lagging()))
 }
 
 /// Returns the cause and a remedy when the cluster has no known leader.
@@ -147,5 +157,31 @@ fn diagnose(view: &StatusView) -> (&'static str, &'static str) {
         ("no quorum", "if the members are running, check the TLS settings (--config)")
     } else {
         ("no quorum", "start the unreachable members with their existing data directories")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_health_is_a_failure_unless_the_client_may_not_read_it() {
+        for (state, reports_forbidden, expected) in [
+            ("healthy", false, Exit::SUCCESS),
+            ("lagging", false, Exit::FAILURE),
+            ("unreachable", false, Exit::FAILURE),
+            ("unknown", false, Exit::FAILURE),
+            ("unknown", true, Exit::SUCCESS),
+            ("unreachable", true, Exit::FAILURE),
+        ] {
+            let view = StatusView {
+                leader: Some("a".to_owned()),
+                members: vec![MemberRow { state: state.to_owned(), ..MemberRow::default() }],
+                reports_forbidden,
+                ..StatusView::default()
+            };
+            let exit = report_problems(&view, &Output::new(false));
+            assert_eq!(exit, expected, "{state}, forbidden: {reports_forbidden}");
+        }
     }
 }

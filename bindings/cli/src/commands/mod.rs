@@ -42,8 +42,8 @@ pub enum Command {
     // Monitoring.
     /// Show the leader, members, gates and alerts
     ///
-    /// Exit status 0: healthy; 1: a member is unreachable or lagging, or another critical alert is
-    /// active; 69: the cluster has no quorum or is unreachable.
+    /// Exit status 0: healthy; 1: a member is unreachable or lagging, its health has not been
+    /// reported, or a critical alert is active; 69: the cluster has no quorum or is unreachable.
     Status(status::Args),
     /// Show a live view of the cluster
     ///
