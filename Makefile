@@ -53,22 +53,23 @@ demo-sql: python ## a cluster under load, queried with psql
 
 ##@ Test tiers
 
-.PHONY: check test test-without-lints test-all
+.PHONY: check test test-python test-all
 check: verify python ## format, lints, unit, virtual-time and in-process Python tests
 	@scripts/rust-tests.sh check
 	@$(PYTEST) --suite unit
 	@echo "make check: passed"
 
 # The build and the Python tests often leave a core idle. The lints and the build of the Rust tests
-# use that time.
+# use that time. Cargo locks its target directory, so only one side may run cargo: hence `-o`.
 test: ## `check`, plus C, C++, the simulator and real processes
 	@$(SETUP) native etcd
-	@scripts/alongside.sh verify $(MAKE) test-without-lints
+	@scripts/alongside.sh verify-sources $(MAKE) python
+	@scripts/alongside.sh "clippy rust-test-programs" $(MAKE) -o python test-python
+	@scripts/rust-tests.sh test
 	@echo "make test: passed"
 
-test-without-lints: server redis-module
-	@scripts/alongside.sh rust-test-programs $(PYTEST) --suite unit,integration
-	@scripts/rust-tests.sh test
+test-python: server redis-module
+	@$(PYTEST) --suite unit,integration
 
 PARTS ?= test test-slow test-faults test-etcd test-sql test-browser test-valgrind test-asan \
   test-tsan test-dist test-upgrade test-sim test-mutants test-fuzz test-bench test-redis \
@@ -194,7 +195,8 @@ bench: ## print one JSON line per result; SUITE=gate,lock (see docs/reference/pe
 
 ##@ Development
 
-.PHONY: python lib server postgres-extension redis-module rust-test-programs verify fix screenshots
+.PHONY: python lib server postgres-extension redis-module rust-test-programs
+.PHONY: verify verify-sources clippy fix screenshots
 python: ## development build; puts the package and the tenure command into .venv
 	@$(SETUP)
 	@scripts/build.sh $(VENV)
@@ -216,9 +218,15 @@ redis-module: lib ## `lib`, and the Redis module
 rust-test-programs: ## build the Rust tests without running them
 	@$(CARGO) test --no-run --tests
 
-verify: ## read-only checks: format, lints, types and licenses
+verify: verify-sources clippy ## read-only checks: format, lints, types and licenses
+
+verify-sources:
 	@$(SETUP)
 	@scripts/verify.sh $(VENV) $(PYTHON_SOURCES)
+
+# --workspace adds the benchmark crate, so that an API change cannot break it unnoticed.
+clippy:
+	@$(CARGO) clippy --workspace --all-targets -- -D warnings
 
 fix: ## format the sources and regenerate the generated files
 	@$(SETUP)

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Read-only checks. Usage: verify.sh VENV PYTHON_SOURCE...
+# The read-only checks that compile nothing. Usage: verify.sh VENV PYTHON_SOURCE...
 set -euo pipefail
 cd "$(dirname "$0")/.."
 bin=$1/bin
@@ -10,10 +10,6 @@ cargo fmt --all --check
 "$bin/ruff" check -q "$@"
 "$bin/ruff" format -q --check "$@"
 "$bin/python" -m mypy --no-error-summary
-# --workspace adds the benchmark crate, so that an API change cannot break it unnoticed. Cargo
-# locks its target directory, so a separate one lets `make test` build and lint at the same time.
-scripts/progress.sh cargo clippy --workspace --all-targets \
-  --target-dir "${CARGO_TARGET_DIR:-target}/lint" -- -D warnings
 
 if ! command -v cargo-deny >/dev/null; then
   echo "SKIPPED license and advisory checks: cargo-deny is not installed"
