@@ -14,9 +14,14 @@ _callbacks: list[Callable[[], object]] = []
 _forking = threading.local()
 
 
-def _handle(_signum: int, _frame: object) -> None:
-    for callback in _callbacks.copy():
+def _handle(signum: int, _frame: object) -> None:
+    callbacks = _callbacks.copy()
+    for callback in callbacks:
         callback()
+    if not callbacks:
+        # The last block is exiting, or the application saved this handler and reinstalled it later.
+        signal.signal(signum, signal.SIG_DFL)
+        signal.raise_signal(signum)
 
 
 def _restore_default() -> None:

@@ -116,6 +116,21 @@ def test_sigterm_on_another_thread_stops_an_idle_event_loop(start):
     assert result.code == 0, result.err
 
 
+HANDLER_REINSTALLED = """
+import signal, tenure
+
+saved = []
+with tenure.Node() as node:
+    node.election("e").run(lambda leadership: saved.append(signal.getsignal(signal.SIGTERM)))
+signal.signal(signal.SIGTERM, saved[0])
+signal.raise_signal(signal.SIGTERM)
+"""
+
+
+def test_sigterm_terminates_the_process_if_the_handler_outlives_the_election(start):
+    assert start(HANDLER_REINSTALLED).wait().code == -signal.SIGTERM
+
+
 POOL = """
 import asyncio, itertools, multiprocessing, signal, warnings
 import tenure, tenure.aio
