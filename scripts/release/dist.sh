@@ -112,6 +112,8 @@ done
 
 step "built with the profile '$profile':"
 du -h --apparent-size dist/*
-if [[ $repository = *//example.com/* ]]; then
-  echo "dist: do not publish these artifacts: the repository URL in Cargo.toml is a placeholder"
-fi
+for field in repository maintainer; do
+  if [[ $(manifest_value $field) = *example.com* ]]; then
+    echo "dist: do not publish these artifacts: '$field' in Cargo.toml is a placeholder"
+  fi
+done
