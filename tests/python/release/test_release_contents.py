@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from artifacts import ARTIFACTS, BINARY_ARTIFACTS, CPUS, DIST, SLOW, TOOLS, artifact
+from artifacts import ARTIFACTS, BINARY_ARTIFACTS, CPUS, DIST, SLOW, TOOLS
+from docpages import examples
 from native import run
 from paths import ROOT, TARGET
 
@@ -40,7 +41,8 @@ def linked_crates() -> set[str]:
 
 def test_checksums_cover_every_file():
     assert {path.name for path in DIST.iterdir()} == {*ARTIFACTS, NOTICES, "SHA256SUMS"}
-    report = run(["sha256sum", "--check", "--strict", artifact("SHA256SUMS")], cwd=DIST).stdout
+    (verify,) = examples("install-checksums")
+    report = run(["sh", "-ec", verify], cwd=DIST).stdout
     assert set(report.splitlines()) == {f"{name}: OK" for name in [*ARTIFACTS, NOTICES]}
 
 

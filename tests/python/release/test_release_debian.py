@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from artifacts import CPUS, SLOW, TOOLS, VERSION, X86_64, artifact, write_readme_programs
+from docpages import examples
 from native import run
 
 pytestmark = [pytest.mark.suite("release"), pytest.mark.timeout(2 * SLOW)]
@@ -65,10 +66,10 @@ def test_programs_build_from_the_packages_without_python(debian_root):
     assert not list(debian_root.glob("usr/bin/python*"))
     for package in X86_64.debian_packages:
         shutil.copy(artifact(package), debian_root / "tmp")
-    shell(debian_root, "dpkg --install *.deb")
+    write_readme_programs(debian_root / "tmp")
+    (install_and_compile,) = examples("install-debian")
+    shell(debian_root, install_and_compile.replace("sudo ", ""))
 
+    assert "acknowledged" in shell(debian_root, "./a.out")
+    assert shell(debian_root, "cc program.c $(pkg-config --cflags --libs tenure); ./a.out")
     assert shell(debian_root, "tenure version").startswith(f"tenure {VERSION} ")
-    for source in write_readme_programs(debian_root / "tmp"):
-        compiler = "cc" if source.suffix == ".c" else "c++ -std=c++17"
-        flags = "$(pkg-config --cflags --libs tenure)"
-        assert shell(debian_root, f"{compiler} {source.name} {flags}; ./a.out"), source.name

@@ -20,7 +20,7 @@ from artifacts import (
     artifact,
 )
 from cluster import free_address
-from docpages import parse
+from docpages import examples, parse
 from native import run
 from paths import ROOT
 from waiting import LIMIT
@@ -91,6 +91,13 @@ def test_tutorial_and_description_run(description, tmp_path, version):
     install_wheel(python)
     run_example(python, description)
     run([python, TUTORIAL], SLOW, cwd=tmp_path)
+
+
+def test_installation_guide_works(tmp_path):
+    python = fresh_environment("3.14", tmp_path / "venv")
+    (tmp_path / X86_64.wheel).symlink_to(artifact(X86_64.wheel))
+    (install_and_check,) = examples("install-wheel")
+    run(["bash", "-ec", f". {python.parent}/activate\n{install_and_check}"], SLOW, cwd=tmp_path)
 
 
 def test_arm_wheel_is_a_client_of_x86_members(start, tmp_path):

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from artifacts import CPUS, SLOW, VERSION, X86_64, Cpu, write_readme_programs
+from artifacts import CPUS, SLOW, VERSION, X86_64, Cpu, artifact, write_readme_programs
+from docpages import examples
 from native import WARNINGS, run
 from paths import ROOT
 
@@ -53,6 +54,15 @@ def installed(request, unpacked) -> Installation:
 def test_readme_programs_run(installed, tmp_path, static):
     for source in write_readme_programs(tmp_path):
         assert installed.run(installed.compile(source, tmp_path, static=static)), source.name
+
+
+def test_installation_guide_works_with_the_system_compiler(tmp_path):
+    (tmp_path / X86_64.tarball).symlink_to(artifact(X86_64.tarball))
+    write_readme_programs(tmp_path)
+    (install_and_compile,) = examples("install-tarball")
+    script = f"{install_and_compile}./a.out; tenure version"
+    output = run(["sh", "-ec", script], SLOW, cwd=tmp_path).stdout
+    assert f"acknowledged\ntenure {VERSION} " in output
 
 
 def test_cmake_finds_the_package(installed, tmp_path):
