@@ -39,12 +39,15 @@ def compile_and_run(prefix, directory, language, text, *flags):
     return native.run([program, directory], cwd=directory).stdout
 
 
-def check_syntax(prefix, directory, language, text):
-    compiler, standard = COMPILERS[language]
-    source = directory / f"fragment.{language}"
-    source.write_text(text)
-    flags = [standard, "-fsyntax-only", "-Wno-unused-parameter", "-I", prefix / "include"]
-    native.run([compiler, *native.WARNINGS, *flags, source])
+def run_in_harness(prefix, directory, harness, snippets, *flags):
+    """Runs the program `harness`, which includes the snippets as `snippet_0.inc` and so on."""
+    for index, text in enumerate(snippets):
+        (directory / f"snippet_{index}.inc").write_text(text)
+    compiler, standard = COMPILERS[harness.rpartition(".")[2]]
+    flags = (standard, f"-I{directory}", *flags)
+    program = directory / "program"
+    native.compile_program(prefix, [harness], program, *flags, compiler=compiler)
+    native.run([program], cwd=directory)
 
 
 @pytest.mark.parametrize("block", standalone("python"))
@@ -198,61 +201,23 @@ def test_distributed_lock_serves_as_a_backend(prefix, tmp_path):
     compile_and_run(prefix, tmp_path, "cpp", DISTRIBUTED_LOCK_PROGRAM.replace("SNIPPET", snippet))
 
 
-REPLICA_GUIDE_DATABASES = {
-    "c": """
-#include <tenure/base.h>
-int db_is_empty(void*), db_is_applying(void*);
-void db_end_of_log(void*, uint64_t*, uint64_t*), db_detach(void*), db_start_epoch(void*, uint64_t);
-void db_replicate_from(void*, tenure_bytes, uint64_t);
-""",
-    "cpp": """
-#include <cstdint>
-#include <string_view>
-#include <utility>
-struct Database {
-  bool is_empty(), is_applying();
-  std::pair<uint64_t, uint64_t> end_of_log();
-  void detach(), replicate_from(std::string_view, uint64_t), start_epoch(uint64_t);
-  uint64_t append(std::string_view, uint64_t);
-};
-""",
-}
-
-
-def test_replica_guide_hosts_compile(prefix, tmp_path):
-    for language, (host,) in (
-        ("c", examples("replica-host-c")),
-        ("cpp", examples("replica-host-cpp")),
-    ):
-        check_syntax(prefix, tmp_path, language, REPLICA_GUIDE_DATABASES[language] + host)
-
-
-SHARD_GUIDE_SERVER = """
-#include <tenure.hpp>
-struct Host : tenure::ShardHost {
-  explicit Host(Database&);
-  using Done = tenure::Result<void>;
-  using Copy = const tenure::ShardCopy&;
-  tenure::Result<tenure::Position> position(std::string_view) override;
-  Done follow(std::string_view, const std::optional<tenure::Upstream>&, uint64_t) override;
-  Done promote(std::string_view, uint64_t) override;
-  Done copy_begin(Copy) override;
-  tenure::Result<tenure::CopyProgress> copy_poll(Copy) override;
-  Done copy_finish(Copy, uint64_t) override;
-  Done copy_end(Copy, tenure::CopyOutcome) override;
-  Done drop_shards(std::string_view, const std::vector<tenure::ShardRange>&) override;
-  Done drop_group(std::string_view) override;
-};
-int reply_error(const tenure::Error&), reply_moved(std::string_view), reply_outcome_unknown();
-int retry_after_routing_change(int, uint64_t), acknowledge();
-int serve(Database& db, int request, uint32_t shard, std::string_view record) {
-"""
+@pytest.mark.suite("slow")
+def test_replica_guide_c_host_is_promoted(prefix, tmp_path):
+    # C11 requires a name for every parameter, even an unused one.
+    flags = ["-D_GNU_SOURCE", "-Wno-unused-parameter"]
+    run_in_harness(prefix, tmp_path, "tests/c/replica_guide.c", examples("replica-host-c"), *flags)
 
 
 @pytest.mark.suite("slow")
-def test_shard_guide_snippets_compile(prefix, tmp_path):
-    parts = [REPLICA_GUIDE_DATABASES["cpp"], SHARD_GUIDE_SERVER, *examples("shard-server"), "}"]
-    check_syntax(prefix, tmp_path, "cpp", "".join(parts))
+def test_replica_guide_cpp_host_acknowledges_writes_once_promoted(prefix, tmp_path):
+    run_in_harness(prefix, tmp_path, "tests/cpp/replica_guide.cpp", examples("replica-host-cpp"))
+
+
+@pytest.mark.suite("slow")
+def test_shard_guide_server_acknowledges_writes_to_an_owned_shard(prefix, tmp_path, service):
+    register, write = examples("shard-server")
+    register = register.replace("a:7000,b:7000,c:7000", service.address)
+    run_in_harness(prefix, tmp_path, "tests/cpp/shard_guide.cpp", [register, write])
 
 
 @pytest.mark.suite("slow")
