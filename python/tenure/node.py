@@ -548,13 +548,19 @@ class Node(LocksAndElections, BaseNode):
         self._stop_callbacks(services, timeout)
 
     def _close_core(self, timeout: Duration) -> None:
+        is_closed = True
         try:
             self._open.close(timeout)
+        except (TypeError, ValueError):
+            # The timeout was rejected, so the node still holds its locks.
+            is_closed = False
+            raise
         finally:
-            self._closed = True
-            self._unpin_grants()
-            for service in self._services.copy():
-                mark_closed(self, service)
+            if is_closed:
+                self._closed = True
+                self._unpin_grants()
+                for service in self._services.copy():
+                    mark_closed(self, service)
 
     def _stop_callbacks(self, services: Iterable[object], timeout: Duration) -> None:
         if self._runner is not None:

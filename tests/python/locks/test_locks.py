@@ -278,6 +278,16 @@ def test_loss_callback_added_in_a_callback_runs_when_its_node_closes(node):
     assert (reasons, forced.lost.wait(LIMIT)) == (["closed"], True)
 
 
+@pytest.mark.parametrize(("timeout", "error"), [(None, TypeError), (-1, ValueError)])
+def test_close_with_an_invalid_timeout_leaves_the_node_open(timeout, error):
+    with tenure.Node() as node:
+        grant = node.acquire("k")
+        with pytest.raises(error, match="timeout"):
+            node.close(timeout=timeout)
+        assert (node.closed, grant.held) == (False, True)
+    assert (node.closed, grant.held) == (True, False)
+
+
 def test_closing_a_node_loses_its_locks_and_cancels_its_waiters():
     node = tenure.Node()
     grant = node.acquire("k")
