@@ -12,33 +12,37 @@ real_time=(
   shards::single_node
 )
 sweeps=(
-  consensus::tests::installing fuzz:: ledger::cost_test
-  ledger::model_check orchestrator::fault_injection sim::liveness sim::runs sim::shards
-  # The slowest tests of modules that are otherwise fast.
-  lagging_follower_receives_a_snapshot
-  million_missed_ticks_produce_one_history_entry
-  minutely_schedule_matches_the_golden_journal
-  halt_after_failures_applies_per_tick
-  restored_disk_is_rejected_after_a_full_cluster_restart
-  members_with_slow_disks_elect_a_stable_leader
+  fuzz:: ledger::cost_test ledger::model_check orchestrator::fault_injection sim::liveness sim::runs
+  sim::shards
 )
-# `make test` leaves these to `make test-slow`.
+# `make check` and `make test` leave these to `make test-slow`.
 slow=(
+  consensus::tests::installing
+  ledger::cost_test::every_operation_and_query_costs
+  ledger::model_check::ledger_matches_the_model
+  ledger::model_check::memory_engine_matches_the_model
+  ledger::model_check::replicas_agree_with_small_slices
+  orchestrator::fault_injection::guarantees_hold_under_faults
+  sim::liveness::cluster_tolerates_1200_ms_syncs
+  sim::liveness::follower_partitioned_from_leader_keeps_lease_and_watches
+  sim::liveness::lease_of_60_s_survives_an_outage_of_32_s
+  sim::liveness::round_trips_of_400_ms_cause_no_election
+  sim::runs::single_member_restarts_faster_than_leases_expire
   sim::runs::three_members
   sim::runs::unbounded_clock_drift
   sim::shards::migrations_complete_or_roll_back_at_every_crash_point
+  sim::shards::stalled_migration_aborts_after_an_hour
   sim::shards::three_hour_copy_is_not_aborted
-  ledger::model_check::replicas_agree_with_small_slices
+  blocked_snapshot_does_not_delay_heartbeats
+  halt_after_failures_applies_per_tick
+  lagging_follower_receives_a_snapshot
+  mass_expiry_is_processed_in_slices
+  members_with_slow_disks_elect_a_stable_leader
   million_missed_ticks_produce_one_history_entry
   minutely_schedule_matches_the_golden_journal
-  consensus::tests::installing
-  ledger::model_check::ledger_matches_the_model
-  orchestrator::fault_injection::guarantees_hold_under_faults
-  sim::liveness::lease_of_60_s_survives_an_outage_of_32_s
-  sim::shards::stalled_migration_aborts_after_an_hour
-  lagging_follower_receives_a_snapshot
-  halt_after_failures_applies_per_tick
+  next_member_may_move_before_the_previous_address_is_recorded
   restored_disk_is_rejected_after_a_full_cluster_restart
+  rolling_restart_changes_every_address
 )
 
 skip() {
@@ -50,7 +54,9 @@ filters=()
 build=(--tests)
 profile=test
 case $1 in
-  check) for name in "${real_time[@]}" "${sweeps[@]}"; do filters+=(--skip "$name"); done ;;
+  check)
+    for name in "${real_time[@]}" "${sweeps[@]}" "${slow[@]}"; do filters+=(--skip "$name"); done
+    ;;
   test) for name in "${slow[@]}"; do filters+=(--skip "$name"); done ;;
   slow)
     # These tests are CPU-bound, so they use the optimized build of `make sim`.
