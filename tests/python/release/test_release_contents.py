@@ -41,6 +41,7 @@ def linked_crates() -> set[str]:
 
 def test_checksums_cover_every_file():
     assert {path.name for path in DIST.iterdir()} == {*ARTIFACTS, NOTICES, "SHA256SUMS"}
+    run(["sha256sum", "--check", "--strict", "SHA256SUMS"], cwd=DIST)
     (verify,) = examples("install-checksums")
     report = run(["sh", "-ec", verify], cwd=DIST).stdout
     assert set(report.splitlines()) == {f"{name}: OK" for name in [*ARTIFACTS, NOTICES]}
