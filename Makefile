@@ -71,11 +71,13 @@ test: ## `check`, plus C, C++, the simulator and real processes
 test-python: server redis-module
 	@$(PYTEST) --suite unit,integration
 
+# test-dist is last because its libraries are built in the background during the other parts.
 PARTS ?= test test-slow test-faults test-etcd test-sql test-browser test-valgrind test-asan \
-  test-tsan test-dist test-upgrade test-sim test-mutants test-fuzz test-bench test-redis \
-  test-postgres test-portable test-docs
+  test-tsan test-upgrade test-sim test-mutants test-fuzz test-bench test-redis test-postgres \
+  test-portable test-docs test-dist
 
 test-all: ## `test`, plus every part below; PARTS="test-etcd test-sql" selects some
+	@$(SETUP)
 	@scripts/test-all.sh $(PARTS)
 
 ##@ Parts of test-all
