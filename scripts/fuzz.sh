@@ -12,7 +12,7 @@ export RUSTFLAGS="--cfg tenure_fuzz -Cdebug-assertions -Copt-level=${FUZZ_OPT_LE
 -Ccodegen-units=1 -Cpasses=sancov-module \
 -Cllvm-args=-sanitizer-coverage-level=3 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters \
 -Cllvm-args=-sanitizer-coverage-pc-table -Cllvm-args=-sanitizer-coverage-trace-compares"
-scripts/progress.sh cargo build --manifest-path tests/fuzz/Cargo.toml --target "$host"
+scripts/progress.sh cargo build --locked --manifest-path tests/fuzz/Cargo.toml --target "$host"
 program=$CARGO_TARGET_DIR/$host/debug/tenure-fuzz
 targets=("$@")
 if [ ${#targets[@]} = 0 ]; then
