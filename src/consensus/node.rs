@@ -689,10 +689,16 @@ pub(super) async fn linearize(core: &Arc<MemberCore>) -> Result<()> {
     }
     let deadline = now() + core.options.timeout;
     core.commit_demand.record_use();
+    let mut last_error = None;
     loop {
         let raft = core.raft()?;
         let term = raft.metrics().borrow_watched().current_term;
-        let index_result = read_index(core).await;
+        let attempt = read_index(core);
+        let index_result = match last_error.take() {
+            None => attempt.await,
+            // Without the deadline, each retry could take a full request timeout.
+            Some(error) => tokio::time::timeout_at(deadline, attempt).await.unwrap_or(Err(error)),
+        };
         let remaining = deadline.saturating_duration_since(now());
         match index_result {
             Ok(index) => {
@@ -710,9 +716,13 @@ pub(super) async fn linearize(core: &Arc<MemberCore>) -> Result<()> {
                 if is_applied() {
                     return Ok(());
                 }
+                last_error = Some(unavailable("the leader has changed"));
             }
             Err(error) if remaining.is_zero() => return Err(error_for_callers(error)),
-            Err(_) => tokio::time::sleep(READ_RETRY_DELAY.min(remaining)).await,
+            Err(error) => {
+                last_error = Some(error);
+                tokio::time::sleep(READ_RETRY_DELAY.min(remaining)).await;
+            }
         }
     }
 }

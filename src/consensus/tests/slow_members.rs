@@ -10,6 +10,7 @@ use super::super::roster::RosterChange;
 use super::super::wire::MessageLane;
 use super::rig::ClusterRig;
 use super::snapshots::{purge_more, short_logs};
+use crate::base::Status;
 use crate::ledger::{Op, Outcome, Request};
 use crate::net::AdminCommand;
 use crate::waiting::wait_until_virtual;
@@ -118,6 +119,24 @@ async fn read_does_not_wait_for_entries_that_the_next_leader_lacks() {
     rig.kill(leader).await;
     rig.net.heal();
     read.await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn retried_read_fails_within_the_request_timeout() {
+    let mut rig = ClusterRig::start(3, 97).await;
+    let leader = rig.leader().await;
+    let followers = [(leader + 1) % 3, (leader + 2) % 3];
+    rig.converge().await;
+    // Attempts fail quickly until a new leader is elected. The next attempt of its follower hangs.
+    for i in followers {
+        rig.net.block_lane(&rig.machines[i].name, MessageLane::Client);
+    }
+    rig.kill(leader).await;
+    let start = Instant::now();
+    let (a, b) = tokio::join!(linearize(rig.core(followers[0])), linearize(rig.core(followers[1])));
+    assert_eq!(a.and(b).unwrap_err().status(), Status::Unavailable);
+    // Tokio rounds timers up to a millisecond.
+    assert!(start.elapsed() <= rig.timeout + Duration::from_millis(1), "{:?}", start.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
