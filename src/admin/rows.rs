@@ -63,14 +63,11 @@ pub(super) fn rows(
     if !prefix.is_empty()
         && let Some(at) = table.columns().iter().position(|c| c.name == table.name_column())
     {
-        let has_prefix = |row: &Row| {
-            let name = row.get(at);
-            matches!(name, Some(SqlValue::Text(name)) if name.as_bytes().starts_with(prefix))
-        };
-        // Skip this filter for the tables whose keys the ledger has already filtered. A binary key
-        // is hex-encoded in its row, so it would not match the prefix here.
-        let is_filtered = matches!(table, Table::Leases | Table::Locks | Table::Waiters);
-        rows.retain(|row| is_filtered || has_prefix(row));
+        // Match the decoded name, because the row may hold it in hex.
+        rows.retain(|row| match row.get(at) {
+            Some(SqlValue::Text(name)) => SqlValue::decode_text(name).starts_with(prefix),
+            _ => false,
+        });
     }
     rows.truncate(limit);
     if rows.len() > ROWS_MAX {

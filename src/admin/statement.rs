@@ -15,7 +15,7 @@ pub(super) const ROWS_MAX: usize = 100_000;
 /// The `LIKE` and `LIMIT` clauses of `SHOW`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowFilter {
-    /// `LIKE 'prefix%'`: required prefix of the value in [`Table::name_column`].
+    /// `LIKE 'prefix%'`: required prefix of the decoded name in [`Table::name_column`].
     pub prefix: Vec<u8>,
     /// `LIMIT n`: maximum number of rows. A result of more than 100 000 rows is an error.
     pub limit: Option<usize>,

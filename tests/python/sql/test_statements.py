@@ -112,6 +112,18 @@ def test_like_matches_a_binary_lease_key(member):
         assert keys("SHOW LEASES LIKE 'p%'") == ["primary", r"\x70ff"]
 
 
+def test_like_matches_a_name_that_is_shown_in_hex(member):
+    node, _ = member
+    node.admin.execute(r"""CREATE COLLECTION "\xy" AS 'a'""")
+
+    def names(statement):
+        return [row["name"] for row in node.admin.execute(statement).dicts()]
+
+    assert names("SHOW OBJECTS") == [r"\x5c7879"]
+    assert names(r"SHOW OBJECTS LIKE '\xy%'") == [r"\x5c7879"]
+    assert names(r"SHOW OBJECTS LIKE '\x5%'") == []
+
+
 def test_host_that_cannot_apply_a_change_is_named_with_its_error(member):
     node, _ = member
 
