@@ -122,7 +122,7 @@ impl BalanceModel {
                 RouteCommand::Migrate { to, .. } => self.primaries.contains_key(to),
                 _ => true,
             };
-            let after = self.table.dry_run(command, has_primary, self.now_ms);
+            let after = self.table.dry_run(command, None, has_primary, self.now_ms);
             self.table = after.unwrap_or_else(|reason| panic!("{command:?}: {reason:?}"));
             if let RouteCommand::Switchover { group, node } = command {
                 let primary = GroupPrimary { node: node.clone(), epoch: Token(2) };
@@ -523,7 +523,8 @@ fn replicas_on_lost_and_decommissioned_nodes_are_replaced() {
                 0 if model.table.nodes.contains_key(&name) => model.stop(&name),
                 1 => {
                     let decommission = RouteCommand::Decommission(vec![name]);
-                    if let Ok(table) = model.table.dry_run(&decommission, true, model.now_ms) {
+                    if let Ok(table) = model.table.dry_run(&decommission, None, true, model.now_ms)
+                    {
                         model.table = table;
                     }
                 }

@@ -647,6 +647,7 @@ impl Component for Routes {
 
 impl RouteTable {
     /// Dry run: returns the table that would result from a command, using the ledger's own rules.
+    /// `expected` is the revision on which the command is based, as in [`RouteOp::Command`].
     /// `has_primary` is whether the target group of a shard migration has a primary.
     ///
     /// # Errors
@@ -654,6 +655,7 @@ impl RouteTable {
     pub fn dry_run(
         &self,
         command: &RouteCommand,
+        expected: Option<u64>,
         has_primary: bool,
         now_ms: u64,
     ) -> std::result::Result<RouteTable, RouteRejection> {
@@ -661,8 +663,8 @@ impl RouteTable {
         let existing =
             self.migrations.keys().chain(self.history.iter().map(|finished| &finished.row.id));
         let next = existing.max().map_or(1, |latest| latest + 1);
-        let (outcome, _) =
-            routes.change(now_ms, |change| change.execute(command, None, has_primary, &|| next));
+        let (outcome, _) = routes
+            .change(now_ms, |change| change.execute(command, expected, has_primary, &|| next));
         outcome.map(|_| routes.table)
     }
 }

@@ -362,6 +362,7 @@ fn log_rejection(op: &RouteOp, response: &Result<RouteOutcome>) {
 impl ShardsCore {
     /// Returns the plan that the rebalancer would make, and the table revision that the plan is
     /// based on. If `command` is given, the plan assumes that the command has been executed.
+    /// `expected` is the table revision on which the command is based.
     ///
     /// # Errors
     /// The inner error is the reason for rejecting `command`. The outer error is one of the common
@@ -369,6 +370,7 @@ impl ShardsCore {
     pub(super) fn dry_run(
         &self,
         command: Option<&RouteCommand>,
+        expected: Option<u64>,
     ) -> Result<std::result::Result<(BalancePlan, u64), routes::RouteRejection>> {
         let (loads, mut state) = (read_loads(self)?, self.snapshot()?);
         let rev = state.table.rev;
@@ -377,7 +379,7 @@ impl ShardsCore {
                 RouteCommand::Migrate { to, .. } => state.primaries.contains_key(to),
                 _ => true,
             };
-            match state.table.dry_run(command, has_primary, state.clock_ms) {
+            match state.table.dry_run(command, expected, has_primary, state.clock_ms) {
                 Ok(table) => state.table = table,
                 Err(reason) => return Ok(Err(reason)),
             }
@@ -391,7 +393,7 @@ impl ShardsCore {
     /// # Errors
     /// The common errors.
     pub(super) fn balance_now(&self) -> Result<()> {
-        let Ok((plan, rev)) = self.dry_run(Some(&RouteCommand::Balance(true)))? else {
+        let Ok((plan, rev)) = self.dry_run(Some(&RouteCommand::Balance(true)), None)? else {
             return Ok(());
         };
         for command in plan.commands {

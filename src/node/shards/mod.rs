@@ -255,12 +255,13 @@ impl Shards {
     /// the common errors.
     pub fn plan(&self, command: Option<ShardCommand>) -> Result<ShardPlan> {
         check_may_block()?;
-        let change = command.map(|command| match command {
-            ShardCommand::Change { change, .. } => change,
-            ShardCommand::Rebalance => RouteCommand::Balance(true),
-        });
+        let (change, expected) = match command {
+            Some(ShardCommand::Change { change, revision }) => (Some(change), revision),
+            Some(ShardCommand::Rebalance) => (Some(RouteCommand::Balance(true)), None),
+            None => (None, None),
+        };
         let core = &self.0.core;
-        let reason = match core.dry_run(change.as_ref())? {
+        let reason = match core.dry_run(change.as_ref(), expected)? {
             Ok((BalancePlan { commands: changes, notes, .. }, _)) => {
                 return Ok(ShardPlan { rejections: Vec::new(), changes, notes });
             }

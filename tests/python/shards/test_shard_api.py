@@ -265,6 +265,15 @@ def test_rejected_decommission_names_the_groups(db):
     assert {node["state"] for node in shards.nodes()} == {"active"}
 
 
+def test_dry_run_checks_the_revision(db):
+    shards = db["s1"].shards
+    (rejection,) = shards.plan(decommission=["s1"], rev=0)["rejections"]
+    assert "changed at revision" in rejection
+    with pytest.raises(tenure.errors.ConflictError, match="changed at revision"):
+        shards.execute(decommission=["s1"], rev=0)
+    assert shards.plan(decommission=["s1"], rev=2**40)["rejections"] == []
+
+
 def test_invalid_commands_are_rejected_by_name(db):
     shards = db["s1"].shards
     with pytest.raises(tenure.InvalidArgumentError, match="migarte"):
