@@ -179,3 +179,32 @@ fn only_the_current_grant_can_store_the_handover_record() {
     let expected = ComponentResult::Gates(GateQueryResult::Record(b"stored".to_vec()));
     assert_eq!(restore.finish().unwrap().query(&query), QueryResult::Component(expected));
 }
+
+#[test]
+fn delayed_update_does_not_restore_a_deleted_handover_record() {
+    let mut fixture = GatesFixture::new();
+    fixture.campaign();
+    let QueryResult::Lock(Some(lock)) = fixture.ledger.query(&Query::Lock(lease_key())) else {
+        panic!("the lease is free")
+    };
+    let token = lock.holders[0].token;
+    let set = |fixture: &mut GatesFixture, sequence, record: &[u8]| {
+        let record = record.to_vec();
+        let op = GateOp::SetRecord { lease_key: lease_key(), token, sequence, record };
+        assert_eq!(fixture.execute(fixture.holder, op), GateOutcome::Done);
+        let query = Query::Component(ComponentQuery::Gates(GateQuery::Record(lease_key())));
+        match fixture.ledger.query(&query) {
+            QueryResult::Component(ComponentResult::Gates(GateQueryResult::Record(r))) => r,
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!(set(&mut fixture, 0, b"first"), b"first");
+    assert_eq!(set(&mut fixture, 1, b""), b"");
+    assert_eq!(set(&mut fixture, 0, b"first"), b"");
+
+    let mut restore = Restore::new();
+    fixture.ledger.snapshot(&mut |part| restore.push(part)).unwrap();
+    fixture.ledger = restore.finish().unwrap();
+    assert_eq!(set(&mut fixture, 0, b"first"), b"");
+    assert_eq!(set(&mut fixture, 2, b"second"), b"second");
+}

@@ -51,7 +51,8 @@ pub enum GateOp {
         /// The token of the requesting session's grant.
         token: Token,
         /// Sequence number of this update among those with the same token. A delayed duplicate of
-        /// an earlier update is ignored, unless the record has been deleted since.
+        /// an earlier update is ignored. A deletion is protected from delayed updates only while
+        /// the session is registered with [`GateOp::Campaign`].
         sequence: u64,
         /// The record. An empty record deletes the stored record.
         record: Vec<u8>,

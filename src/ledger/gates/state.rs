@@ -56,11 +56,13 @@ impl StoredSwitchover {
     }
 }
 
+/// The fencing token and the sequence number of a [`GateOp::SetRecord`].
+type RecordVersion = (Token, u64);
+
 /// A stored handover record.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StoredRecord {
-    /// The fencing token and the sequence number of the `SetRecord` that stored the record.
-    version: (Token, u64),
+    version: RecordVersion,
     bytes: Vec<u8>,
 }
 
@@ -75,6 +77,8 @@ pub enum GateImage {
     Revision(u64),
     /// Handover records, by lease key.
     Records(Vec<(Key, StoredRecord)>),
+    /// Tombstones of handover records, by lease key and session.
+    Tombstones(Vec<((Key, SessionId), RecordVersion)>),
 }
 
 /// The gate campaigns and switchover commands.
@@ -86,6 +90,10 @@ pub struct GateCampaigns {
     commands: BTreeMap<Key, StoredSwitchover>,
     /// The handover record of each lease that has one.
     records: BTreeMap<Key, StoredRecord>,
+    /// The version at which each campaign last deleted its lease's handover record. A tombstone
+    /// keeps a delayed update from restoring the record. It is removed with its campaign, so the
+    /// limit and the quota on campaigns also bound the tombstones.
+    tombstones: BTreeMap<(Key, SessionId), RecordVersion>,
     /// Incremented whenever a command changes. A command's ID is the revision that created it.
     revision: u64,
 }
@@ -110,7 +118,7 @@ impl GateCampaigns {
     fn set_record(
         &mut self,
         lease_key: &Key,
-        (token, sequence): (Token, u64),
+        (token, sequence): RecordVersion,
         record: &[u8],
         cx: &ComponentContext<'_>,
     ) -> std::result::Result<GateOutcome, Rejection> {
@@ -119,11 +127,15 @@ impl GateCampaigns {
         if holder.map(|holder| (holder.session, holder.token)) != Some((*session, token)) {
             return Ok(GateOutcome::Rejected(GateRejection::NotHolder));
         }
-        let version = (token, sequence);
-        if self.records.get(lease_key).is_some_and(|stored| stored.version > version) {
+        let (version, campaign) = ((token, sequence), (lease_key.clone(), *session));
+        let stored = self.records.get(lease_key).map(|stored| &stored.version);
+        if stored.max(self.tombstones.get(&campaign)) > Some(&version) {
             return Ok(GateOutcome::Done);
         }
         if record.is_empty() {
+            if self.campaigns.contains_key(&campaign) {
+                self.tombstones.insert(campaign, version);
+            }
             self.records.remove(lease_key);
             cx.release_charge(&Item::HandoverRecord(lease_key.clone()));
             return Ok(GateOutcome::Done);
@@ -249,6 +261,7 @@ impl GateCampaigns {
             is_kept
         });
         let campaigns = &self.campaigns;
+        self.tombstones.retain(|campaign, _| campaigns.contains_key(campaign));
         self.commands.retain(|lease_key, command| {
             command.result.is_none() || has_campaign(campaigns, lease_key)
         });
@@ -387,7 +400,9 @@ impl Component for GateCampaigns {
             }
             GateOp::Deregister { lease_key } => {
                 let (session, _) = cx.requester.as_ref().ok_or(Rejection::NoSession)?;
-                self.campaigns.remove(&(lease_key.clone(), *session));
+                let campaign = (lease_key.clone(), *session);
+                self.campaigns.remove(&campaign);
+                self.tombstones.remove(&campaign);
                 cx.release_charge(&Item::Campaign(lease_key.clone(), *session));
                 GateOutcome::Done
             }
@@ -437,6 +452,8 @@ impl Component for GateCampaigns {
         split(commands, PART_ITEMS, |part| out(GateImage::Commands(part)))?;
         let records = self.records.iter().map(|(key, record)| (key.clone(), record.clone()));
         split(records, PART_ITEMS, |part| out(GateImage::Records(part)))?;
+        let tombstones = self.tombstones.iter().map(|(campaign, at)| (campaign.clone(), *at));
+        split(tombstones, PART_ITEMS, |part| out(GateImage::Tombstones(part)))?;
         if self.revision == 0 { Ok(()) } else { out(GateImage::Revision(self.revision)) }
     }
 
@@ -447,6 +464,7 @@ impl Component for GateCampaigns {
             }
             GateImage::Commands(part) => self.commands.extend(part),
             GateImage::Records(part) => self.records.extend(part),
+            GateImage::Tombstones(part) => self.tombstones.extend(part),
             GateImage::Revision(revision) => self.revision = revision,
         }
     }

@@ -166,6 +166,9 @@ impl Gate {
     /// deletes the stored record. In a planned handover, call this between [`Gate::drain`] and
     /// [`Gate::resign`] to pass the final log position to the successor.
     ///
+    /// If an update times out and the record is then deleted, the delayed update can still restore
+    /// the record between [`Gate::close`] and the release of the lease.
+    ///
     /// # Errors
     /// - [`Status::NotHolder`] if the grant was lost.
     /// - [`Status::InvalidArgument`] if `record` exceeds [`HANDOVER_RECORD_MAX`] bytes.
