@@ -2,7 +2,7 @@
 
 use super::super::{
     ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, HistoryKind, Ledger, LogEntry,
-    LogId, Op, Outcome, Params, Query, QueryResult, Request, Restore, Spec, Stamp,
+    LogId, Op, Outcome, Params, Query, QueryResult, RenewalMode, Request, Restore, Spec, Stamp,
 };
 use super::{GateOp, GateOutcome, GateQuery, GateQueryResult, GateRejection, SwitchoverResult};
 use crate::base::{Key, SessionId, Token};
@@ -207,4 +207,16 @@ fn delayed_update_does_not_restore_a_deleted_handover_record() {
     fixture.ledger = restore.finish().unwrap();
     assert_eq!(set(&mut fixture, 0, b"first"), b"");
     assert_eq!(set(&mut fixture, 2, b"second"), b"second");
+}
+
+#[test]
+fn grant_list_reports_each_renewal_mode() {
+    let mut fixture = GatesFixture::new();
+    let modes = [RenewalMode::Session, RenewalMode::Manual, RenewalMode::Gate];
+    for (req, renew) in (1..).zip(modes) {
+        let (key, spec) = (Key::new(&[req as u8]).unwrap(), Spec { renew, ..Spec::default() });
+        fixture.apply(fixture.other, Op::Acquire { key, spec, wait_ms: None, req });
+    }
+    let grants = fixture.ledger.held_by(fixture.other);
+    assert_eq!(grants.iter().map(|grant| grant.renew).collect::<Vec<_>>(), modes);
 }

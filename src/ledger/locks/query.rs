@@ -18,7 +18,7 @@ use super::super::view::{
 };
 use super::common::{OpContext, granted};
 use super::session::Sessions;
-use super::slab::{GROUP, HashedKey, LockRecord, MANUAL, NONE, WAITING};
+use super::slab::{GATE, GROUP, HashedKey, LockRecord, MANUAL, NONE, WAITING};
 use super::stripe::Stripe;
 
 impl Stripe {
@@ -253,7 +253,11 @@ impl Stripe {
             if !r.is(WAITING)
                 && let Some(key) = self.entries[r.entry].name.key()
             {
-                let renew = if r.is(MANUAL) { RenewalMode::Manual } else { RenewalMode::Session };
+                let renew = match (r.is(MANUAL), r.is(GATE)) {
+                    (true, _) => RenewalMode::Manual,
+                    (false, true) => RenewalMode::Gate,
+                    (false, false) => RenewalMode::Session,
+                };
                 held.push(SessionGrant { key, token: Token(r.id), ttl_ms: r.ttl, renew });
             }
             at = r.next_in_list;

@@ -381,7 +381,7 @@ impl SessionState {
             .into_iter()
             .filter(|h| h.token <= max_token && self.grants.ttl_ns(h.token).is_none())
         {
-            if renew == RenewalMode::Session {
+            if renew != RenewalMode::Manual {
                 let start = LeaseStart::Session { requested_at: Moment::default() };
                 if !self.grants.add(key.clone(), token, u64::from(ttl_ms) * NS_PER_MS, start, true)
                 {
