@@ -273,7 +273,7 @@ impl SessionState {
         &self.name
     }
 
-    pub(super) fn ttl_ms(&self) -> u32 {
+    pub(in crate::node) fn ttl_ms(&self) -> u32 {
         self.ttl_ms
     }
 

@@ -164,7 +164,11 @@ impl ShardsCore {
             balance: BalanceRunner::new(session, &wake),
             state: Mutex::new(ShardsState {
                 driver: ShardDriver::new(session.name(), options.clone(), spec),
-                hints: PrimaryHints::new(peers, options.lease_ttl_ms),
+                hints: PrimaryHints::new(
+                    peers,
+                    options.lease_ttl_ms,
+                    session.state.ttl_ms().into(),
+                ),
                 gates: GroupGates::new(matches!(host, Some(HostKind::Shards(_))))?,
                 routing_version: 0,
                 routing_digest: 0,

@@ -32,7 +32,8 @@ pub struct ReplicaStatus {
     pub state: &'static str,
     /// True if the node has a session.
     pub alive: bool,
-    /// True if gossip has started to report the node as unreachable within the last two lease TTLs.
+    /// True if gossip reports the node as unreachable. The report expires after two session TTLs
+    /// (two lease TTLs for a primary).
     pub unreachable: bool,
     /// True if the replica is in the in-sync set.
     pub in_sync: bool,

@@ -17,20 +17,33 @@ struct LatestEpoch {
     since_ms: u64,
 }
 
-/// Masks the primaries that gossip reports as unreachable. Without gossip, nothing is masked.
+/// Masks the nodes that gossip reports as unreachable. Without gossip, nothing is masked.
 pub(super) struct PrimaryHints {
     peers: Option<Arc<NodePeers>>,
     /// Maximum time for which a primary is masked: twice the lease TTL. A node that is still
     /// primary after this time must have renewed its lease. It is therefore alive, and only its
     /// gossip datagrams are being lost.
-    limit_ms: u64,
+    primary_limit_ms: u64,
+    /// Maximum time for which any other node is masked: twice the session TTL, because such a node
+    /// renews only its session. The local session TTL is used as an estimate. The lease TTL is a
+    /// lower bound for it, in case this process is a client with a short session TTL.
+    replica_limit_ms: u64,
     epochs: BTreeMap<String, LatestEpoch>,
 }
 
 impl PrimaryHints {
-    /// Creates the hints for primaries whose lease TTL is `lease_ms`.
-    pub(super) fn new(peers: Option<Arc<NodePeers>>, lease_ms: u64) -> PrimaryHints {
-        PrimaryHints { peers, limit_ms: lease_ms.saturating_mul(2), epochs: BTreeMap::new() }
+    /// Creates the hints for nodes whose lease TTL is `lease_ms` and session TTL is `session_ms`.
+    pub(super) fn new(
+        peers: Option<Arc<NodePeers>>,
+        lease_ms: u64,
+        session_ms: u64,
+    ) -> PrimaryHints {
+        PrimaryHints {
+            peers,
+            primary_limit_ms: lease_ms.saturating_mul(2),
+            replica_limit_ms: session_ms.max(lease_ms).saturating_mul(2),
+            epochs: BTreeMap::new(),
+        }
     }
 
     /// Records the current primaries. The keys of `primaries` are group names.
@@ -55,19 +68,41 @@ impl PrimaryHints {
         self.epochs = epochs;
     }
 
-    /// Returns whether a primary is masked as unreachable. An outage is ignored if it started
-    /// before the node's latest election, because winning the election proved that the node was
-    /// alive.
+    /// Returns whether a node is masked as unreachable.
     pub(super) fn masks(&self, node: &str) -> bool {
         let Some(peers) = &self.peers else { return false };
-        let elected_ms = self.epochs.get(node).map_or(0, |latest| latest.since_ms);
-        peers.unreachable_since_ms(node).is_some_and(|since_ms| {
-            since_ms >= elected_ms && peers.now_ms().saturating_sub(since_ms) < self.limit_ms
-        })
+        let since_ms = peers.unreachable_since_ms(node);
+        since_ms.is_some_and(|since_ms| self.masks_outage(node, since_ms, peers.now_ms()))
+    }
+
+    /// Returns whether an outage that started at `since_ms` still masks the node at `now_ms`.
+    fn masks_outage(&self, node: &str, since_ms: u64, now_ms: u64) -> bool {
+        let outage_ms = now_ms.saturating_sub(since_ms);
+        match self.epochs.get(node) {
+            // Winning an election after the outage started proved that the node was alive.
+            Some(latest) => since_ms >= latest.since_ms && outage_ms < self.primary_limit_ms,
+            None => outage_ms < self.replica_limit_ms,
+        }
     }
 
     /// Returns whether gossip reports a table revision above `rev`.
     pub(super) fn has_newer_table(&self, rev: u64) -> bool {
         self.peers.as_ref().is_some_and(|peers| peers.routes_rev() > rev)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_is_masked_until_its_lease_or_session_must_have_been_renewed() {
+        let mut hints = PrimaryHints::new(None, 2_000, 10_000);
+        hints.epochs.insert("primary".into(), LatestEpoch { epoch: Token(1), since_ms: 0 });
+        for (node, limit_ms) in [("primary", 4_000), ("replica", 20_000)] {
+            assert!(hints.masks_outage(node, 0, limit_ms - 1), "{node}");
+            assert!(!hints.masks_outage(node, 0, limit_ms), "{node}");
+        }
+        assert!(PrimaryHints::new(None, 2_000, 1_000).masks_outage("replica", 0, 3_999));
     }
 }

@@ -44,8 +44,8 @@ pub struct RouteReplica {
     /// True if the replica may serve reads: it is in sync, and has caught up since its last
     /// restart, resynchronization or rollback.
     pub in_sync: bool,
-    /// True if the node has a session and gossip does not report the node as unreachable. An outage
-    /// that started more than two lease TTLs ago is ignored.
+    /// True if the node has a session and gossip does not report the node as unreachable. The
+    /// gossip report expires after two session TTLs (two lease TTLs for a primary).
     pub is_reachable: bool,
 }
 
