@@ -113,6 +113,7 @@ class Gate : public GateRef {
   /// Returns the lease's handover record.
   Result<std::string> record() const { return detail::get_text(tenure_gate_record, get()); }
   /// Replaces the handover record while this gate holds the grant `epoch`.
+  /// See tenure_gate_set_record().
   Result<void> set_record(uint64_t epoch, std::string_view record) {
     return detail::call(tenure_gate_set_record, get(), epoch, record);
   }

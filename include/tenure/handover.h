@@ -124,6 +124,9 @@ int32_t tenure_gate_record(tenure_gate gate, char **out_text, size_t *out_len, t
  * between tenure_gate_drain() and tenure_gate_resign() to pass the final log position to the
  * successor.
  *
+ * If an update times out and the record is then deleted, the delayed update can still restore
+ * the record between tenure_gate_close() and the release of the lease.
+ *
  * @param gate Gate handle.
  * @param epoch Epoch of the grant.
  * @param record The new record. An empty value deletes the stored record.

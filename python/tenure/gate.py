@@ -250,6 +250,10 @@ class Gate(NonCopyable):
 
         In a planned handover, call it between :meth:`drain` and :meth:`resign` to pass the final
         log position to the successor. Raises ``NotHolderError`` if the grant was lost.
+
+        An empty ``record`` deletes the stored record. If an update times out and the record is then
+        deleted, the delayed update can still restore the record between :meth:`close` and the
+        release of the lease.
         """
         self._core.set_record(epoch, record)
 

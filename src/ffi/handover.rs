@@ -160,6 +160,9 @@ pub unsafe extern "C" fn tenure_gate_record(
 /// between tenure_gate_drain() and tenure_gate_resign() to pass the final log position to the
 /// successor.
 ///
+/// If an update times out and the record is then deleted, the delayed update can still restore
+/// the record between tenure_gate_close() and the release of the lease.
+///
 /// @param gate Gate handle.
 /// @param epoch Epoch of the grant.
 /// @param record The new record. An empty value deletes the stored record.
