@@ -3,9 +3,15 @@
 //! A *traffic class* ([`ConnectionClass`]) is a kind of message that gets its own connection. A
 //! *link* keeps one class connected, and outlives the individual connections. A link's circuit
 //! breaker is *open* while it rejects calls because the peer is unresponsive.
+//!
+//! # Why it is safe
+//! - A link's state has one writer, its [`LinkTask`]. Callers hold only the receiving end of the
+//!   channel, so they cannot overwrite the result of a connection attempt.
+//! - An open connection is replaced only by another connection.
+//! - Whenever a call has to wait, an attempt is in progress or due within the normal backoff.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
@@ -13,6 +19,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, NodeId, Result, Status};
 
@@ -49,6 +56,18 @@ pub enum LinkState {
         /// The error from the last attempt.
         error: Error,
     },
+    /// Like `Down`, but the link is idle. It is rarely redialled, so the error is out of date. A
+    /// call triggers a new attempt and waits for its result.
+    Idle {
+        /// The error from the last attempt.
+        error: Error,
+    },
+}
+
+impl LinkState {
+    fn is_open(&self) -> bool {
+        matches!(self, LinkState::Up(connection) if connection.is_open())
+    }
 }
 
 struct PeerTarget {
@@ -58,14 +77,19 @@ struct PeerTarget {
 
 struct ReconnectingLink {
     class: ConnectionClass,
-    state: watch::Sender<LinkState>,
+    state: watch::Receiver<LinkState>,
+    /// Ends the backoff between two attempts.
     wakeup: Notify,
     /// When a caller last requested this link's connection.
     last_used: Mutex<Instant>,
-    /// Set while an idle link waits out its long reconnect interval.
-    is_idle: AtomicBool,
     /// Only the client traffic class has a circuit breaker.
     breaker: Option<Arc<CircuitBreaker>>,
+}
+
+impl ReconnectingLink {
+    fn is_idle(&self) -> bool {
+        lock(&self.last_used).elapsed() > IDLE_AFTER
+    }
 }
 
 pub(super) struct PeerCore {
@@ -163,23 +187,25 @@ impl Peer {
 
     fn link(&self, class: ConnectionClass) -> &Arc<ReconnectingLink> {
         let (link, _) = self.0.links[class as usize].get_or_init(|| {
+            let (sender, state) = watch::channel(LinkState::Connecting);
             let link = Arc::new(ReconnectingLink {
                 class,
-                state: watch::Sender::new(LinkState::Connecting),
+                state,
                 wakeup: Notify::new(),
                 last_used: Mutex::new(now()),
-                is_idle: AtomicBool::new(false),
                 breaker: (class == ConnectionClass::Client)
                     .then(|| Arc::new(CircuitBreaker::new(self.0.shared.settings.breaker))),
             });
-            let task = maintain(self.0.shared.clone(), self.0.target.clone(), link.clone());
-            (link, self.0.shared.runtime.spawn(task).abort_handle())
+            let task = LinkTask {
+                shared: self.0.shared.clone(),
+                target: self.0.target.clone(),
+                link: link.clone(),
+                state: sender,
+            };
+            (link, self.0.shared.runtime.spawn(task.run()).abort_handle())
         });
-        *lock(&link.last_used) = now();
-        if link.is_idle.swap(false, Relaxed) {
-            // An idle link is rarely redialled, so its last error is out of date. Make calls wait
-            // for a new attempt.
-            link.state.send_replace(LinkState::Connecting);
+        let last_used = std::mem::replace(&mut *lock(&link.last_used), now());
+        if last_used.elapsed() > IDLE_AFTER {
             link.wakeup.notify_one();
         }
         link
@@ -197,7 +223,9 @@ impl Peer {
         for (link, _) in self.0.links.iter().filter_map(OnceLock::get) {
             match &*link.state.borrow() {
                 LinkState::Up(connection) if connection.is_open() => return None,
-                LinkState::Down { error, .. } => failure = Some(error.clone()),
+                LinkState::Down { error } | LinkState::Idle { error } => {
+                    failure = Some(error.clone())
+                }
                 LinkState::Up(_) | LinkState::Connecting => {}
             }
         }
@@ -214,7 +242,7 @@ impl Peer {
     pub async fn connection(&self, class: ConnectionClass, limit: Duration) -> Result<Connection> {
         let deadline = now() + limit;
         let link = self.link(class);
-        let mut state = link.state.subscribe();
+        let mut state = link.state.clone();
         loop {
             match &*state.borrow_and_update() {
                 LinkState::Up(connection) if connection.is_open() => {
@@ -230,7 +258,7 @@ impl Peer {
                     ));
                 }
                 LinkState::Down { error, .. } => return Err(error.clone()),
-                LinkState::Up(_) | LinkState::Connecting => {}
+                LinkState::Up(_) | LinkState::Connecting | LinkState::Idle { .. } => {}
             }
             match timeout_at(deadline, state.changed()).await {
                 Ok(Ok(())) => {}
@@ -250,72 +278,173 @@ impl Peer {
     }
 }
 
-async fn attempt(
-    shared: &Arc<NetCore>,
-    target: &PeerTarget,
-    link: &ReconnectingLink,
-    address_index: usize,
-) -> std::result::Result<Connection, HandshakeError> {
-    let Some(address) = target.addresses.get(address_index % target.addresses.len().max(1)) else {
-        return Err(Error::new(Status::Unavailable, "the peer has no address").into());
-    };
-    let settings = &shared.settings;
-    let lookup = shared.transport.resolve(address);
-    let step_name = format!("the DNS lookup of {address}");
-    let mut resolved = slow_step(shared, link, &step_name, LOOKUP_TIMEOUT, lookup).await??;
-    // Start with a different DNS record after each failure. Otherwise the link could get stuck on a
-    // record whose machine accepts connections but fails every handshake, for example because the
-    // IP address was reassigned.
-    let first = address_index / target.addresses.len() % resolved.len().max(1);
-    resolved.rotate_left(first);
-    if matches!(shared.security, TransportSecurity::Loopback) {
-        for at in &resolved {
-            if !shared.transport.is_local(at).await {
-                let text = format!(
-                    "{address} is not a loopback address; configure TLS, or set `insecure` to \
+/// Keeps one link connected, and publishes its state.
+struct LinkTask {
+    shared: Arc<NetCore>,
+    target: Arc<PeerTarget>,
+    link: Arc<ReconnectingLink>,
+    state: watch::Sender<LinkState>,
+}
+
+impl LinkTask {
+    fn publish(&self, state: LinkState) {
+        debug_assert!(
+            matches!(state, LinkState::Up(_))
+                || !self.state.borrow().is_open()
+                || self.shared.is_closing(),
+            "an open connection must stay available to callers"
+        );
+        self.state.send_replace(state);
+    }
+
+    fn publish_failure(&self, error: Error) {
+        // The attempt may be replacing an aged connection that is still open. Calls keep using that
+        // connection.
+        if self.state.borrow().is_open() {
+            return;
+        }
+        if self.link.is_idle() {
+            self.publish(LinkState::Idle { error });
+        } else {
+            self.publish(LinkState::Down { error });
+        }
+    }
+
+    async fn attempt(
+        &self,
+        address_index: usize,
+    ) -> std::result::Result<Connection, HandshakeError> {
+        let LinkTask { shared, target, link, .. } = self;
+        let Some(address) = target.addresses.get(address_index % target.addresses.len().max(1))
+        else {
+            return Err(Error::new(Status::Unavailable, "the peer has no address").into());
+        };
+        let settings = &shared.settings;
+        let lookup = shared.transport.resolve(address);
+        let step_name = format!("the DNS lookup of {address}");
+        let mut resolved = self.slow_step(&step_name, LOOKUP_TIMEOUT, lookup).await??;
+        // Start with a different DNS record after each failure. Otherwise the link could get stuck
+        // on a record whose machine accepts connections but fails every handshake, for example
+        // because the IP address was reassigned.
+        let first = address_index / target.addresses.len() % resolved.len().max(1);
+        resolved.rotate_left(first);
+        if matches!(shared.security, TransportSecurity::Loopback) {
+            for at in &resolved {
+                if !shared.transport.is_local(at).await {
+                    let text = format!(
+                        "{address} is not a loopback address; configure TLS, or set `insecure` to \
                      allow plaintext"
-                );
-                return Err(Error::new(Status::InvalidArgument, text).into());
+                    );
+                    return Err(Error::new(Status::InvalidArgument, text).into());
+                }
+            }
+        }
+        // Keep this timeout short. The kernel retransmits a lost SYN with exponential backoff. When
+        // the network recovers, an old attempt may still be waiting for its next retransmission,
+        // whereas a new attempt connects at once.
+        let limit = settings.connect_timeout;
+        let stream = timeout(limit, shared.transport.dial(&resolved)).await.map_err(|_| {
+            Error::new(Status::Unavailable, format!("cannot connect to {address} within {limit:?}"))
+        })??;
+        let handshake = handshake::dial(shared, stream, address, target.node.as_ref(), link.class);
+        let step_name = format!("the handshake with {address}");
+        let (stream, remote) =
+            self.slow_step(&step_name, settings.handshake_timeout, handshake).await??;
+        Ok(shared.establish(stream, remote, super::ConnectionSide::Dialler, link.breaker.clone()))
+    }
+
+    /// Runs a potentially slow connection step, such as a DNS lookup, under two timeouts. After the
+    /// connect timeout, the link is marked down, so calls that are waiting for the link fail with
+    /// an error that names the step. The step itself keeps running, and is abandoned only after
+    /// `limit`.
+    async fn slow_step<T>(
+        &self,
+        step_name: &str,
+        limit: Duration,
+        step: impl Future<Output = T>,
+    ) -> Result<T> {
+        let timed_out = |time| {
+            Error::new(Status::Unavailable, format!("{step_name} did not complete within {time:?}"))
+        };
+        let (mut step, first_wait) =
+            (std::pin::pin!(step), self.shared.settings.connect_timeout.min(limit));
+        if let Ok(result) = timeout(first_wait, &mut step).await {
+            return Ok(result);
+        }
+        self.publish_failure(timed_out(first_wait));
+        timeout(limit - first_wait, step).await.map_err(|_| timed_out(limit))
+    }
+
+    async fn run(self) {
+        let LinkTask { shared, target, link, .. } = &self;
+        let (mut failures, mut address_index) = (0u32, 0usize);
+        let mut old: Option<Connection> = None;
+        loop {
+            if shared.is_closing() {
+                self.publish(LinkState::Down { error: Status::Closed.into() });
+                return;
+            }
+            match self.attempt(address_index).await {
+                Ok(connection) => {
+                    let was_idle = matches!(*self.state.borrow(), LinkState::Idle { .. });
+                    self.publish(LinkState::Up(connection.clone()));
+                    if mutant!("idle-link-stays-connecting") && was_idle && link.is_idle() {
+                        self.hide_connection(&connection).await;
+                    }
+                    if let Some(old) = old.take() {
+                        tokio::spawn(retire(old));
+                    }
+                    let since = now();
+                    tokio::select! {
+                        biased;
+                        _ = connection.closed() => self.publish(LinkState::Connecting),
+                        () = sleep(shared.dialler_age(&connection)) => {
+                            old = Some(connection);
+                            continue;
+                        }
+                    };
+                    // Count a short-lived connection as a failed attempt, to avoid a reconnect
+                    // loop. A long-lived connection is redialled without backoff.
+                    failures = if since.elapsed() < shared.settings.backoff_max {
+                        failures + 1
+                    } else {
+                        0
+                    };
+                }
+                Err(error) => {
+                    failures = failures.saturating_add(1);
+                    address_index += 1;
+                    self.publish_failure(error.error());
+                }
+            }
+            if failures > 0 {
+                let tries = u32::try_from(target.addresses.len().max(1)).unwrap_or(1);
+                // The backoff doubles once per pass over all addresses, not once per address.
+                let mut delay = shared.backoff(failures.div_ceil(tries));
+                if link.is_idle() {
+                    // For example, the member was removed.
+                    delay = delay.max(IDLE_RECONNECT_INTERVAL);
+                }
+                tokio::select! {
+                    biased;
+                    () = link.wakeup.notified() => {}
+                    () = sleep(delay) => {}
+                }
             }
         }
     }
-    // Keep this timeout short. The kernel retransmits a lost SYN with exponential backoff. When the
-    // network recovers, an old attempt may still be waiting for its next retransmission, whereas a
-    // new attempt connects at once.
-    let limit = settings.connect_timeout;
-    let stream = timeout(limit, shared.transport.dial(&resolved)).await.map_err(|_| {
-        Error::new(Status::Unavailable, format!("cannot connect to {address} within {limit:?}"))
-    })??;
-    let handshake = handshake::dial(shared, stream, address, target.node.as_ref(), link.class);
-    let step_name = format!("the handshake with {address}");
-    let (stream, remote) =
-        slow_step(shared, link, &step_name, settings.handshake_timeout, handshake).await??;
-    Ok(shared.establish(stream, remote, super::ConnectionSide::Dialler, link.breaker.clone()))
-}
 
-/// Runs a potentially slow connection step, such as a DNS lookup, under two timeouts. After the
-/// connect timeout, the link is marked down, so calls that are waiting for the link fail with an
-/// error that names the step. The step itself keeps running, and is abandoned only after `limit`.
-async fn slow_step<T>(
-    shared: &NetCore,
-    link: &ReconnectingLink,
-    step_name: &str,
-    limit: Duration,
-    step: impl Future<Output = T>,
-) -> Result<T> {
-    let timed_out = |time| {
-        Error::new(Status::Unavailable, format!("{step_name} did not complete within {time:?}"))
-    };
-    let (mut step, first_wait) = (std::pin::pin!(step), shared.settings.connect_timeout.min(limit));
-    if let Ok(result) = timeout(first_wait, &mut step).await {
-        return Ok(result);
+    /// Restores the mutant's bug: the first call after the idle period hides the open connection.
+    async fn hide_connection(&self, connection: &Connection) {
+        while connection.is_open() && self.link.is_idle() {
+            tokio::select! {
+                biased;
+                _ = connection.closed() => return,
+                () = self.link.wakeup.notified() => {}
+            }
+        }
+        self.state.send_replace(LinkState::Connecting);
     }
-    // Do not mark the link down if this attempt replaces an aged connection that is still open.
-    // Calls keep using that connection.
-    if !matches!(&*link.state.borrow(), LinkState::Up(connection) if connection.is_open()) {
-        link.state.send_replace(LinkState::Down { error: timed_out(first_wait) });
-    }
-    timeout(limit - first_wait, step).await.map_err(|_| timed_out(limit))
 }
 
 /// Waits up to [`RETIRE_TIMEOUT`] for in-flight requests to finish, then closes the connection.
@@ -326,58 +455,4 @@ async fn retire(connection: Connection) {
     }
     connection
         .close(Error::new(Status::Unavailable, "the connection was replaced because of its age"));
-}
-
-async fn maintain(shared: Arc<NetCore>, target: Arc<PeerTarget>, link: Arc<ReconnectingLink>) {
-    let (mut failures, mut address_index) = (0u32, 0usize);
-    let mut old: Option<Connection> = None;
-    loop {
-        if shared.is_closing() {
-            link.state.send_replace(LinkState::Down { error: Status::Closed.into() });
-            return;
-        }
-        match attempt(&shared, &target, &link, address_index).await {
-            Ok(connection) => {
-                link.state.send_replace(LinkState::Up(connection.clone()));
-                if let Some(old) = old.take() {
-                    tokio::spawn(retire(old));
-                }
-                let since = now();
-                tokio::select! {
-                    biased;
-                    _ = connection.closed() => link.state.send_replace(LinkState::Connecting),
-                    () = sleep(shared.dialler_age(&connection)) => {
-                        old = Some(connection);
-                        continue;
-                    }
-                };
-                // Count a short-lived connection as a failed attempt, to avoid a reconnect loop. A
-                // long-lived connection is redialled without backoff.
-                failures =
-                    if since.elapsed() < shared.settings.backoff_max { failures + 1 } else { 0 };
-            }
-            Err(error) => {
-                failures = failures.saturating_add(1);
-                address_index += 1;
-                if old.as_ref().is_none_or(|old| !old.is_open()) {
-                    link.state.send_replace(LinkState::Down { error: error.error() });
-                }
-            }
-        }
-        if failures > 0 {
-            let tries = u32::try_from(target.addresses.len().max(1)).unwrap_or(1);
-            // The backoff doubles once per pass over all addresses, not once per address.
-            let mut delay = shared.backoff(failures.div_ceil(tries));
-            if lock(&link.last_used).elapsed() > IDLE_AFTER {
-                // The link is idle, for example because the member was removed.
-                link.is_idle.store(true, Relaxed);
-                delay = delay.max(IDLE_RECONNECT_INTERVAL);
-            }
-            tokio::select! {
-                biased;
-                () = link.wakeup.notified() => {}
-                () = sleep(delay) => {}
-            }
-        }
-    }
 }

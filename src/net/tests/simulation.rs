@@ -103,6 +103,26 @@ fn restarted_peer_is_reconnected() {
 }
 
 #[test]
+fn link_that_reconnects_while_idle_serves_the_next_call() {
+    for (idle_s, down_s, up_s) in [(5, 1, 35), (65, 1, 0), (65, 1, 35), (30, 100, 35)] {
+        simulate(async {
+            let pair = two_hosts();
+            let call = || pair.peer.call(ConnectionClass::Control, short_call(ECHO), b"1");
+            call().await.unwrap();
+            sleep(idle_s * SECOND).await;
+            pair.b.net.close().await;
+            sleep(down_s * SECOND).await;
+            let restarted = process_on(&pair.network, "b").build();
+            restarted.net.listen("b:1", AllowedParties::All).await.unwrap();
+            sleep(up_s * SECOND).await;
+            for _ in 0..2 {
+                call().await.unwrap();
+            }
+        });
+    }
+}
+
+#[test]
 fn idle_link_backs_off_until_the_next_call() {
     simulate(async {
         let ConnectedPair { network, a, mut b, peer } = two_hosts();
