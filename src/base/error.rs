@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use super::mutant::mutant;
 use super::status::Status;
 
 /// Shorthand for a result with [`Error`].
@@ -60,6 +61,18 @@ impl Error {
     pub fn with_errno(mut self, os_errno: i32) -> Error {
         self.os_errno = os_errno;
         self
+    }
+
+    /// Converts the error of a retry into the error of the whole request, given that an earlier
+    /// attempt may have been applied. Callers take a rejection as proof that nothing happened, so
+    /// every layer that retries must call this.
+    pub fn after_unknown_outcome(self) -> Error {
+        let is_rejection = !matches!(self.status, Status::Unavailable | Status::Closed);
+        if !is_rejection || mutant!("rejected-retry-is-final") {
+            return self;
+        }
+        let message = format!("outcome unknown: a retry was rejected: {}", self.message);
+        Error::new(Status::Unavailable, message)
     }
 
     /// Returns the status code.

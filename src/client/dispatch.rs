@@ -17,7 +17,8 @@
 //! an `Unavailable` result, and are *hedged* (also sent to a second member) if a member is slow
 //! (see [`super::hedging`]). The first conclusive result completes the operation, and later results
 //! are ignored. An operation that reaches its deadline fails with `Unavailable`, and its outcome is
-//! unknown.
+//! unknown. The same holds if a member rejects a retry before the ledger has seen it, for example
+//! because a permission was revoked: that rejection says nothing about the earlier attempts.
 //!
 //! Before the client uses a connection, it *attaches* its sessions to that connection by presenting
 //! their session secrets. The member pushes the sessions' events, such as a granted or lost lock,
@@ -87,6 +88,8 @@ pub(super) struct PendingOperation {
     pub request: Request,
     pub deadline: Instant,
     pub done: RequestCallback,
+    /// Number of times that the operation has been sent.
+    pub attempts: u32,
 }
 
 impl PendingOperation {
@@ -424,7 +427,6 @@ impl RequestDispatcher {
         // completed operation is replaced by `None`.
         let mut batch: Vec<Option<PendingOperation>> = batch.into_iter().map(Some).collect();
         let mut call = HedgedCall::<Vec<usize>>::new(self.clone());
-        let mut was_sent = false;
         while let Some(deadline) = batch.iter().flatten().map(|p| p.deadline).min() {
             match call.next(deadline).await {
                 Progress::Deadline => {
@@ -437,11 +439,14 @@ impl RequestDispatcher {
                     // Never resend an operation that is unsafe to retry. Such an operation keeps
                     // waiting for the response to its first attempt. (`is_idempotent` is also true
                     // for an operation with a sequence number.)
-                    let selected = batch.iter().enumerate().filter_map(|(position, pending)| {
-                        let pending =
-                            pending.as_ref().filter(|p| !was_sent || p.request.is_idempotent())?;
-                        Some((position, pending.request.clone()))
-                    });
+                    let selected =
+                        batch.iter_mut().enumerate().filter_map(|(position, pending)| {
+                            let pending = pending
+                                .as_mut()
+                                .filter(|p| p.attempts == 0 || p.request.is_idempotent())?;
+                            pending.attempts += 1;
+                            Some((position, pending.request.clone()))
+                        });
                     let (positions, ops): (Vec<_>, Vec<_>) = selected.unzip();
                     let latest_deadline = batch.iter().flatten().map(|p| p.deadline).max();
                     if let Some(latest_deadline) = latest_deadline.filter(|_| !ops.is_empty()) {
@@ -453,7 +458,6 @@ impl RequestDispatcher {
                             ClientRequest::Run { ops, timeout_ms },
                             latest_deadline,
                         );
-                        was_sent = true;
                     }
                 }
                 Progress::Finished(positions, connection, response) => {
@@ -499,7 +503,9 @@ impl RequestDispatcher {
         let (mut retry, mut completed) = (None, Vec::with_capacity(positions.len()));
         for (&position, result) in positions.iter().zip(response.results) {
             // A concurrent attempt may already have completed this operation.
-            let Some(PendingOperation { request, .. }) = &batch[position] else { continue };
+            let Some(PendingOperation { request, attempts, .. }) = &batch[position] else {
+                continue;
+            };
             let result = match result.map_err(Error::from) {
                 // `OutcomeEvicted` means that the ledger has discarded the result of the first
                 // attempt, and is normally an error. For an acquire that may wait and for a
@@ -514,6 +520,7 @@ impl RequestDispatcher {
                     retry = Some(error);
                     continue;
                 }
+                result if *attempts > 1 => request.result_of_retry(result),
                 result => result,
             };
             completed.extend(batch[position].take().map(|pending| (pending, result)));
@@ -557,7 +564,11 @@ impl RequestDispatcher {
     ) {
         for pending in batch.iter_mut().filter_map(|slot| slot.take_if(|p| has_failed(p))) {
             self.queue().in_flight -= 1;
-            pending.complete(Err(error.clone()));
+            if pending.attempts == 0 {
+                pending.complete(Err(error.clone()));
+            } else {
+                pending.complete(Err(error.clone().after_unknown_outcome()));
+            }
         }
     }
 
@@ -577,14 +588,21 @@ impl RequestDispatcher {
     ) -> Result<(Connection, ClientResponse)> {
         let deadline = now() + self.timeout;
         let mut call = HedgedCall::new(self);
+        let mut attempts = 0;
         loop {
             match call.next(deadline).await {
                 Progress::Deadline => return Err(call.timeout_error("")),
                 Progress::Connected(connection) => {
+                    attempts += 1;
                     call.send((), connection, request.clone(), deadline)
                 }
                 Progress::Finished((), _, Err(error)) if error.status() == Status::Unavailable => {
                     call.record_error(error);
+                }
+                Progress::Finished((), _, Err(error))
+                    if attempts > 1 && matches!(request, ClientRequest::Admin(_)) =>
+                {
+                    return Err(net::AdminCommand::error_of_retry(error));
                 }
                 Progress::Finished((), connection, response) => return Ok((connection, response?)),
             }

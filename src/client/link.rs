@@ -266,7 +266,7 @@ impl ClusterLink {
                 queue.assign_seq(&mut request);
                 let is_renewal = request.op == Op::RenewSession;
                 let deadline = now() + self.dispatcher.timeout;
-                let pending = PendingOperation { request, deadline, done };
+                let pending = PendingOperation { request, deadline, done, attempts: 0 };
                 if is_renewal {
                     // Renewals jump the queue, so that a backlog cannot make leases expire.
                     queue.waiting.push_front(pending);

@@ -618,8 +618,10 @@ async fn transfer_leadership(core: &Arc<MemberCore>, to: Option<&MemberIdentity>
 /// request timeout expires.
 pub(super) async fn admin(core: Arc<MemberCore>, command: AdminCommand) -> Result<()> {
     let deadline = now() + core.options.timeout;
+    let mut maybe_applied = false;
     loop {
-        let result = match core.role() {
+        let role = core.role();
+        let result = match role {
             RaftRole::Leader { .. } => execute_admin(&core, command.clone()).await,
             RaftRole::Follower { leader } => match core.member(leader) {
                 Some(member) => {
@@ -644,8 +646,10 @@ pub(super) async fn admin(core: Arc<MemberCore>, command: AdminCommand) -> Resul
         };
         match result {
             Err(error) if error.status() == Status::Unavailable && now() < deadline => {
+                maybe_applied |= role != RaftRole::Leaderless;
                 tokio::time::sleep(RETRY_DELAY).await
             }
+            Err(error) if maybe_applied => return Err(AdminCommand::error_of_retry(error)),
             other => return other,
         }
     }

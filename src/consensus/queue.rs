@@ -64,6 +64,17 @@ pub(super) struct ProposalWaiter {
     maybe_applied: bool,
 }
 
+impl ProposalWaiter {
+    /// Passes the result of the latest proposal of `request` to the caller.
+    fn complete(self, request: &Request, result: Result<Outcome>) {
+        if self.maybe_applied {
+            (self.done)(request.result_of_retry(result));
+        } else {
+            (self.done)(result);
+        }
+    }
+}
+
 /// Operations dequeued together, in order.
 pub(super) struct OperationBatch {
     pub requests: Vec<Request>,
@@ -81,12 +92,15 @@ impl OperationBatch {
     /// Completes each operation with its result.
     pub fn complete(self, results: impl IntoIterator<Item = Result<Outcome>>) {
         let mut results = results.into_iter();
-        for waiter in self.waiters {
+        for (request, waiter) in self.requests.iter().zip(self.waiters) {
             let result = results.next();
-            if let Some(ProposalWaiter { done, .. }) = waiter {
-                done(result.unwrap_or_else(|| {
-                    Err(Error::new(Status::Internal, "the applied operation has no result"))
-                }));
+            if let Some(waiter) = waiter {
+                waiter.complete(
+                    request,
+                    result.unwrap_or_else(|| {
+                        Err(Error::new(Status::Internal, "the applied operation has no result"))
+                    }),
+                );
             }
         }
     }
@@ -115,7 +129,7 @@ impl OperationBatch {
                 }
                 Some(error) => {
                     if let Some(waiting) = waiting {
-                        (waiting.done)(Err(error));
+                        waiting.complete(&request, Err(error));
                     }
                 }
             }

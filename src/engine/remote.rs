@@ -198,6 +198,7 @@ impl ClientEngineCore {
             Box::new(move |request, result| {
                 if !matches!(&result, Err(e) if e.status() == Status::Unavailable) {
                     core.state().resending.remove(&op);
+                    let result = request.result_of_retry(result);
                     core.on_acquire_response(op, request, result, connection_count);
                 } else if let Some(link) = core.link.get().and_then(Weak::upgrade) {
                     link.after(RETRY_DELAY, move || {

@@ -11,6 +11,8 @@ use super::bounds::{
     ENTRY_MAX, KEYS_MAX, METADATA_MAX, OPERATION_MAX, check_bytes, check_count, check_node_name,
 };
 use super::command::{LogEntry, Op, REVOKE_REASON_MAX, Request, Spec};
+use super::outcome::Outcome;
+use super::rejection::Rejection;
 
 /// Test-only metadata that makes an [`Op::Annotate`] require the latest feature level.
 #[cfg(test)]
@@ -42,6 +44,24 @@ impl Request {
                 Op::Client(client) => client.op.is_idempotent(),
                 _ => false,
             }
+    }
+
+    /// Converts the result of a retry into the result of the whole request, given that an earlier
+    /// attempt may have been applied.
+    ///
+    /// # Errors
+    /// [`Status::Unavailable`] if the retry has not revealed what became of that attempt.
+    pub fn result_of_retry(&self, result: Result<Outcome>) -> Result<Outcome> {
+        // A session's cached outcomes end with the session. So do its locks and waiters, but not
+        // the changes that it has made to a component.
+        let outlives_session = matches!(self.op, Op::Component(_) | Op::Client(_));
+        match result {
+            Ok(Outcome::Rejected(Rejection::NoSession)) if outlives_session => {
+                Err(Error::from(Rejection::NoSession).after_unknown_outcome())
+            }
+            Ok(outcome) => Ok(outcome),
+            Err(error) => Err(error.after_unknown_outcome()),
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Administrative commands that an operator sends to the cluster leader.
 
 use crate::base::codec::{Decode, Encode};
+use crate::base::{Error, Status};
 
 /// A change to the cluster's leadership or membership. Only the leader executes it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -24,4 +25,16 @@ pub enum AdminCommand {
         /// Token TTL, in milliseconds.
         ttl_ms: u64,
     },
+}
+
+impl AdminCommand {
+    /// Converts the error of a retry into the error of the whole command, given that an earlier
+    /// attempt may have been applied. For example, that attempt may be why the member to be removed
+    /// no longer exists.
+    pub(crate) fn error_of_retry(error: Error) -> Error {
+        match error.status() {
+            Status::InvalidArgument | Status::Forbidden => error.after_unknown_outcome(),
+            _ => error,
+        }
+    }
 }
