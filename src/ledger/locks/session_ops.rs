@@ -68,8 +68,15 @@ impl<S: StripeSet> AllStripes<'_, '_, S> {
         if old_secret == secret {
             return Outcome::Rejected(Rejection::Invalid(InvalidField::Secret));
         }
-        if let Some(existing) = self.check_open_request(secret, name, ttl) {
-            return existing;
+        match self.check_open_request(secret, name, ttl) {
+            // This is a retry. Its sender has not learned the session's ID yet, so every lock of
+            // the session is inherited.
+            Some(Outcome::Session { id, remaining_ms }) => {
+                let max_token = Token(self.common().last_token());
+                return Outcome::TakenOver { id, remaining_ms, max_token };
+            }
+            Some(rejection) => return rejection,
+            None => {}
         }
         let now = self.cx.now();
         let common = self.common();

@@ -168,7 +168,9 @@ impl Model {
             || ttl < self.params.min_ttl_ms
             || ttl > self.params.max_ttl_ms;
         if exists || bad {
-            return self.open(nonce, name, ttl);
+            let outcome = self.open(nonce, name, ttl);
+            let Outcome::Session { id, remaining_ms } = outcome else { return outcome };
+            return Outcome::TakenOver { id, remaining_ms, max_token: Token(self.counter) };
         }
         let Some(before) = self.sessions.iter().find(|(_, s)| s.nonce == old).map(|(id, _)| *id)
         else {
