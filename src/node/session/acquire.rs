@@ -658,7 +658,7 @@ impl Session {
         let request =
             Request { session, seq: 0, op: Op::Cancel { keys: keys.clone(), req: request_id.0 } };
         let done = move |result: Result<Outcome>| {
-            if result.is_err_and(|error| in_doubt(&error)) && state.id() == session {
+            if result.is_err_and(|error| state.retries_after(&error)) && state.id() == session {
                 state.retry_later(InDoubtRequest::Acquire(keys, request_id.0));
             }
         };

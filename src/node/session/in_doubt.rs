@@ -42,6 +42,13 @@ pub(super) fn in_doubt(error: &Error) -> bool {
 }
 
 impl SessionState {
+    /// Returns whether a release or a cancellation is retried after this error. A full queue
+    /// rejects the request for certain, but nobody else would repeat it.
+    pub(super) fn retries_after(&self, error: &Error) -> bool {
+        in_doubt(error)
+            || (error.status() == Status::Limit && self.context.engine.outcome_may_be_unknown())
+    }
+
     /// Queues a request for retry after the next successful renewal, and schedules that renewal
     /// early.
     pub(super) fn retry_later(&self, request: InDoubtRequest) {
@@ -74,7 +81,7 @@ impl SessionState {
             match &result {
                 // If the session has ended, its locks were released with it.
                 Err(e)
-                    if in_doubt(e)
+                    if state.retries_after(e)
                         && state.id() == session
                         && !mutant!("in-doubt-release-not-retried") =>
                 {
@@ -159,7 +166,7 @@ impl SessionState {
         let (state, session) = (self.clone(), self.id());
         let op = Op::Cancel { keys: keys.clone(), req };
         let done = Box::new(move |result: Result<Outcome>| match result {
-            Err(e) if in_doubt(&e) && state.id() == session => {
+            Err(e) if state.retries_after(&e) && state.id() == session => {
                 state.retry_later(InDoubtRequest::Acquire(keys, req))
             }
             Ok(Outcome::Cancelled { was_granted: true }) => {

@@ -196,8 +196,9 @@ impl Session {
         let result = match result {
             Ok(Outcome::Released) => Ok(()),
             Ok(Outcome::NotHolder { current }) => Err(not_holder(current)),
-            // The release may have taken effect, so another session may already hold the lock.
-            Err(error) if in_doubt(&error) => Err(error),
+            // The release may have taken effect and will be retried, so another session can get
+            // the lock at any time.
+            Err(error) if self.state.retries_after(&error) => Err(error),
             Ok(other) => return Err(unexpected(other)),
             Err(error) => return Err(error),
         };
@@ -227,7 +228,8 @@ impl Session {
             // The outcome is unknown, so the caller must assume that it has lost the lock. Release
             // the lock: if the transfer failed, session renewals would otherwise keep it held.
             Err(error) if in_doubt(error) => self.state.release_lost(key.clone(), token),
-            Ok(_) | Err(_) => {}
+            Err(error) => return Err(error.clone()),
+            Ok(_) => {}
         }
         self.finish_release(&key, token, result).map(|()| true)
     }
@@ -305,7 +307,7 @@ impl Session {
             return self.release_all_except(&gate_leases);
         }
         let result = self.context.engine.execute_op(session, Op::ReleaseAll);
-        if result.as_ref().is_err_and(in_doubt) {
+        if result.as_ref().is_err_and(|error| self.state.retries_after(error)) {
             // Retry per grant: resending `ReleaseAll` would also release locks acquired later.
             self.state
                 .grants
