@@ -136,7 +136,8 @@ int32_t tenure_node_take_over(tenure_node node,
 /**
  * Returns the locks inherited by tenure_node_take_over(), sorted by token. Only the first call
  * returns them; later calls return an empty array. The caller must release these locks like any
- * other lock.
+ * other lock. A durable node or a cluster stops renewing the locks that have not been collected or
+ * acquired within one minute.
  *
  * @param session Session handle.
  * @param out_grants Receives the array, or NULL if it is empty. Free it with tenure_free().

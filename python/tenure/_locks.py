@@ -229,7 +229,8 @@ class Locks(GrantOwner):
     def inherited(self) -> Grants:
         """Returns the locks that this session inherited through :meth:`Node.take_over`.
 
-        The caller owns the returned grants. Later calls return an empty tuple.
+        The caller owns the returned grants. Later calls return an empty tuple. A durable node or a
+        cluster stops renewing the locks that have not been collected or acquired within a minute.
         """
         return Grants(Grant(self, key, token, DEFAULT_TTL) for key, token in self._core.inherited())
 

@@ -537,6 +537,7 @@ pub const SETTINGS: &[Setting] = &[
                       session expires normally. `release`: its locks are lost immediately, and \
                       become available after their lock delays. `keep`: the locks are reserved \
                       for this process, which gets a new fencing token when it acquires each one. \
+                      The reservation ends after one minute. \
                       After a reboot, or in a copy of the directory, the old process cannot be \
                       proven dead, so its gate leases stay unavailable for one TTL.",
     },

@@ -14,18 +14,17 @@ use crate::base::interrupt::receive;
 use crate::base::{Error, FeatureLevel, Key, Moment, Result, SessionId, Status, Token};
 use crate::ledger::schedules::OrchestratorState;
 use crate::ledger::{
-    GrantId, GrantStatus, KeyPattern, LedgerCounts, LedgerTime, LockView, Op, Outcome, Query,
-    QueryResult, Request,
+    KeyPattern, LedgerCounts, LedgerTime, LockView, Op, Outcome, Query, QueryResult, Request,
 };
 use crate::plug::Capabilities;
 use crate::store::{RedbState, SyncTimes};
 
-/// Maximum grants per [`Backend::query_grants`] call. With maximum-length keys, this many grants
+/// Maximum grants per [`Query::Grants`]. With maximum-length keys, this many grants
 /// fill half of a network message.
 pub const GRANTS_PER_QUERY: usize = 512;
 
-/// Receives the status of each queried grant, in the order of the query.
-pub type GrantsCompletion = Box<dyn FnOnce(Result<Vec<GrantStatus>>) + Send>;
+/// Receives the result of a query.
+pub type QueryCompletion = Box<dyn FnOnce(Result<QueryResult>) + Send>;
 
 /// Location of a node's ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,12 +109,9 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
         self.lock_local(key).ok()?.value
     }
 
-    /// Queries the status of grants without blocking. The result may be stale.
-    fn query_grants(&self, grants: Vec<GrantId>, done: GrantsCompletion) {
-        done(self.query_local(&Query::Grants(grants)).and_then(|read| match read.value {
-            QueryResult::Grants(statuses) => Ok(statuses),
-            _ => Err(Status::Internal.into()),
-        }));
+    /// Runs a query without blocking. The result may be stale.
+    fn query_async(&self, query: Query, done: QueryCompletion) {
+        done(self.query_local(&query).map(|read| read.value));
     }
 
     /// Returns the numbers of sessions, keys and locks, without contacting another node. A client

@@ -52,7 +52,7 @@ use crate::base::{Error, Moment, Result, SessionId, Status, Token};
 use crate::ledger::{Event, Outcome};
 
 pub(crate) use backend::LocalLedger;
-pub use backend::{Backend, Engine, EngineKind, GRANTS_PER_QUERY, GrantsCompletion, StorageStatus};
+pub use backend::{Backend, Engine, EngineKind, GRANTS_PER_QUERY, QueryCompletion, StorageStatus};
 #[cfg(feature = "cluster")]
 pub use calls::CallOrigin;
 #[cfg(feature = "cluster")]

@@ -30,8 +30,8 @@ use super::backend::GRANTS_PER_QUERY;
 use super::delivery::OutcomeDelivery;
 use super::raft::{wait_params, wait_result_timeout};
 use super::{
-    Backend, ClusterEngine, Completion, EngineKind, EventSink, GrantsCompletion, KeyWatch,
-    LedgerReader, LocalRead, SessionRequestId,
+    Backend, ClusterEngine, Completion, EngineKind, EventSink, KeyWatch, LedgerReader, LocalRead,
+    QueryCompletion, SessionRequestId,
 };
 use crate::base::interrupt::receive_within;
 use crate::base::sync::lock;
@@ -657,10 +657,10 @@ impl Backend for ClientEngine {
         watch.map(Some)
     }
 
-    fn query_grants(&self, grants: Vec<GrantId>, done: GrantsCompletion) {
-        self.link.query_async(ClientQuery::Ledger(Query::Grants(grants)), move |response| {
+    fn query_async(&self, query: Query, done: QueryCompletion) {
+        self.link.query_async(ClientQuery::Ledger(query), move |response| {
             done(response.and_then(|result| match result {
-                ClientQueryResult::Ledger(QueryResult::Grants(statuses)) => Ok(statuses),
+                ClientQueryResult::Ledger(result) => Ok(result),
                 other => Err(unexpected(&other)),
             }));
         });

@@ -38,6 +38,8 @@ pub struct SessionGrant {
     pub ttl_ms: u32,
     /// How the grant is renewed.
     pub renew: RenewalMode,
+    /// ID of the request that received the grant.
+    pub req: u64,
 }
 
 /// Identifies one grant.

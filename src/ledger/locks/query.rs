@@ -258,7 +258,13 @@ impl Stripe {
                     (false, true) => RenewalMode::Gate,
                     (false, false) => RenewalMode::Session,
                 };
-                held.push(SessionGrant { key, token: Token(r.id), ttl_ms: r.ttl, renew });
+                held.push(SessionGrant {
+                    key,
+                    token: Token(r.id),
+                    ttl_ms: r.ttl,
+                    renew,
+                    req: r.req,
+                });
             }
             at = r.next_in_list;
         }

@@ -14,6 +14,7 @@ use std::time::Duration;
 use super::Session;
 use super::grants::LeaseStart;
 use super::in_doubt::in_doubt;
+use super::orphans::OpenRequest;
 use super::state::{InDoubtRequest, PendingAcquire};
 use crate::base::clock::NS_PER_MS;
 use crate::base::interrupt::{self, receive};
@@ -48,10 +49,10 @@ pub(super) struct AcquireRequest {
     pub(super) session: SessionId,
     /// Request ID known to the caller.
     pub(super) caller_id: u64,
-    /// Request ID known to the ledger. This is normally `caller_id`. A session that has inherited
-    /// locks from a previous process first sends a preliminary request to check for those locks,
-    /// and that request has a different ID (see `takeover`).
-    pub(super) ledger_id: u64,
+    /// The request as the ledger knows it. Its ID is normally `caller_id`. A session that has
+    /// inherited locks from a previous process first sends a preliminary request to check for those
+    /// locks, and that request has a different ID (see `takeover`).
+    pub(super) open: OpenRequest,
     pub(super) options: LockOptions,
     /// The request is for the lease of a gate.
     for_gate: bool,
@@ -67,7 +68,7 @@ pub(super) struct AcquireRequest {
 
 impl AcquireRequest {
     pub(super) fn op(&self, keys: Vec<Key>, wait_ms: Option<u64>) -> Op {
-        let (mut spec, ledger_id) = (lock_spec(&self.options.terms()), self.ledger_id);
+        let (mut spec, ledger_id) = (lock_spec(&self.options.terms()), self.open.id);
         if self.for_gate {
             spec.renew = RenewalMode::Gate;
         }
@@ -186,7 +187,11 @@ impl Session {
             wait_ms: None,
             req: ledger_id,
         };
+        let open = self.state.begin_request(ledger_id);
         let response = self.context.engine.execute_op(session, op);
+        if response.is_err() {
+            self.state.start_audits();
+        }
         if response.as_ref().is_err_and(in_doubt) {
             self.state.cancel_in_doubt(vec![key.clone()], ledger_id);
         }
@@ -213,7 +218,7 @@ impl Session {
             AcquireRequest {
                 session,
                 caller_id: ledger_id,
-                ledger_id,
+                open,
                 options: options.clone(),
                 for_gate: false,
                 sent,
@@ -432,7 +437,7 @@ impl Session {
         let acquire = AcquireRequest {
             session,
             caller_id,
-            ledger_id: caller_id,
+            open: self.state.begin_request(caller_id),
             options: options.clone(),
             for_gate,
             sent: now,
@@ -589,7 +594,10 @@ impl Session {
         // The caller gets an error, but the ledger may have granted the lock. Release the lock by
         // cancelling the request, because the grant's token may be unknown.
         if may_hold && result.is_err() {
-            self.state.cancel_in_doubt(keys, acquire.ledger_id);
+            self.state.cancel_in_doubt(keys, acquire.open.id);
+        }
+        if result.as_ref().is_err_and(|e| !matches!(e.status(), Status::Busy | Status::LockDelay)) {
+            self.state.start_audits();
         }
         (acquire.done)(result);
     }

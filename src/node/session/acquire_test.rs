@@ -28,7 +28,7 @@ fn deliver_late(
     let request = AcquireRequest {
         session: id,
         caller_id: request_id,
-        ledger_id: request_id,
+        open: session.state.begin_request(request_id),
         options,
         for_gate: false,
         sent: session.context.now(),

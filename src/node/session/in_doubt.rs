@@ -19,7 +19,7 @@ use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 use crate::engine::{Completion, GRANTS_PER_QUERY};
-use crate::ledger::{GrantId, GrantStatus, Op, Outcome, Rejection};
+use crate::ledger::{GrantId, GrantStatus, Op, Outcome, Query, QueryResult, Rejection};
 
 /// Delay before an acknowledged release is verified. Unless the leader fails, every member applies
 /// the release within this delay.
@@ -137,9 +137,11 @@ impl SessionState {
         due.retain(|grant| grant.session == self.id());
         for page in due.chunks(GRANTS_PER_QUERY) {
             let (state, grants) = (self.clone(), page.to_vec());
-            let done = move |statuses: Result<Vec<GrantStatus>>| {
-                let statuses =
-                    statuses.unwrap_or_else(|_| vec![GrantStatus::Unknown; grants.len()]);
+            let done = move |result: Result<QueryResult>| {
+                let statuses = match result {
+                    Ok(QueryResult::Grants(statuses)) => statuses,
+                    _ => vec![GrantStatus::Unknown; grants.len()],
+                };
                 for (grant, status) in grants.into_iter().zip(statuses) {
                     match status {
                         GrantStatus::Ended => {}
@@ -153,7 +155,7 @@ impl SessionState {
                     }
                 }
             };
-            self.context.engine.query_grants(page.to_vec(), Box::new(done));
+            self.context.engine.query_async(Query::Grants(page.to_vec()), Box::new(done));
         }
         CONFIRM_AFTER_NS
     }

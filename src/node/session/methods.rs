@@ -132,7 +132,8 @@ impl Session {
 
     /// Returns the keys and new tokens of the locks that this session inherited when it replaced an
     /// earlier session (see [`crate::node::Node::take_over`]). The caller becomes responsible for
-    /// releasing these locks. Later calls return an empty list.
+    /// releasing these locks. Later calls return an empty list. A durable node or a cluster
+    /// stops renewing the locks that have not been collected or acquired within one minute.
     ///
     /// # Errors
     /// The common errors; see [`crate::node::Node`].

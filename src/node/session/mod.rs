@@ -10,6 +10,7 @@ mod grant;
 mod grants;
 mod in_doubt;
 mod methods;
+mod orphans;
 mod state;
 mod takeover;
 mod timeout_error;

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use super::grants::{GrantAlert, Grants, LeaseStart};
 use super::in_doubt::UnconfirmedReleases;
+use super::orphans::{GrantAudit, INHERITED_REQUEST};
 use crate::base::clock::NS_PER_MS;
 use crate::base::interrupt;
 use crate::base::mutant::mutant;
@@ -122,6 +123,7 @@ pub(in crate::node) struct SessionState {
     pending: Mutex<HashMap<u64, PendingAcquire>>,
     in_doubt: Mutex<Vec<InDoubtRequest>>,
     pub(super) unconfirmed: Mutex<UnconfirmedReleases>,
+    pub(super) audit: Mutex<GrantAudit>,
     pub(in crate::node) grants: Grants,
     /// Cross-checks the local clock against the ledger clock.
     clock_check: Mutex<LedgerClockCheck>,
@@ -159,6 +161,8 @@ struct SessionIdentity {
     /// Highest token of the locks inherited in a takeover. `None` if nothing was inherited or the
     /// host has already collected the inherited locks.
     inherited: Option<Token>,
+    /// Set once the automatically renewed locks can no longer be collected (see `orphans`).
+    is_reservation_over: bool,
 }
 
 /// Capacity of `SessionState::losses`.
@@ -201,6 +205,7 @@ impl SessionState {
             pending: Mutex::default(),
             in_doubt: Mutex::default(),
             unconfirmed: Mutex::default(),
+            audit: Mutex::default(),
             grants: Grants::new(session_ttl_ns),
             clock_check: Mutex::default(),
             opened_signal: Default::default(),
@@ -366,10 +371,21 @@ impl SessionState {
             && self.grants.ttl_ns(token).is_none()
     }
 
+    pub(super) fn end_reservation(&self) {
+        self.identity().is_reservation_over = true;
+    }
+
+    /// Returns whether an automatically renewed grant is inherited and can still be collected.
+    pub(super) fn is_reserved(&self, token: Token) -> bool {
+        let is_over = self.identity().is_reservation_over;
+        !is_over && self.is_inherited(token)
+    }
+
     /// Returns the inherited locks, and adds the automatically renewed ones to `grants`. Later
     /// calls return an empty list.
-    pub(super) fn take_inherited(&self) -> Result<Vec<(Key, Token)>> {
+    pub(super) fn take_inherited(self: &Arc<SessionState>) -> Result<Vec<(Key, Token)>> {
         let Some(max_token) = self.identity().inherited else { return Ok(Vec::new()) };
+        let _request = self.begin_request(INHERITED_REQUEST);
         let held = self.context.engine.held_by(self.id())?;
         // Clear `inherited` only after the query succeeds, so that a failed call can be retried. Of
         // several concurrent callers, only the caller that clears the field receives the locks.
@@ -377,11 +393,14 @@ impl SessionState {
             return Ok(Vec::new());
         }
         let mut inherited = Vec::new();
-        for SessionGrant { key, token, ttl_ms, renew } in held
+        for SessionGrant { key, token, ttl_ms, renew, .. } in held
             .into_iter()
             .filter(|h| h.token <= max_token && self.grants.ttl_ns(h.token).is_none())
         {
             if renew != RenewalMode::Manual {
+                if self.identity().is_reservation_over {
+                    continue;
+                }
                 let start = LeaseStart::Session { requested_at: Moment::default() };
                 if !self.grants.add(key.clone(), token, u64::from(ttl_ms) * NS_PER_MS, start, true)
                 {
@@ -528,6 +547,10 @@ impl SessionState {
                 let mut identity = self.identity();
                 let keep_locks = identity.takeover.is_some_and(|takeover| takeover.keep_locks);
                 identity.inherited = keep_locks.then_some(max_token);
+                drop(identity);
+                if keep_locks {
+                    self.reserve_inherited();
+                }
                 id
             }
             other => {
@@ -674,6 +697,9 @@ impl SessionState {
                     }
                 }
             }
+        }
+        if self.is_responding() {
+            self.audit_if_due(now);
         }
         self.confirm_releases(now).min(self.renew_if_due(now))
     }

@@ -71,7 +71,7 @@ impl Session {
         wait_ms: Option<u64>,
         mut acquire: AcquireRequest,
     ) {
-        acquire.ledger_id = self.state.next_request_id.fetch_add(1, SeqCst);
+        acquire.open = self.state.begin_request(self.state.next_request_id.fetch_add(1, SeqCst));
         let request =
             Request { session: acquire.session, seq: 0, op: acquire.op(keys.clone(), None) };
         let this = self.clone();
@@ -88,7 +88,7 @@ impl Session {
             match (inherited, &keys[..]) {
                 (Some(token), [key]) => {
                     let key = key.clone();
-                    acquire.ledger_id = caller_id;
+                    acquire.open = this.state.begin_request(caller_id);
                     this.send(
                         keys,
                         wait_ms.or(Some(INHERITED_LOCK_TIMEOUT.as_millis() as u64)),
@@ -105,7 +105,7 @@ impl Session {
                     this.send_with_inherited_locks(keys, wait_ms, acquire);
                 }
                 (None, _) => {
-                    acquire.ledger_id = caller_id;
+                    acquire.open = this.state.begin_request(caller_id);
                     this.send(keys, wait_ms, acquire);
                 }
             }
