@@ -178,6 +178,15 @@ pub enum Eligibility {
     Excluded,
 }
 
+/// What a component's operation requires of a lock.
+#[derive(Debug)]
+pub enum LockEffect {
+    /// Recheck the wait queue, because eligibility has changed.
+    Recheck(Key),
+    /// Forcibly revoke the lock's grants.
+    Revoke(Key),
+}
+
 /// The holder of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LockHolder {
@@ -240,8 +249,8 @@ pub struct ComponentContext<'a> {
     pub(super) ledger: &'a dyn LedgerAccess,
     /// Sessions to wake after the operation.
     pub(super) to_wake: Vec<SessionId>,
-    /// Locks whose wait queues are rechecked after the operation, because eligibility changed.
-    pub(super) locks_to_recheck: Vec<Key>,
+    /// Changes to locks, which are applied after the operation.
+    pub(super) lock_effects: Vec<LockEffect>,
     /// Events to append to the history after the operation.
     pub(super) history_events: Vec<HistoryEvent>,
     /// The session to which the operation issued a switchover command.

@@ -82,6 +82,9 @@ impl ShardOptions {
             max_groups: self.max_groups,
             max_ranges: self.max_ranges,
             only_group: only_group.to_owned(),
+            // The winner may first have to wait until the old primary's lease expires. The second
+            // TTL lets a winner whose callback times out step down by itself.
+            promotion_timeout_ms: self.callback_timeout_ms + 2 * self.lease_ttl_ms,
             process,
             ..NodeSpec::default()
         }

@@ -98,7 +98,7 @@ impl ModelState {
             lock_holders: Vec::new(),
             ledger: &ledger,
             to_wake: Vec::new(),
-            locks_to_recheck: Vec::new(),
+            lock_effects: Vec::new(),
             history_events: Vec::new(),
             switchover_session: None,
         };

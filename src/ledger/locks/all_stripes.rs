@@ -15,9 +15,9 @@ use crate::base::sync::lock;
 use crate::base::{Key, SessionId};
 
 use super::super::command::{Op, Request, Spec, WaitLimit};
-use super::super::component::Eligibility;
+use super::super::component::{Eligibility, LockEffect};
 use super::super::event::Event;
-use super::super::outcome::{Outcome, WaitAbortReason};
+use super::super::outcome::{Outcome, TerminationReason, WaitAbortReason};
 use super::super::rejection::{InvalidField, LimitKind, Rejection};
 use super::common::{CommonState, KeyGroup, NEVER, OpContext, granted};
 use super::lock_ops::CancelMatch;
@@ -151,7 +151,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
                 }
             }
         };
-        self.recheck_locks();
+        self.apply_lock_effects();
         self.process_groups();
         outcome
     }
@@ -164,13 +164,18 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
         self.stripes.stripe(stripe_index).outcome_of(&mut self.cx, &hashed, session, *req)
     }
 
-    /// Rechecks the wait queue of each lock whose eligible sessions have changed.
-    fn recheck_locks(&mut self) {
-        for key in std::mem::take(&mut self.cx.locks_to_recheck) {
-            let (stripe_index, hashed) = self.locate(&key);
+    fn apply_lock_effects(&mut self) {
+        for effect in std::mem::take(&mut self.cx.lock_effects) {
+            let (LockEffect::Recheck(key) | LockEffect::Revoke(key)) = &effect;
+            let (stripe_index, hashed) = self.locate(key);
             let stripe = self.stripes.stripe(stripe_index);
             if let Some(entry) = stripe.find(&hashed) {
                 stripe.expire_holders(&mut self.cx, entry, true);
+                if let LockEffect::Revoke(_) = effect {
+                    for record in stripe.select_holders(entry, None) {
+                        stripe.force_revoke(&mut self.cx, record, TerminationReason::Revoked, None);
+                    }
+                }
                 stripe.grant_waiters(&mut self.cx, entry);
                 stripe.remove_if_unused(&self.cx, entry);
             }
@@ -550,7 +555,7 @@ impl<'h, S: StripeSet> AllStripes<'_, 'h, S> {
             }
         }
         self.cx.expire_components(sessions_ended || budget == 0);
-        self.recheck_locks();
+        self.apply_lock_effects();
         self.update_next_deadline() <= now
     }
 

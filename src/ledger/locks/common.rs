@@ -16,7 +16,7 @@ use crate::base::sync::lock;
 use crate::base::{Key, KeyRef, SessionId, Token};
 
 use super::super::command::{LockMode, Spec};
-use super::super::component::Eligibility;
+use super::super::component::{Eligibility, LockEffect};
 use super::super::components::Components;
 use super::super::event::Event;
 use super::super::outcome::Outcome;
@@ -263,9 +263,8 @@ pub(crate) struct OpContext<'a> {
     /// queue of one of its keys. Either that key is now available to the request, or the request
     /// must be aborted.
     pub(crate) ready: Vec<u64>,
-    /// Locks whose wait queues must be rechecked. A component of the ledger, such as the routing
-    /// table, has changed which sessions may acquire these locks.
-    pub(crate) locks_to_recheck: Vec<Key>,
+    /// Changes to locks that components have requested.
+    pub(crate) lock_effects: Vec<LockEffect>,
     /// Set if the operation registered a new earliest deadline.
     pub(crate) has_earlier_deadline: bool,
     /// Set if the operation registered a deadline that has already passed.
@@ -288,7 +287,7 @@ impl<'a> OpContext<'a> {
             has_all_stripes,
             events: Vec::new(),
             ready: Vec::new(),
-            locks_to_recheck: Vec::new(),
+            lock_effects: Vec::new(),
             has_earlier_deadline: false,
             overdue: false,
             escalated: false,
@@ -322,7 +321,7 @@ impl<'a> OpContext<'a> {
         !self.has_earlier_deadline
             && self.events.capacity() == 0
             && self.ready.capacity() == 0
-            && self.locks_to_recheck.capacity() == 0
+            && self.lock_effects.capacity() == 0
     }
 
     pub(crate) fn cached_now(&self) -> Option<u64> {

@@ -82,7 +82,7 @@ impl OpContext<'_> {
             lock_holders: reads.holders,
             ledger: common,
             to_wake: Vec::new(),
-            locks_to_recheck: Vec::new(),
+            lock_effects: Vec::new(),
             history_events: Vec::new(),
             switchover_session: None,
         };
@@ -100,7 +100,7 @@ impl OpContext<'_> {
         }
         // Unlock before `add_to_history`, which locks another component.
         drop(state);
-        self.locks_to_recheck.extend(cx.locks_to_recheck);
+        self.lock_effects.extend(cx.lock_effects);
         cx.history_events.into_iter().for_each(|event| self.add_to_history(event));
         let mut to_wake = cx.to_wake;
         to_wake.sort_unstable();

@@ -16,6 +16,8 @@
 //!    replica can acquire the lease.
 //! 3. The winner's host becomes the primary, and the winner records the promotion in the ledger.
 //!    The phase becomes `Serving`, and only then do the other replicas follow the winner.
+//! 4. If the winner is not promoted in time, the ledger voids the result and revokes the lease.
+//!    This needs no help from the winner, which may be hung or unaware that it holds the lease.
 //!
 //! A replica is *unproven* after a restart, a resynchronization or a rollback, until the primary
 //! has seen it catch up again; otherwise it is *proven*. An unproven replica may have lost records
@@ -345,8 +347,33 @@ impl RouteChange<'_> {
             GroupPhase::Elected(elect) => _ = progress.winners.insert(elect.node.clone()),
             GroupPhase::Serving => progress.winners.clear(),
         }
-        self.set_timer(group.number, None);
+        let deadline_ms = match &phase {
+            GroupPhase::Elected(elect) => self
+                .table()
+                .nodes
+                .get(&elect.node)
+                .map(|node| self.now.saturating_add(node.spec.promotion_timeout_ms)),
+            GroupPhase::Electing | GroupPhase::Serving => None,
+        };
+        self.set_timer(group.number, deadline_ms);
         self.put_group(GroupRow { phase, round: self.rev, ..group });
+    }
+
+    /// Handles the expiry of a group's timer.
+    pub(super) fn on_timer(&mut self, number: u32) {
+        self.set_timer(number, None);
+        let Some(mut group) = self.table().groups.get(&number).cloned() else { return };
+        let GroupPhase::Elected(elect) = group.phase.clone() else {
+            return self.evaluate_election(number);
+        };
+        if mutant!("unpromoted-winner-keeps-lease") {
+            return;
+        }
+        // The lease may also be held by a primary that has handed over and then hung. The replicas
+        // open the next election once the lease is free.
+        self.effects.revoked_locks.extend(group_lock_key(&group.name));
+        group.void_election_of(&elect.node);
+        self.put_group(group);
     }
 
     /// Elects a primary if the group's reports allow it. Otherwise, if waiting can change the
@@ -354,9 +381,7 @@ impl RouteChange<'_> {
     pub(super) fn evaluate_election(&mut self, number: u32) {
         let (now, table) = (self.now, self.table());
         let group = table.groups.get(&number).filter(|group| group.phase == GroupPhase::Electing);
-        let Some(mut group) = group.filter(|_| !table.settings.frozen).cloned() else {
-            return self.set_timer(number, None);
-        };
+        let Some(mut group) = group.filter(|_| !table.settings.frozen).cloned() else { return };
         let progress = self.progress(number).clone();
         let reports = ElectionReports { table: self.table(), group: &group, progress: &progress };
         let has_reported = |replica: &GroupReplica| reports.position(replica).is_some();

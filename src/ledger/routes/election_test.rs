@@ -4,9 +4,12 @@
 
 use super::ReplicaPosition::{At, Empty, Resyncing, Unknown};
 use super::ReplicationMode::{Async, Sync};
-use super::fixture_test::{MAX_LOSS_MS, RoutesFixture};
+use super::fixture_test::{MAX_LOSS_MS, PROMOTION_TIMEOUT_MS, RoutesFixture, TTL_MS};
 use super::*;
-use crate::ledger::{ComponentQuery, ComponentResult, HistoryKind, Outcome, Query, QueryResult};
+use crate::ledger::{
+    ComponentQuery, ComponentResult, HistoryKind, Op, Outcome, Query, QueryResult, RenewalMode,
+    Spec,
+};
 
 const NODES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
 
@@ -313,6 +316,8 @@ fn ledger_restored_at_any_step_of_an_election_behaves_identically() {
         (c.table(), c.progress(1), c.ledger.next_deadline(), c.ledger.state_hash().unwrap())
     };
     let (mut original, mut copies) = (serving(Sync, 3), Vec::new());
+    // Until it has passed, the first winner's deadline stays the lower bound in `next_deadline`.
+    original.advance(PROMOTION_TIMEOUT_MS);
     for (index, step) in steps.into_iter().enumerate() {
         copies.push(original.restored());
         step(&mut original);
@@ -338,4 +343,52 @@ fn election_after_a_forced_recovery_needs_every_replica_and_keeps_the_floor() {
     c.start("n3");
     c.report_offsets(&[("n3", 6)]);
     assert_eq!(c.elected(1), "n3");
+}
+
+#[test]
+fn winner_that_is_not_promoted_in_time_loses_the_lease() {
+    let mut c = serving(Sync, 3);
+    c.lose_primary();
+    c.report_offsets(&[("n2", 5), ("n3", 5)]);
+    c.campaign(1, "n2");
+    // Neither other changes to the group nor a snapshot may clear the timer.
+    c.start("n1");
+    c.report_offsets(&[("n3", 5)]);
+    let mut c = c.restored();
+    c.advance(PROMOTION_TIMEOUT_MS - 1);
+    assert_eq!(c.open_election(1), Err(RouteRejection::HasPrimary));
+    c.advance(1);
+    assert_eq!(c.primary(1), "");
+    let (_, token) = c.primaries["g1"];
+    assert!(c.propose_as("n2", 1, token, PrimaryOp::Promoted { max_loss_ms: 0 }).is_err());
+    assert!(matches!(c.campaign(1, "n2"), Outcome::Queued { .. }));
+
+    c.open_election(1).unwrap();
+    c.report_offsets(&[("n3", 5)]);
+    c.advance(REPORT_WAIT_MS);
+    c.promote(1);
+    c.advance(2 * PROMOTION_TIMEOUT_MS);
+    assert_eq!(c.primary(1), "n3");
+}
+
+#[test]
+fn winner_that_keeps_renewing_and_ignores_the_revocation_is_replaced() {
+    let mut c = serving(Sync, 3);
+    c.lose_primary();
+    c.report_offsets(&[("n2", 5), ("n3", 5)]);
+    let spec = Spec { ttl_ms: 2_000, renew: RenewalMode::Gate, ..Spec::default() };
+    let key = group_lock_key("g1").unwrap();
+    c.apply(c.sessions["n2"], Op::Acquire { key, spec, wait_ms: None, req: 1 });
+    assert_eq!(c.primary(1), "n2");
+    // The ledger waits one session TTL and two lease TTLs for the holder to confirm.
+    for _ in 0..(PROMOTION_TIMEOUT_MS + u64::from(TTL_MS) + 6_000) / 1_000 {
+        c.advance(1_000);
+        for node in ["n2", "n3"] {
+            c.apply(c.sessions[node], Op::RenewSession);
+        }
+    }
+    c.open_election(1).unwrap();
+    c.report_offsets(&[("n3", 5)]);
+    c.promote(1);
+    assert_eq!(c.primary(1), "n3");
 }

@@ -14,6 +14,7 @@ use crate::ledger::{
 pub(super) const TTL_MS: u32 = 60_000;
 /// Every primary declares at promotion that its failure loses at most this many ms of writes.
 pub(super) const MAX_LOSS_MS: u64 = 7_000;
+pub(super) const PROMOTION_TIMEOUT_MS: u64 = 14_000;
 
 /// A ledger with a session for each node.
 pub(super) struct RoutesFixture {
@@ -75,6 +76,7 @@ impl RoutesFixture {
             labels: BTreeMap::from([("zone".to_owned(), format!("z{name}"))]),
             weight: 1_000,
             max_groups: 1,
+            promotion_timeout_ms: PROMOTION_TIMEOUT_MS,
             process: ProcessIdentity { id: self.sessions[name].0, ..ProcessIdentity::default() },
             ..NodeSpec::default()
         }

@@ -108,6 +108,8 @@ pub struct NodeSpec {
     /// The only group that the node can join, if its host cannot migrate shards. Empty for a host
     /// that can migrate shards.
     pub only_group: String,
+    /// Time that the node has to record its promotion after it is elected, in ms.
+    pub promotion_timeout_ms: u64,
     /// The node's process.
     pub process: ProcessIdentity,
     /// True if the node belongs to no group and may have data. It is then never assigned to a group
@@ -221,7 +223,7 @@ pub struct PrimaryElect {
     /// Name of the node.
     pub node: String,
     /// The only session that can acquire the group's lock; 0 if the replica's session or data has
-    /// changed since the replica was chosen.
+    /// changed since the replica was chosen, or if it was not promoted in time.
     pub session: SessionId,
     /// The replica's position when it was chosen.
     pub position: ReplicaPosition,

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::super::component::{Component, ComponentContext, Eligibility, QueryContext};
+use super::super::component::{Component, ComponentContext, Eligibility, LockEffect, QueryContext};
 use super::super::history::HistoryEvent;
 use super::super::issued_leases::RequiredLock;
 use super::super::parts::split;
@@ -75,12 +75,15 @@ pub enum RoutesImage {
 pub(super) struct RouteEffects {
     /// Group locks that the ledger may now be able to grant to a waiting replica.
     group_locks: BTreeSet<Key>,
+    /// Group locks whose holder must give them up.
+    pub(super) revoked_locks: Vec<Key>,
     pub(super) events: Vec<HistoryEvent>,
 }
 
 impl RouteEffects {
     fn apply(self, cx: &mut ComponentContext<'_>) {
-        cx.locks_to_recheck.extend(self.group_locks);
+        cx.lock_effects.extend(self.revoked_locks.into_iter().map(LockEffect::Revoke));
+        cx.lock_effects.extend(self.group_locks.into_iter().map(LockEffect::Recheck));
         cx.history_events.extend(self.events);
     }
 }
@@ -111,7 +114,7 @@ impl RouteChange<'_> {
         self.routes.progress.entry(group).or_insert_with(new)
     }
 
-    /// Sets or clears the time at which a group's election is evaluated again.
+    /// Sets or clears the time at which [`RouteChange::on_timer`] is called for a group.
     pub(super) fn set_timer(&mut self, group: u32, timer_ms: Option<u64>) {
         if let Some(old_ms) = std::mem::replace(&mut self.progress(group).timer_ms, timer_ms) {
             self.routes.timers.remove(&(old_ms, group));
@@ -630,11 +633,13 @@ impl Component for Routes {
 
     fn expire(&mut self, limit: u32, cx: &mut ComponentContext<'_>) {
         let (now, ledger) = (cx.now, cx.ledger);
-        let due = self.timers.iter().take_while(|(at_ms, _)| *at_ms <= now).take(limit as usize);
-        let due: Vec<u32> = due.map(|(_, group)| *group).collect();
         let ((), effects) = self.change(now, |change| {
             change.remove_dead_sessions(&|session| ledger.is_session_alive(session, now));
-            due.into_iter().for_each(|group| change.evaluate_election(group));
+            // Read the timers only now, because the removal can end an election and set a new
+            // timer.
+            let due = change.routes.timers.iter().take_while(|(at_ms, _)| *at_ms <= now);
+            let due: Vec<u32> = due.take(limit as usize).map(|(_, group)| *group).collect();
+            due.into_iter().for_each(|group| change.on_timer(group));
         });
         effects.apply(cx);
     }
