@@ -296,7 +296,9 @@ async fn propose(core: &Arc<MemberCore>, mut batch: OperationBatch, term: u64) {
                 drop(spawn(async move { drop(transfer.await) }));
             }
             FullDiskAction::Accept => {}
-            FullDiskAction::Reject => batch.reject_new_work(&reason),
+            FullDiskAction::Reject => batch.reject(|request| {
+                core.shared.live().state.ledger.needs_space(request).then(|| reason.clone())
+            }),
         }
         if batch.requests.is_empty() {
             return;

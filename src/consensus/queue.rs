@@ -111,12 +111,6 @@ impl OperationBatch {
         }
     }
 
-    /// Fails and removes the operations that would enlarge the ledger, such as new sessions and
-    /// locks.
-    pub fn reject_new_work(&mut self, error: &Error) {
-        self.reject(|request| request.op.grows_state().then(|| error.clone()));
-    }
-
     /// Fails and removes the operations for which `rejection_for` returns an error.
     pub fn reject(&mut self, rejection_for: impl Fn(&Request) -> Option<Error>) {
         let (requests, waiting) =

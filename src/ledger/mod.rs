@@ -28,6 +28,8 @@ mod history;
 mod issued_leases;
 mod key_range;
 mod locks;
+#[cfg(feature = "cluster")]
+mod low_space;
 mod outcome;
 mod params;
 mod parts;

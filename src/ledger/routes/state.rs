@@ -485,7 +485,21 @@ impl Component for Routes {
 
     fn grows_state(op: &RouteOp) -> bool {
         // Failover and work in progress must be able to finish even when disk space is low.
-        matches!(op, RouteOp::Join { .. } | RouteOp::Command { .. } | RouteOp::Rebalance { .. })
+        match op {
+            RouteOp::Command { command, .. } => !matches!(
+                command,
+                RouteCommand::AlterGroup(_)
+                    | RouteCommand::DropGroup(_)
+                    | RouteCommand::Switchover { .. }
+                    | RouteCommand::Evacuate(_)
+                    | RouteCommand::Restore(_)
+                    | RouteCommand::Abort(_)
+                    | RouteCommand::AcceptLoss { .. }
+                    | RouteCommand::Confirm
+            ),
+            RouteOp::Join { .. } | RouteOp::Rebalance { .. } => true,
+            _ => false,
+        }
     }
 
     fn required_lock(op: &RouteOp) -> Option<&RequiredLock> {

@@ -1,0 +1,58 @@
+//! The requests that the leader still accepts while its disk space is low.
+//!
+//! Requests that grow the state are rejected, with two exceptions. A retry adds nothing. And a node
+//! in the routing table must be able to return after a restart: otherwise its groups would stay
+//! down for as long as the disk is full. What such a node adds replaces what its previous process
+//! had.
+
+use super::command::{Op, Request};
+use super::component::LedgerAccess;
+use super::components::ComponentOp;
+use super::gossip::GossipOp;
+use super::routes::{RouteOp, group_of};
+use super::state::Ledger;
+use crate::base::mutant::mutant;
+use crate::base::sync::lock;
+
+/// Maximum number of sessions of a returning node. The sessions of its crashed processes count
+/// until they expire.
+const SESSIONS_PER_NODE_MAX: u64 = 16;
+
+impl Ledger {
+    /// Returns whether `request` must be rejected while disk space is low.
+    pub(crate) fn needs_space(&self, request: &Request) -> bool {
+        request.op.grows_state() && !self.is_retry(request) && !self.restores_replica(request)
+    }
+
+    fn restores_replica(&self, request: &Request) -> bool {
+        if mutant!("low-space-rejects-replicas") {
+            return false;
+        }
+        let name = match &request.op {
+            Op::OpenSession { name, .. } => name.clone(),
+            _ => self.common.session_name(request.session),
+        };
+        let routes = lock(&self.common.components.routes);
+        let table = routes.table();
+        if !table.nodes.contains_key(&name) {
+            return false;
+        }
+        match &request.op {
+            Op::OpenSession { .. } => self.usage(&name).sessions < SESSIONS_PER_NODE_MAX,
+            Op::Acquire { key, .. } => {
+                let group = group_of(key).and_then(|group| table.group(group));
+                group.is_some_and(|group| group.replica(&name).is_some())
+            }
+            Op::Component(op) => is_registration(op),
+            Op::Client(client) => is_registration(&client.op),
+            _ => false,
+        }
+    }
+}
+
+fn is_registration(op: &ComponentOp) -> bool {
+    matches!(
+        op,
+        ComponentOp::Routes(RouteOp::Join { .. }) | ComponentOp::Gossip(GossipOp::Join { .. })
+    )
+}
