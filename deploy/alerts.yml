@@ -49,7 +49,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.node }} is not replicating the log"
+          summary: "{{ $labels.node }} is not replicating the log or cannot commit"
           runbook_url: *runbook_url
       - alert: TenureGroupNoPrimary
         expr: max by (job, id, node, subject) (tenure_alert_active{id="group_no_primary"})

@@ -33,7 +33,8 @@ enum tenure_member_health
    */
   TENURE_MEMBER_HEALTH_HEALTHY = 1,
   /**
-   * The member responds, but does not persist new log entries promptly.
+   * The member responds, but does not persist new log entries promptly, or its requests do not
+   * commit.
    */
   TENURE_MEMBER_HEALTH_LAGGING = 2,
   /**

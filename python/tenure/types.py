@@ -171,7 +171,7 @@ class Member:
     """Index after the last entry that this member has persisted. Known only on the leader."""
     health: Literal["healthy", "lagging", "unreachable", "unknown"]
     """Whether the member replicates the log. A ``"lagging"`` member responds, but does not persist
-    new entries promptly. Known only on the leader."""
+    new entries promptly, or its requests do not commit. Known only on the leader."""
 
 
 @dataclasses.dataclass(frozen=True)

@@ -1,4 +1,4 @@
-//! Member health: whether a member responds, and whether it replicates the log.
+//! Member health: whether a member responds, replicates the log, and gets its requests committed.
 //!
 //! When a request to a member fails, the member counts as *failing* until it responds again. The
 //! member is *unreachable* once it has been failing for [`unreachable_after`]. Every member tracks
@@ -8,6 +8,11 @@
 //! but receive no entries, or be far behind. So the leader repeatedly notes the index at which its
 //! log ends. A member is *healthy* if it persists the log up to that index within a time limit, and
 //! *lagging* otherwise.
+//!
+//! Replication does not show that a request can commit either. A follower is also lagging while the
+//! operations that it forwards do not reach the leader, which it reports in its responses to
+//! heartbeats. And no member is healthy unless the leader applies its own log within the time
+//! limit.
 //!
 //! It takes seconds until a failed member counts as unreachable or lagging. Operations that could
 //! cause a loss of quorum therefore do not rely on these states, and check the members directly
@@ -71,6 +76,7 @@ struct PeerHealth {
     last_response: Option<Instant>,
     failing_since: Option<Instant>,
     is_unreachable: bool,
+    cannot_forward: bool,
     replication: Option<Replication>,
     /// Whether the last log line about replication reported the member as lagging.
     logged_lagging: bool,
@@ -81,6 +87,7 @@ impl PeerHealth {
         match &self.replication {
             None => MemberHealth::Unknown,
             Some(_) if self.is_unreachable => MemberHealth::Unreachable,
+            Some(_) if self.cannot_forward => MemberHealth::Lagging,
             Some(replication) => replication.health,
         }
     }
@@ -89,7 +96,9 @@ impl PeerHealth {
         match self.health() {
             // A failing member is about to be logged as unreachable instead.
             MemberHealth::Lagging
-                if before != MemberHealth::Lagging && self.failing_since.is_none() =>
+                if before != MemberHealth::Lagging
+                    && self.failing_since.is_none()
+                    && !self.cannot_forward =>
             {
                 self.logged_lagging = true;
                 tracing::warn!(member, "member is lagging: it does not persist new log entries");
@@ -103,18 +112,48 @@ impl PeerHealth {
     }
 }
 
-/// The health of this member's peers, by Raft ID.
+/// Consecutive failures to forward operations to one leader.
+#[derive(Clone, Copy)]
+struct ForwardingFailures {
+    leader: u64,
+    since: Instant,
+}
+
+/// The health of this member and its peers.
 #[derive(Default)]
-pub(super) struct HealthTracker(Mutex<BTreeMap<u64, PeerHealth>>);
+pub(super) struct HealthTracker {
+    /// By Raft ID.
+    peers: Mutex<BTreeMap<u64, PeerHealth>>,
+    /// On the leader: how promptly its own log is committed and applied.
+    commits: Mutex<Option<Replication>>,
+    /// On a follower: set while forwarding fails. The node's session renewals keep this current.
+    forwarding: Mutex<Option<ForwardingFailures>>,
+}
 
 impl HealthTracker {
+    pub fn record_forwarded(&self) {
+        *lock(&self.forwarding) = None;
+    }
+
+    pub fn record_forwarding_failure(&self, leader: u64, sent_at: Instant) {
+        let mut failures = lock(&self.forwarding);
+        if failures.is_none_or(|failures| failures.leader != leader) {
+            *failures = Some(ForwardingFailures { leader, since: sent_at });
+        }
+    }
+
+    /// On the leader: records a follower's report of [`cannot_forward`].
+    pub fn set_cannot_forward(&self, member: u64, cannot_forward: bool) {
+        self.with(member, |peer| peer.cannot_forward = cannot_forward);
+    }
+
     fn with<R>(&self, member: u64, access: impl FnOnce(&mut PeerHealth) -> R) -> R {
-        access(lock(&self.0).entry(member).or_default())
+        access(lock(&self.peers).entry(member).or_default())
     }
 
     /// Returns the members whose last request failed.
     pub fn failing(&self) -> BTreeSet<u64> {
-        let peers = lock(&self.0);
+        let peers = lock(&self.peers);
         let failing = peers.iter().filter(|(_, peer)| peer.failing_since.is_some());
         failing.map(|(raft_id, _)| *raft_id).collect()
     }
@@ -126,6 +165,14 @@ impl HealthTracker {
 
 fn unreachable_after(core: &MemberCore) -> Duration {
     core.options.timing.election_max * UNREACHABLE_FACTOR + core.links.longest_round_trip() * 2
+}
+
+/// On a follower: returns whether its operations have been failing to reach the current leader.
+pub(super) fn cannot_forward(core: &MemberCore) -> bool {
+    let Some(ForwardingFailures { leader, since }) = *lock(&core.health.forwarding) else {
+        return false;
+    };
+    core.role() == RaftRole::Follower { leader } && since.elapsed() > unreachable_after(core)
 }
 
 /// Records a response from a member. The caller must have verified that the responder uses that
@@ -191,13 +238,37 @@ pub(super) fn persisted_end(core: &MemberCore, member: u64) -> u64 {
 /// Measures replication, and returns each member's health by Raft ID. The result is empty unless
 /// this member is the leader. Must be called on every heartbeat.
 pub(super) fn measure(core: &MemberCore) -> BTreeMap<u64, MemberHealth> {
-    lock(&core.health.0).retain(|raft_id, _| core.member(*raft_id).is_some());
+    lock(&core.health.peers).retain(|raft_id, _| core.member(*raft_id).is_some());
     let RaftRole::Leader { term } = core.role() else { return BTreeMap::new() };
-    let health_of = |member: MemberIdentity| match raft_id_of(member.disk_id) {
-        raft_id if raft_id == core.raft_id => (raft_id, MemberHealth::Healthy),
-        raft_id => (raft_id, measure_follower(core, term, &member)),
+    let members = core.members();
+    let best = if commits_promptly(core, term, &members) {
+        MemberHealth::Healthy
+    } else {
+        MemberHealth::Lagging
     };
-    core.members().into_iter().map(health_of).collect()
+    let health_of = |member: &MemberIdentity| {
+        let raft_id = raft_id_of(member.disk_id);
+        if raft_id == core.raft_id {
+            return (raft_id, best);
+        }
+        match measure_follower(core, term, member) {
+            MemberHealth::Healthy => (raft_id, best),
+            health => (raft_id, health),
+        }
+    };
+    members.iter().map(health_of).collect()
+}
+
+fn commits_promptly(core: &MemberCore, term: u64, members: &[MemberIdentity]) -> bool {
+    let applied_end = core.shared.live().state.applied.map_or(0, |last| last.index + 1);
+    let log_end = log_end(core);
+    let latencies = members.iter().map(|m| core.links.append_latency(raft_id_of(m.disk_id)));
+    let limit = core.options.timeout + latencies.max().unwrap_or_default() * 3;
+    let mut commits = lock(&core.health.commits);
+    commits.take_if(|commits| commits.term != term);
+    let commits = commits.get_or_insert_with(|| Replication::new(term, log_end));
+    commits.update(applied_end, log_end, limit);
+    commits.health != MemberHealth::Lagging
 }
 
 fn measure_follower(core: &MemberCore, term: u64, member: &MemberIdentity) -> MemberHealth {

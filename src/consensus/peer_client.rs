@@ -116,12 +116,14 @@ impl PeerClient {
         let record = |can_wait| {
             self.core.commit_demand.record_response(raft_id, sent_at, can_wait);
         };
-        match self
+        let response = self
             .send_request(self.lane, &request, &records, timeout)
             .await
-            .map_err(|e| rpc_error(&e))?
-        {
-            PeerResponse::Appended => {
+            .map_err(|e| rpc_error(&e))?;
+        let cannot_forward = matches!(response, PeerResponse::AppendedButCannotForward);
+        self.core.health.set_cannot_forward(raft_id, cannot_forward);
+        match response {
+            PeerResponse::Appended | PeerResponse::AppendedButCannotForward => {
                 record(false);
                 Ok(AppendEntriesResponse::Success)
             }

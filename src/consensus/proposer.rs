@@ -350,6 +350,7 @@ async fn forward(
     requests: Vec<Request>,
     early: Vec<bool>,
 ) {
+    let sent_at = now();
     let response = tokio::select! {
         biased;
         response = send(&core, leader, requests, early) => response,
@@ -357,6 +358,10 @@ async fn forward(
         // elected.
         () = leader_replaced(&core, leader) => Err(unavailable("another leader has been elected")),
     };
+    match &response {
+        Ok(_) => core.health.record_forwarded(),
+        Err(_) => core.health.record_forwarding_failure(leader, sent_at),
+    }
     let Some(batch) = core.queue.take_in_flight(batch_id) else { return };
     match response {
         Ok(PeerResponse::Operations(results)) => {

@@ -21,6 +21,7 @@ use super::discovery;
 use super::encoding::{self, RaftPosition};
 use super::errors::{error_for_peers, fatal, unavailable, undecodable};
 use super::fast_failover;
+use super::health;
 use super::levels;
 use super::members;
 use super::peer_transport::PeerResponseFuture;
@@ -161,6 +162,9 @@ async fn handle_request(
                 core.record_leader_message();
             }
             match appended {
+                AppendEntriesResponse::Success if health::cannot_forward(core) => {
+                    PeerResponse::AppendedButCannotForward
+                }
                 AppendEntriesResponse::Success if core.needs_commits() => PeerResponse::Appended,
                 AppendEntriesResponse::Success => PeerResponse::AppendedUpTo(last),
                 AppendEntriesResponse::PartialSuccess(upto) => {

@@ -195,6 +195,8 @@ pub(super) enum PeerResponse {
     },
     /// The responder already has a log, so it takes part in no bootstrap.
     Bootstrapped,
+    /// Like `Appended`, from a follower whose forwarded operations do not reach the leader.
+    AppendedButCannotForward,
 }
 
 fn encode<T: Encode>(sender: &SenderIdentity, message: &T, records: &[Bytes]) -> Result<Vec<u8>> {

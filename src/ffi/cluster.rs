@@ -27,7 +27,8 @@ pub enum tenure_member_health {
     Unknown = 0,
     /// The member persists new log entries promptly.
     Healthy = 1,
-    /// The member responds, but does not persist new log entries promptly.
+    /// The member responds, but does not persist new log entries promptly, or its requests do not
+    /// commit.
     Lagging = 2,
     /// The member does not respond.
     Unreachable = 3,

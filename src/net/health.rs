@@ -11,10 +11,10 @@ pub enum MemberHealth {
     /// The reporting node is not the leader, or has only just been elected.
     #[default]
     Unknown,
-    /// The member persists new log entries promptly.
+    /// The member persists new log entries promptly, and its requests commit.
     Healthy,
-    /// The member responds, but does not receive or persist new log entries promptly. It cannot be
-    /// relied on for a quorum.
+    /// The member responds, but does not receive or persist new log entries promptly, or its
+    /// requests do not commit.
     Lagging,
     /// The member does not respond.
     Unreachable,

@@ -248,10 +248,11 @@ fn member_lagging(status: &StatusView) -> Vec<Finding> {
     let finding = |member: &MemberRow| Finding {
         node: member.name.clone(),
         subject: String::new(),
-        title: format!("{} is not replicating the log", escaped(&member.name)),
+        title: format!("{} is not replicating the log or cannot commit", escaped(&member.name)),
         text: format!(
             "The member responds, but cannot be relied on for a quorum. Unless it is catching up \
-             after a restart, check its disk, and that the leader can reach it at {}.",
+             after a restart, check its disk, that it can reach the leader, and that the leader \
+             can reach it at {}.",
             member.address
         ),
         fix: command(status, "member list"),

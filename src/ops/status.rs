@@ -345,7 +345,9 @@ fn members(
         let status = &report.status;
         let net = status.cluster.as_ref().and_then(|cluster| cluster.net.as_ref());
         row.error = match health {
-            MemberHealth::Lagging => Some("it responds, but does not replicate the log".to_owned()),
+            MemberHealth::Lagging => {
+                Some("it responds, but does not replicate the log or cannot commit".to_owned())
+            }
             _ => status.cluster.as_ref().and_then(|cluster| cluster.waiting_reason.clone()),
         };
         row.rtt_us = *rtt_us;

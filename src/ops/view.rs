@@ -184,7 +184,7 @@ impl MemberRow {
         self.state == "healthy"
     }
 
-    /// Returns whether the member responded, but does not replicate the log.
+    /// Returns whether the member responded, but does not replicate the log or cannot commit.
     pub fn is_lagging(&self) -> bool {
         self.state == "lagging"
     }

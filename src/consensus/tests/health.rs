@@ -8,6 +8,7 @@ use super::super::node::status;
 use super::super::{MessageLane, members};
 use super::rig::{ClusterRig, removal};
 use crate::base::{Result, Status};
+use crate::ledger::Op;
 use crate::net::{AdminCommand, MemberHealth};
 use crate::waiting::wait_until_virtual;
 
@@ -143,4 +144,32 @@ async fn node_that_receives_no_entries_is_not_promoted() {
     rig.open_session(0, 60_000).await;
     rig.net.heal();
     wait_until_virtual("the node is promoted", || voter_count(&rig, 0) == 2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_whose_requests_cannot_commit_is_not_healthy() {
+    // Each case blocks a lane to some members, given by their distance from the leader, and names
+    // a member that still persists the log.
+    let cases: [(MessageLane, &[usize], usize); 3] = [
+        (MessageLane::Client, &[0], 1),
+        (MessageLane::Bulk, &[2, 3, 4], 0),
+        (MessageLane::Bulk, &[2, 3, 4], 1),
+    ];
+    for (lane, blocked, member) in cases {
+        let rig = ClusterRig::start(5, 251).await;
+        let leader = rig.leader().await;
+        let member = (leader + member) % 5;
+        let session = rig.open_session(member, 600_000).await;
+        for distance in blocked {
+            rig.net.block_lane(&rig.machines[(leader + distance) % 5].name, lane);
+        }
+        for _ in 0..3 {
+            rig.execute(member, session, Op::RenewSession).await.unwrap_err();
+        }
+        assert_eq!(health(&rig, leader, member), MemberHealth::Lagging, "{lane:?}");
+        rig.net.heal();
+        rig.open_session(member, 600_000).await;
+        let is_healthy = || health(&rig, leader, member) == MemberHealth::Healthy;
+        wait_until_virtual("the member is healthy", is_healthy).await;
+    }
 }
