@@ -296,8 +296,9 @@ class NodeOptions(TypedDict, total=False):
     the predecessor also ran with this setting. `off`: the session expires normally.
     `release`: its locks are lost immediately, and become available after their lock delays.
     `keep`: the locks are reserved for this process, which gets a new fencing token when it
-    acquires each one. After a reboot, or in a copy of the directory, the old process cannot
-    be proven dead, so its gate leases stay unavailable for one TTL.
+    acquires each one. The reservation ends after one minute. After a reboot, or in a copy of
+    the directory, the old process cannot be proven dead, so its gate leases stay unavailable
+    for one TTL.
     """
     tls_ca: Path | None
     """PEM file with the cluster's CA certificates. Together with `tls_cert` and `tls_key`, it

@@ -48,8 +48,9 @@ pub unsafe extern "C" fn tenure_replica_confirmed(
 
 /// Finishes a write; call it instead of tenure_gate_finish(). The write must already be in the
 /// local log. In a durable group, the write must also be on disk. In `sync` mode, this call waits
-/// until all in-sync replicas have confirmed the write. In `async` mode the call does not wait, and
-/// tenure_gate_finish() is enough.
+/// until all in-sync replicas have confirmed the write. In `async` mode the call does not wait.
+/// Call it even if the host replicates asynchronously: groups are `sync` by default, and a failover
+/// can lose any write that ended with tenure_gate_finish().
 ///
 /// @param replica Replica handle.
 /// @param permit A permit of the group's gate. It is released even if the call fails.
