@@ -4,12 +4,12 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::error::{Error, Result};
 use super::status::Status;
-use super::sync::lock;
+use super::sync::{Condvar, lock};
 
 /// Once the queue has this many items, a new change is merged into the queued change for the same
 /// subject, if there is one.
@@ -94,7 +94,7 @@ impl<T: FeedItem, S: Default> Default for ChangeFeed<T, S> {
             ready: None,
             state: S::default(),
         };
-        ChangeFeed { queue: Mutex::new(queue), available: Condvar::new() }
+        ChangeFeed { queue: Mutex::new(queue), available: Condvar::default() }
     }
 }
 
@@ -134,20 +134,8 @@ impl<T: FeedItem, S> ChangeFeed<T, S> {
     /// # Errors
     /// Same as [`ChangeFeed::try_next`].
     pub fn next(&self, timeout: Option<Duration>) -> Result<Option<T>> {
-        let queue = lock(&self.queue);
         let is_idle = |q: &mut ChangeQueue<T, S>| q.items.is_empty() && q.error.is_none();
-        let mut queue = match timeout {
-            None => {
-                self.available.wait_while(queue, is_idle).unwrap_or_else(PoisonError::into_inner)
-            }
-            Some(t) => {
-                self.available
-                    .wait_timeout_while(queue, t, is_idle)
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .0
-            }
-        };
-        queue.pop()
+        self.available.wait_while(&self.queue, timeout.unwrap_or(Duration::MAX), is_idle).pop()
     }
 
     /// Registers `ready` to be called whenever an empty queue receives a change or is closed. Calls

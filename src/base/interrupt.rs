@@ -4,13 +4,12 @@
 //! callback requests a stop, the current wait returns promptly, as does every later wait in that
 //! call. Other threads are unaffected. Never poll while holding a lock: the callback may run host
 //! code.
-#![expect(clippy::disallowed_methods, reason = "these waits block a real thread in real time")]
 
 use std::cell::Cell;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use super::{Error, Result, Status};
+use super::{Error, Result, Status, thread};
 
 /// How often a blocked call polls for interruption.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -67,11 +66,11 @@ pub fn is_interrupted() -> bool {
     match STATE.get() {
         InterruptState::Disabled => false,
         InterruptState::Interrupted => true,
-        InterruptState::Polling(_, Some(at)) if at.elapsed() < POLL_INTERVAL => false,
+        InterruptState::Polling(_, Some(at)) if thread::now() - at < POLL_INTERVAL => false,
         InterruptState::Polling(poll, _) => {
             let result = poll();
             STATE.set(match result {
-                InterruptPoll::Continue => InterruptState::Polling(poll, Some(Instant::now())),
+                InterruptPoll::Continue => InterruptState::Polling(poll, Some(thread::now())),
                 InterruptPoll::Stop => InterruptState::Interrupted,
                 InterruptPoll::Uninterruptible => InterruptState::Disabled,
             });
@@ -113,10 +112,10 @@ pub fn receive<T>(receiver: &Receiver<T>) -> Result<T> {
 /// # Errors
 /// Same as [`receive`]; [`Status::Timeout`].
 pub fn receive_within<T>(receiver: &Receiver<T>, timeout: Duration) -> Result<T> {
-    let start = Instant::now();
+    let start = thread::now();
     loop {
-        let remaining = timeout.saturating_sub(start.elapsed());
-        match receiver.recv_timeout(slice(remaining)) {
+        let remaining = timeout.saturating_sub(thread::now() - start);
+        match thread::receive(receiver, slice(remaining)) {
             Ok(result) => return Ok(result),
             Err(RecvTimeoutError::Disconnected) => return Err(Status::Closed.into()),
             Err(RecvTimeoutError::Timeout) if remaining.is_zero() => {
@@ -132,14 +131,14 @@ pub fn receive_within<T>(receiver: &Receiver<T>, timeout: Duration) -> Result<T>
 /// # Errors
 /// Any error from [`check`].
 pub fn sleep(time: Duration) -> Result<()> {
-    let start = Instant::now();
+    let start = thread::now();
     loop {
         check()?;
-        let remaining = time.saturating_sub(start.elapsed());
+        let remaining = time.saturating_sub(thread::now() - start);
         if remaining.is_zero() {
             return Ok(());
         }
-        std::thread::sleep(slice(remaining));
+        thread::sleep(slice(remaining));
     }
 }
 

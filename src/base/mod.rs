@@ -22,10 +22,17 @@ pub(crate) mod platform;
 pub mod process;
 pub mod rng;
 pub mod secret_file;
+#[cfg(test)]
+pub(crate) mod simulated_machine;
+#[cfg(test)]
+pub(crate) mod simulated_thread;
 pub mod status;
 pub mod suggestions;
 pub mod sync;
+#[cfg(feature = "cluster")]
+pub(crate) mod task;
 pub(crate) mod text;
+pub mod thread;
 pub(crate) mod timekeeping;
 pub mod wire_error;
 pub(crate) mod work;

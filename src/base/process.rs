@@ -8,11 +8,14 @@ use std::cell::Cell;
 use std::mem::MaybeUninit;
 use std::sync::Once;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::thread::{Builder, JoinHandle};
+use std::thread::Builder;
 
 use super::error::{Error, Result};
 use super::platform;
+#[cfg(test)]
+use super::simulated_thread;
 use super::status::Status;
+use super::thread::JoinHandle;
 
 static GENERATION: AtomicU64 = AtomicU64::new(1);
 static REGISTER: Once = Once::new();
@@ -22,8 +25,21 @@ extern "C" fn in_child() {
     super::close_on_fork::close_in_child();
 }
 
+/// Returns the ID of this process.
+pub fn id() -> u32 {
+    #[cfg(test)]
+    if simulated_thread::is_enabled() {
+        return simulated_thread::process_id();
+    }
+    std::process::id()
+}
+
 /// Returns whether this PID namespace certainly has no process `pid`.
 pub fn has_exited(pid: u32) -> bool {
+    #[cfg(test)]
+    if simulated_thread::is_enabled() {
+        return simulated_thread::has_exited(pid);
+    }
     let Some(pid) = libc::pid_t::try_from(pid).ok().filter(|pid| *pid > 0) else { return false };
     // SAFETY: signal 0 only tests for existence, and a positive PID names a single process.
     let has_failed = unsafe { libc::kill(pid, 0) } != 0;
@@ -65,15 +81,19 @@ pub fn is_generation(recorded: u64) -> bool {
 }
 
 /// Stack size of every library thread, in bytes.
-const STACK: usize = 2 << 20;
+pub(super) const STACK: usize = 2 << 20;
 
 /// Spawns a thread with all signals blocked, so that the host's signal handlers never run on it.
 /// `name` must fit the kernel's limit of 15 bytes.
 ///
 /// # Errors
 /// [`Status::Io`] if the thread cannot be created.
-pub fn spawn(name: &'static str, body: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>> {
-    start(name, |thread| thread.spawn(body))
+pub fn spawn(name: &'static str, body: impl FnOnce() + Send + 'static) -> Result<JoinHandle> {
+    #[cfg(test)]
+    if simulated_thread::is_enabled() {
+        return Ok(JoinHandle::Simulated(simulated_thread::spawn(body)));
+    }
+    start(name, |thread| thread.spawn(body)).map(JoinHandle::System)
 }
 
 /// Maximum stack usage of one library call in an unoptimised build, in bytes.
@@ -85,6 +105,10 @@ const MIN_STACK: usize = 512 << 10;
 /// # Errors
 /// [`Status::Io`] if the thread cannot be created.
 pub fn with_enough_stack<R: Send>(body: impl FnOnce() -> R + Send) -> Result<R> {
+    #[cfg(test)]
+    if simulated_thread::is_enabled() {
+        return Ok(body());
+    }
     if remaining_stack() >= MIN_STACK {
         return Ok(body());
     }

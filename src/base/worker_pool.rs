@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use super::Result;
 use super::process;
-use super::sync::lock;
+use super::sync::{Condvar, lock};
 
 /// A job for a [`WorkerPool`].
 pub type PoolJob = Box<dyn FnOnce() + Send>;
@@ -41,7 +41,7 @@ impl WorkerPool {
     /// Creates a pool of at most `max_threads` threads, each named `name`.
     pub fn new(name: &'static str, max_threads: usize) -> Arc<WorkerPool> {
         let (generation, queue, changed) =
-            (process::generation(), Mutex::default(), Condvar::new());
+            (process::generation(), Mutex::default(), Condvar::default());
         Arc::new(WorkerPool { name, max_threads, generation, queue, changed })
     }
 
@@ -107,13 +107,10 @@ impl WorkerPool {
             }
             queue.idle += 1;
             let is_idle = |q: &mut PoolQueue| q.jobs.is_empty() && !q.stopped && !q.retired;
-            let (woken, slept) = self
-                .changed
-                .wait_timeout_while(queue, IDLE_TIMEOUT, is_idle)
-                .unwrap_or_else(PoisonError::into_inner);
-            queue = woken;
+            drop(queue);
+            queue = self.changed.wait_while(&self.queue, IDLE_TIMEOUT, is_idle);
             queue.idle -= 1;
-            if slept.timed_out() && queue.jobs.is_empty() {
+            if queue.jobs.is_empty() {
                 break;
             }
         }
@@ -150,11 +147,7 @@ impl WorkerPool {
     /// Waits up to `timeout` for all threads to exit. Hung threads are abandoned.
     pub fn wait(&self, timeout: Duration) {
         let running = |q: &mut PoolQueue| q.threads > 0;
-        drop(
-            self.changed
-                .wait_timeout_while(self.lock(), timeout, running)
-                .unwrap_or_else(PoisonError::into_inner),
-        );
+        drop(self.changed.wait_while(&self.queue, timeout, running));
     }
 
     /// Returns whether a new job could start without waiting.

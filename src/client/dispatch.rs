@@ -40,7 +40,7 @@ use super::wire::{
     self, CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, Member, SessionEvent,
 };
 use crate::base::sync::lock;
-use crate::base::{Error, Result, SessionId, Status};
+use crate::base::{Error, Result, SessionId, Status, task};
 use crate::ledger::{Op, Outcome, Rejection, Request};
 use crate::net::{self, Connection, ConnectionClass, Net, Party};
 
@@ -240,8 +240,7 @@ impl RequestDispatcher {
             // request succeeds. If that cancelled the attach halfway, the client would lose the
             // events of both the old and the new connection.
             let (dispatcher, connection) = (self.clone(), connection.clone());
-            let attached =
-                tokio::spawn(async move { dispatcher.attach(target, &connection).await });
+            let attached = task::spawn(async move { dispatcher.attach(target, &connection).await });
             attached.await.map_err(|_| ConnectError::transient("the client is closing"))??;
         }
         Ok((target, connection))
@@ -255,7 +254,7 @@ impl RequestDispatcher {
             return;
         }
         let dispatcher = self.clone();
-        drop(tokio::spawn(async move {
+        drop(task::spawn(async move {
             let is_detached =
                 || dispatcher.attached.load(SeqCst) == 0 || dispatcher.ready.load(SeqCst) == 0;
             while dispatcher.queue().close_error.is_none() && is_detached() {
@@ -338,7 +337,7 @@ impl RequestDispatcher {
     /// Refreshes the cached term and member list in the background.
     pub fn refresh_members(self: &Arc<RequestDispatcher>, connection: Connection) {
         let dispatcher = self.clone();
-        drop(tokio::spawn(async move {
+        drop(task::spawn(async move {
             let response = dispatcher
                 .send(&connection, &ClientRequest::Query(ClientQuery::Members), dispatcher.timeout)
                 .await;
@@ -627,7 +626,7 @@ impl RequestDispatcher {
                 let slot = self.next_slot().await;
                 let batch = self.take_batch();
                 let dispatcher = self.clone();
-                drop(tokio::spawn(async move {
+                drop(task::spawn(async move {
                     dispatcher.send_batch(batch).await;
                     drop(slot);
                 }));

@@ -3,7 +3,6 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock, Weak, mpsc};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,10 +18,11 @@ use super::targets::MemberTargets;
 use super::wire::{
     self, ClientQuery, ClientQueryResult, ClientRequest, EVENTS, MEMBERS_CHANGED, Member,
 };
-use crate::base::interrupt::receive;
+use crate::base::interrupt::{receive, uninterruptible};
 use crate::base::sync::lock;
+use crate::base::thread::JoinHandle;
 use crate::base::timekeeping::TimingCriticalGuard;
-use crate::base::{Error, Result, Rng, SessionId, Status, process};
+use crate::base::{Error, Result, Rng, SessionId, Status, process, task};
 use crate::ledger::{Op, Request};
 use crate::net::{
     self, Admission, Connection, ConnectionClass, ConnectionHandler, ConnectionRejection, Hello,
@@ -152,13 +152,34 @@ fn open_net(options: ClusterLinkOptions, dispatcher: &Arc<RequestDispatcher>) ->
     })
 }
 
+/// Body of the link's thread. Sends the thread's runtime to `started`, and runs until `stopped`
+/// receives a value or its sender is dropped.
+async fn serve(
+    options: ClusterLinkOptions,
+    dispatcher: Arc<RequestDispatcher>,
+    started: mpsc::Sender<Result<Handle>>,
+    stopped: oneshot::Receiver<()>,
+) {
+    let net = match open_net(options, &dispatcher) {
+        Ok(net) => net,
+        Err(error) => return drop(started.send(Err(error))),
+    };
+    drop(dispatcher.net.set(net.clone()));
+    drop(task::spawn(dispatcher.clone().run()));
+    drop(task::spawn(dispatcher.clone().resolve_on_failure()));
+    drop(started.send(Ok(Handle::current())));
+    drop(stopped.await);
+    dispatcher.close(&Status::Closed.into());
+    net.close().await;
+}
+
 /// A client's link to its cluster. Thread-safe, but blocking methods must not be called from the
 /// link's own thread.
 pub struct ClusterLink {
     dispatcher: Arc<RequestDispatcher>,
     runtime: Handle,
     stop: Mutex<Option<oneshot::Sender<()>>>,
-    thread: Mutex<Option<JoinHandle<()>>>,
+    thread: Mutex<Option<JoinHandle>>,
     closed: AtomicBool,
 }
 
@@ -199,6 +220,15 @@ impl ClusterLink {
         let (stop, stopped) = oneshot::channel();
         let thread_dispatcher = dispatcher.clone();
         let thread = process::spawn("tenure-client", move || {
+            #[cfg(test)]
+            if crate::base::simulated_thread::is_enabled() {
+                return crate::base::simulated_thread::block_on(serve(
+                    options,
+                    thread_dispatcher,
+                    sender,
+                    stopped,
+                ));
+            }
             let runtime = match tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .thread_name("tenure-block")
@@ -211,26 +241,12 @@ impl ClusterLink {
                     );
                 }
             };
-            runtime.block_on(async {
-                match open_net(options, &thread_dispatcher) {
-                    Err(error) => drop(sender.send(Err(error))),
-                    Ok(net) => {
-                        drop(thread_dispatcher.net.set(net.clone()));
-                        drop(tokio::spawn(thread_dispatcher.clone().run()));
-                        drop(tokio::spawn(thread_dispatcher.clone().resolve_on_failure()));
-                        drop(sender.send(Ok(Handle::current())));
-                        let _timekeeping = TimingCriticalGuard::enter();
-                        // Wait until `ClusterLink::close` is called or the sender is dropped.
-                        drop(stopped.await);
-                        thread_dispatcher.close(&Status::Closed.into());
-                        net.close().await;
-                    }
-                }
-            });
+            let timekeeping = TimingCriticalGuard::enter();
+            runtime.block_on(serve(options, thread_dispatcher, sender, stopped));
+            drop(timekeeping);
             runtime.shutdown_background();
         })?;
-        let runtime = receiver
-            .recv()
+        let runtime = uninterruptible(|| receive(&receiver))
             .unwrap_or_else(|_| Err(Error::new(Status::Panic, "the client thread panicked")))?;
         Ok(ClusterLink {
             dispatcher,
@@ -307,7 +323,7 @@ impl ClusterLink {
         done: impl FnOnce(Result<ClientQueryResult>) + Send + 'static,
     ) {
         let dispatcher = self.dispatcher.clone();
-        drop(self.runtime.spawn(async move { done(dispatcher.query(query).await) }));
+        drop(task::spawn_on(&self.runtime, async move { done(dispatcher.query(query).await) }));
     }
 
     /// Queries every member individually, with a timeout of `timeout` each, and returns the reports
@@ -323,10 +339,9 @@ impl ClusterLink {
     ) -> Result<Vec<(String, Result<MemberReport>)>> {
         let (sender, receiver) = mpsc::sync_channel(1);
         let dispatcher = self.dispatcher.clone();
-        drop(
-            self.runtime
-                .spawn(async move { drop(sender.send(dispatcher.survey(payload, timeout).await)) }),
-        );
+        drop(task::spawn_on(&self.runtime, async move {
+            drop(sender.send(dispatcher.survey(payload, timeout).await))
+        }));
         receive(&receiver)
     }
 
@@ -338,7 +353,7 @@ impl ClusterLink {
     pub fn download_snapshot(&self) -> Result<Vec<Vec<u8>>> {
         let (sender, receiver) = mpsc::sync_channel(1);
         let download = self.dispatcher.clone().download_snapshot();
-        drop(self.runtime.spawn(async move { drop(sender.send(download.await)) }));
+        drop(task::spawn_on(&self.runtime, async move { drop(sender.send(download.await)) }));
         receive(&receiver)?
     }
 
@@ -374,15 +389,14 @@ impl ClusterLink {
         done: impl FnOnce(Result<()>) + Send + 'static,
     ) {
         let dispatcher = self.dispatcher.clone();
-        drop(
-            self.runtime
-                .spawn(async move { done(dispatcher.send_with_retries(request).await.map(drop)) }),
-        );
+        drop(task::spawn_on(&self.runtime, async move {
+            done(dispatcher.send_with_retries(request).await.map(drop))
+        }));
     }
 
     /// Runs `callback` on the link's thread after `delay`, unless the link closes first.
     pub fn after(&self, delay: Duration, callback: impl FnOnce() + Send + 'static) {
-        drop(self.runtime.spawn(async move {
+        drop(task::spawn_on(&self.runtime, async move {
             tokio::time::sleep(delay).await;
             callback();
         }));

@@ -16,12 +16,12 @@
 //! the member stays out of the cluster until it is reopened.
 
 use crate::base::mutant::mutant;
+use crate::base::thread::JoinHandle;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -118,7 +118,7 @@ impl RaftLog {
         store: Box<dyn LogStore>,
         disk_space: DiskSpace,
         inline: bool,
-    ) -> Result<(RaftLog, Option<JoinHandle<()>>)> {
+    ) -> Result<(RaftLog, Option<JoinHandle>)> {
         let index = JournalIndex::load(store.as_ref())?;
         let writer_state = LogWriterState {
             #[cfg(test)]

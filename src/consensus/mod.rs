@@ -70,7 +70,7 @@ pub(crate) use log::inspection::{
     LogView, ObservedDisk, ObservedEntry, ObservedMember, ObservedPosition, ObservedVote,
 };
 #[cfg(test)]
-pub(crate) use simulated::{MachineObserver, SimulatedMachine};
+pub(crate) use simulated::MachineObserver;
 #[cfg(test)]
 pub(crate) use tests::recovery::survivor_of_three;
 

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak, mpsc};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use openraft::SnapshotPolicy;
@@ -42,6 +41,7 @@ use crate::base::histogram::TimeHistogram;
 use crate::base::interrupt::receive;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
+use crate::base::thread::JoinHandle;
 use crate::base::timekeeping::TimingCriticalGuard;
 use crate::base::worker_pool::WorkerPool;
 use crate::base::{Clock, Error, Result, Status as Code, process};
@@ -110,7 +110,7 @@ pub struct Consensus {
     core: Arc<MemberCore>,
     runtime: Handle,
     stop: Mutex<Option<oneshot::Sender<()>>>,
-    thread: Mutex<Option<JoinHandle<()>>>,
+    thread: Mutex<Option<JoinHandle>>,
     turns: Arc<TimeHistogram>,
 }
 
@@ -144,7 +144,7 @@ pub struct ConsensusParts {
 /// A member whose tasks run in the runtime that started it.
 pub(super) struct RunningMember {
     pub core: Arc<MemberCore>,
-    log_thread: Option<JoinHandle<()>>,
+    log_thread: Option<JoinHandle>,
 }
 
 impl RunningMember {

@@ -1,20 +1,12 @@
-//! Simulation support: machines that can be paused or killed, seeded randomness, and members that
-//! start no threads of their own.
-//!
-//! A task inherits the [`SimulatedMachine`] of the task that spawned it. The tasks of a paused
-//! machine are not polled, as after SIGSTOP. The tasks of a killed machine are never polled again.
-//! Tasks without a machine run normally.
+//! Simulation support: seeded randomness, and members that start no threads of their own.
 
 use std::future::Future;
-use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use openraft::rt::deterministic_rng::DeterministicRng;
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
-use tokio::runtime::Handle;
-use tokio::task::JoinHandle;
 
 use super::change;
 use super::encoding;
@@ -23,13 +15,8 @@ use super::node::{Consensus, ConsensusParts, RunningMember};
 use super::options::ConsensusOptions;
 use super::simulated_watch::OrderedWatch;
 use super::types::Entry;
-use crate::base::sync::lock;
-use crate::base::{Result, Rng, SeededRng};
-
-tokio::task_local! {
-    /// Machine of the current task.
-    static CURRENT_MACHINE: SimulatedMachine;
-}
+use crate::base::Result;
+use crate::base::simulated_machine::SimulatedMachine;
 
 /// Observes the member on a machine. Each method is called before the member's applied state
 /// changes.
@@ -40,92 +27,8 @@ pub(crate) trait MachineObserver: Send + Sync {
     fn on_install(&self, at: ObservedPosition);
 }
 
-struct SimulatedMachineState {
-    rng: SeededRng,
-    paused: bool,
-    dead: bool,
-    /// Wakers of the tasks that became runnable while the machine was paused.
-    waiting: Vec<Waker>,
-    observer: Option<Arc<dyn MachineObserver>>,
-}
-
-/// A simulated machine that owns tasks. Clones refer to the same machine.
-#[derive(Clone)]
-pub(crate) struct SimulatedMachine(Arc<Mutex<SimulatedMachineState>>);
-
-impl SimulatedMachine {
-    pub fn new(seed: u64) -> SimulatedMachine {
-        let state = SimulatedMachineState {
-            rng: SeededRng::new(seed),
-            paused: false,
-            dead: false,
-            waiting: Vec::new(),
-            observer: None,
-        };
-        SimulatedMachine(Arc::new(Mutex::new(state)))
-    }
-
-    /// Sets the observer of the machine's member.
-    pub fn set_observer(&self, observer: Arc<dyn MachineObserver>) {
-        self.state().observer = Some(observer);
-    }
-
-    /// Returns the machine of the current task.
-    pub fn current() -> Option<SimulatedMachine> {
-        CURRENT_MACHINE.try_with(SimulatedMachine::clone).ok()
-    }
-
-    fn state(&self) -> MutexGuard<'_, SimulatedMachineState> {
-        lock(&self.0)
-    }
-
-    /// Pauses all tasks of the machine until [`SimulatedMachine::resume`].
-    pub fn pause(&self) {
-        self.state().paused = true;
-    }
-
-    /// Resumes a paused machine.
-    pub fn resume(&self) {
-        let waiting = {
-            let mut state = self.state();
-            state.paused = false;
-            std::mem::take(&mut state.waiting)
-        };
-        waiting.into_iter().for_each(Waker::wake);
-    }
-
-    /// Kills the machine: none of its tasks ever runs again.
-    pub fn kill(&self) {
-        let mut state = self.state();
-        state.dead = true;
-        state.waiting.clear();
-    }
-
-    pub fn is_dead(&self) -> bool {
-        self.state().dead
-    }
-
-    pub fn is_running(&self) -> bool {
-        let state = self.state();
-        !state.dead && !state.paused
-    }
-
-    /// Returns a future that runs `work` on this machine.
-    pub fn run<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
-        CURRENT_MACHINE.scope(
-            self.clone(),
-            MachineFuture { machine: self.clone(), work: Some(Box::pin(work)) },
-        )
-    }
-
-    /// Calls `body` synchronously, and makes this machine the current machine during the call.
-    pub fn enter<T>(&self, body: impl FnOnce() -> T) -> T {
-        CURRENT_MACHINE.sync_scope(self.clone(), body)
-    }
-}
-
 fn observer() -> Option<Arc<dyn MachineObserver>> {
-    SimulatedMachine::current()?.state().observer.clone()
+    SimulatedMachine::current()?.observer()
 }
 
 /// Notifies the machine's observer that the member is about to apply an entry.
@@ -141,57 +44,6 @@ pub(super) fn on_apply(entry: &Entry) {
 pub(super) fn on_install(state: &change::ReplicatedState) {
     if let (Some(observer), Some(at)) = (observer(), state.applied) {
         observer.on_install(ObservedPosition::of(at));
-    }
-}
-
-struct MachineFuture<F> {
-    machine: SimulatedMachine,
-    /// `None` once the machine is dead. The future then never completes.
-    work: Option<Pin<Box<F>>>,
-}
-
-impl<F: Future> Future for MachineFuture<F> {
-    type Output = F::Output;
-
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        let this = self.get_mut();
-        {
-            let mut state = this.machine.state();
-            if state.dead {
-                drop(state);
-                this.work = None;
-                return Poll::Pending;
-            }
-            if state.paused {
-                state.waiting.push(cx.waker().clone());
-                return Poll::Pending;
-            }
-        }
-        match &mut this.work {
-            Some(work) => work.as_mut().poll(cx),
-            None => Poll::Pending,
-        }
-    }
-}
-
-/// Spawns a task on the current task's machine.
-pub(super) fn spawn<F>(work: F) -> JoinHandle<F::Output>
-where
-    F: Future + Send + 'static,
-    F::Output: Send + 'static,
-{
-    spawn_on(&Handle::current(), work)
-}
-
-/// Like [`spawn`], on the given runtime.
-pub(super) fn spawn_on<F>(runtime: &Handle, work: F) -> JoinHandle<F::Output>
-where
-    F: Future + Send + 'static,
-    F::Output: Send + 'static,
-{
-    match SimulatedMachine::current() {
-        Some(machine) => runtime.spawn(machine.run(work)),
-        None => runtime.spawn(work),
     }
 }
 
@@ -255,7 +107,7 @@ impl AsyncRuntime for SimulatedRuntime {
 
     fn thread_rng() -> Self::ThreadLocalRng {
         let seed = match SimulatedMachine::current() {
-            Some(machine) => machine.state().rng.next_u64(),
+            Some(machine) => machine.next_seed(),
             None => std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 0),
         };
         // `DeterministicRng` seeds a generator only inside a `scope` future. This future creates

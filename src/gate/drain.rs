@@ -11,6 +11,7 @@ use std::time::Duration;
 use super::cell::mode;
 use super::permit::GateRef;
 use super::{platform, protocol, stats};
+use crate::base::thread;
 use crate::base::{Error, Result, Status};
 
 /// Number of slot reads in the spin phase. These reads take a few hundred microseconds in total.
@@ -39,7 +40,7 @@ fn wait_until(cell: GateRef, idle: impl Fn() -> bool, mut expired: impl FnMut() 
         if polls < spins + YIELDS {
             std::thread::yield_now();
         } else {
-            std::thread::sleep(POLL_INTERVAL);
+            thread::sleep(POLL_INTERVAL);
         }
     }
     true

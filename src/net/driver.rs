@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWrite as _};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::base::codec::EnvelopeKind;
-use crate::base::{Error, Result, Status};
+use crate::base::{Error, Result, Status, task};
 
 use super::connection::{
     Connection, ConnectionCore, ConnectionSide, IncomingRequest, OutstandingCall,
@@ -403,7 +403,7 @@ fn serve(core: &Arc<ConnectionCore>, id: u64, request: IncomingRequest) {
     // Hold the lock until the task is registered in `state.serving`. Otherwise the task could
     // finish first, and its entry would never be removed.
     let mut state = core.state();
-    let task = tokio::spawn(async move {
+    let task = task::spawn(async move {
         let mut response = reply.await;
         let core = guard.core.clone();
         if let Ok(body) = &mut response {

@@ -59,7 +59,7 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::base::sync::lock;
-use crate::base::{Error, FeatureLevel, NodeId, Result, Rng, Status};
+use crate::base::{Error, FeatureLevel, NodeId, Result, Rng, Status, task};
 
 pub use admin::AdminCommand;
 pub use breaker::BreakerSettings;
@@ -385,7 +385,7 @@ impl NetCore {
         let entry = ConnectionRegistration { shared: self.clone(), id };
         let age = self.max_age(&connection).filter(|_| side == ConnectionSide::Acceptor);
         let (shared, task_connection) = (self.clone(), connection.clone());
-        self.runtime.spawn(async move {
+        task::spawn_on(&self.runtime, async move {
             let _entry = entry;
             shared.handler.opened(&task_connection);
             let driver = driver::ConnectionDriver::new(core, stream, BytesMut::new()).run();
@@ -459,14 +459,13 @@ impl Net {
             closing: watch::Sender::new(false),
         });
         if let TransportSecurity::Tls(tls) = &shared.security {
-            shared.runtime.spawn(reload(
-                Arc::downgrade(&shared),
-                tls.clone(),
-                shared.settings.reload_interval,
-            ));
+            task::spawn_on(
+                &shared.runtime,
+                reload(Arc::downgrade(&shared), tls.clone(), shared.settings.reload_interval),
+            );
         }
-        shared.runtime.spawn(budget::enforce_budget(Arc::downgrade(&shared)));
-        shared.runtime.spawn(peer::ping_unreachable(Arc::downgrade(&shared)));
+        task::spawn_on(&shared.runtime, budget::enforce_budget(Arc::downgrade(&shared)));
+        task::spawn_on(&shared.runtime, peer::ping_unreachable(Arc::downgrade(&shared)));
         Ok(Net(shared))
     }
 
@@ -509,7 +508,7 @@ impl Net {
         }
         let listener = shared.transport.listen(address).await?;
         let bound = listener.address();
-        shared.runtime.spawn(accept(shared.clone(), listener, allowed));
+        task::spawn_on(&shared.runtime, accept(shared.clone(), listener, allowed));
         Ok(bound)
     }
 
@@ -714,7 +713,7 @@ fn start_handshake(
     let id = shared.accepted.fetch_add(1, Relaxed);
     let handshake = HandshakeGuard { handshakes: handshakes.clone(), id };
     let shared = shared.clone();
-    let task = shared.runtime.clone().spawn(async move {
+    let task = task::spawn_on(&shared.runtime.clone(), async move {
         let handshaking = handshake::accept(&shared, stream, &address, (allowed, low_on_fds));
         let result = tokio::time::timeout(shared.settings.handshake_timeout, handshaking).await;
         drop(handshake);

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
-use crate::base::{Error, NodeId, Result, Status};
+use crate::base::{Error, NodeId, Result, Status, task};
 
 use super::breaker::CircuitBreaker;
 use super::connection::Connection;
@@ -78,6 +78,9 @@ struct PeerTarget {
 struct ReconnectingLink {
     class: ConnectionClass,
     state: watch::Receiver<LinkState>,
+    /// Signals a new state. It wakes callers in arrival order, whereas the channel's own order is
+    /// random.
+    changed: Notify,
     /// Ends the backoff between two attempts.
     wakeup: Notify,
     /// When a caller last requested this link's connection.
@@ -191,6 +194,7 @@ impl Peer {
             let link = Arc::new(ReconnectingLink {
                 class,
                 state,
+                changed: Notify::new(),
                 wakeup: Notify::new(),
                 last_used: Mutex::new(now()),
                 breaker: (class == ConnectionClass::Client)
@@ -202,7 +206,7 @@ impl Peer {
                 link: link.clone(),
                 state: sender,
             };
-            (link, self.0.shared.runtime.spawn(task.run()).abort_handle())
+            (link, task::spawn_on(&self.0.shared.runtime, task.run()).abort_handle())
         });
         let last_used = std::mem::replace(&mut *lock(&link.last_used), now());
         if last_used.elapsed() > IDLE_AFTER {
@@ -242,9 +246,9 @@ impl Peer {
     pub async fn connection(&self, class: ConnectionClass, limit: Duration) -> Result<Connection> {
         let deadline = now() + limit;
         let link = self.link(class);
-        let mut state = link.state.clone();
         loop {
-            match &*state.borrow_and_update() {
+            let changed = link.changed.notified();
+            match &*link.state.borrow() {
                 LinkState::Up(connection) if connection.is_open() => {
                     if link.breaker.as_ref().is_none_or(|breaker| breaker.admit()) {
                         return Ok(connection.clone());
@@ -260,19 +264,15 @@ impl Peer {
                 LinkState::Down { error, .. } => return Err(error.clone()),
                 LinkState::Up(_) | LinkState::Connecting | LinkState::Idle { .. } => {}
             }
-            match timeout_at(deadline, state.changed()).await {
-                Ok(Ok(())) => {}
-                Ok(Err(_)) => return Err(Status::Closed.into()),
-                Err(_) => {
-                    return Err(Error::new(
-                        Status::Unavailable,
-                        format!(
-                            "cannot connect to {} within {} ms",
-                            self.addresses().join(", "),
-                            limit.as_millis()
-                        ),
-                    ));
-                }
+            if timeout_at(deadline, changed).await.is_err() {
+                return Err(Error::new(
+                    Status::Unavailable,
+                    format!(
+                        "cannot connect to {} within {} ms",
+                        self.addresses().join(", "),
+                        limit.as_millis()
+                    ),
+                ));
             }
         }
     }
@@ -295,6 +295,7 @@ impl LinkTask {
             "an open connection must stay available to callers"
         );
         self.state.send_replace(state);
+        self.link.changed.notify_waiters();
     }
 
     fn publish_failure(&self, error: Error) {
@@ -392,7 +393,7 @@ impl LinkTask {
                         self.hide_connection(&connection).await;
                     }
                     if let Some(old) = old.take() {
-                        tokio::spawn(retire(old));
+                        task::spawn(retire(old));
                     }
                     let since = now();
                     tokio::select! {

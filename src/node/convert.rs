@@ -1,12 +1,12 @@
 //! Converts lock options to ledger types, and ledger outcomes to results.
 
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use super::options::{LockTerms, Renew};
 use super::wake::Deadline;
 use crate::base::interrupt::{is_interrupted, slice};
-use crate::base::sync::lock;
+use crate::base::sync::{Condvar, lock};
 use crate::base::{Error, Key, Result, Status, Token};
 use crate::ledger::{self, Outcome, Spec, WaitAbortReason};
 
@@ -94,9 +94,7 @@ impl TokenSlot {
         loop {
             let remaining = deadline.remaining();
             let is_empty = |r: &mut Option<Result<Token>>| r.is_none();
-            let waited =
-                self.filled.wait_timeout_while(lock(&self.result), slice(remaining), is_empty);
-            let result = waited.unwrap_or_else(PoisonError::into_inner).0.take();
+            let result = self.filled.wait_while(&self.result, slice(remaining), is_empty).take();
             if result.is_some() || remaining.is_zero() || is_interrupted() {
                 return result;
             }

@@ -10,7 +10,7 @@ use std::os::fd::RawFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::thread::{JoinHandle, ThreadId, current};
+use std::thread::{ThreadId, current};
 
 use once_cell::sync::OnceCell;
 
@@ -19,6 +19,7 @@ use super::eventfd::EventFd;
 use super::queue::CallbackQueue;
 use crate::base::process;
 use crate::base::sync::lock;
+use crate::base::thread::JoinHandle;
 use crate::base::{Error, Result, Status};
 
 thread_local! {
@@ -136,7 +137,7 @@ struct CallbackDispatcher {
 
 pub(super) struct HostDelivery {
     shared: Arc<CallbackDispatcher>,
-    thread: OnceCell<Mutex<Option<JoinHandle<()>>>>,
+    thread: OnceCell<Mutex<Option<JoinHandle>>>,
     next_id: AtomicU64,
 }
 

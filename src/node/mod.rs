@@ -131,7 +131,6 @@ use std::any::Any;
 use std::os::fd::RawFd;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, Weak};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use self::clocks::ClockMonitor;
@@ -148,6 +147,7 @@ use crate::base::interrupt::{is_interrupted, receive_within};
 use crate::base::key::KEY_MAX;
 use crate::base::process;
 use crate::base::sync::lock;
+use crate::base::thread::{self, JoinHandle};
 use crate::base::worker_pool::WorkerPool;
 use crate::base::{Clock, Config, Error, Key, NodeId, Result, Rng, Status, SystemClock, SystemRng};
 use crate::engine::{Engine, LedgerReader};
@@ -188,7 +188,7 @@ struct OpenNode {
     context: Arc<NodeContext>,
     core: Arc<NodeCore>,
     session: Session,
-    keeper: Mutex<Option<JoinHandle<()>>>,
+    keeper: Mutex<Option<JoinHandle>>,
     in_doubt_claims: once::InDoubtClaims,
     /// Serializes calls of [`Node::drain`].
     drain_lock: Mutex<()>,
@@ -730,7 +730,7 @@ fn wait_for_gate_writes(core: &NodeCore, deadline: &wake::Deadline) -> bool {
         if deadline.remaining().is_zero() || is_interrupted() {
             return false;
         }
-        std::thread::sleep(Duration::from_millis(1));
+        thread::sleep(Duration::from_millis(1));
     }
     true
 }

@@ -1,12 +1,11 @@
 //! Wake-up signal for the node's background threads, and a deadline for blocking calls.
 
-use std::sync::{Condvar, Mutex, PoisonError};
-use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
 use crate::base::interrupt::is_interrupted;
-use crate::base::sync::lock;
-use crate::base::{Clock, SystemClock};
+use crate::base::sync::{Condvar, lock};
+use crate::base::thread::{self, JoinHandle};
 
 #[derive(Default)]
 pub(super) struct WakeSignal {
@@ -34,38 +33,32 @@ impl WakeSignal {
 
     /// Waits up to `timeout` for the signal. Returns false if the thread must exit.
     pub(super) fn wait(&self, timeout: Duration) -> bool {
-        let state = lock(&self.state);
         let is_idle = |s: &mut WakeFlags| !s.raised && !s.stopped;
-        let (mut state, _) = self
-            .condvar
-            .wait_timeout_while(state, timeout, is_idle)
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.condvar.wait_while(&self.state, timeout, is_idle);
         state.raised = false;
         !state.stopped
     }
 }
 
-/// A deadline shared by several consecutive waits. Uses the system clock even in simulations.
+/// A deadline shared by several consecutive waits.
 pub(super) struct Deadline {
-    clock: SystemClock,
-    at_ns: u64,
+    start: Instant,
+    timeout: Duration,
 }
 
 impl Deadline {
     pub(super) fn after(timeout: Duration) -> Deadline {
-        let now = SystemClock.monotonic_ns();
-        let ns = u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX);
-        Deadline { clock: SystemClock, at_ns: now.saturating_add(ns) }
+        Deadline { start: thread::now(), timeout }
     }
 
     pub(super) fn remaining(&self) -> Duration {
-        Duration::from_nanos(self.at_ns.saturating_sub(self.clock.monotonic_ns()))
+        self.timeout.saturating_sub(thread::now() - self.start)
     }
 
     /// Waits until `thread` exits, the deadline passes or the caller is interrupted. Returns
     /// immediately if `thread` is the current thread.
-    pub(super) fn wait_for_thread(&self, thread: Option<JoinHandle<()>>) {
-        let Some(thread) = thread.filter(|t| t.thread().id() != thread::current().id()) else {
+    pub(super) fn wait_for_thread(&self, thread: Option<JoinHandle>) {
+        let Some(thread) = thread.filter(|t| !t.is_current()) else {
             return;
         };
         while !thread.is_finished() && !self.remaining().is_zero() && !is_interrupted() {

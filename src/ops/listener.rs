@@ -8,7 +8,6 @@ use std::os::fd::AsRawFd;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use hyper::body::Incoming;
@@ -24,6 +23,7 @@ use tokio::task::AbortHandle;
 use super::{OpsRequest, OpsResponse, access, dispatch};
 use crate::base::close_on_fork::CloseOnFork;
 use crate::base::sync::lock;
+use crate::base::thread::JoinHandle;
 use crate::base::{Config, Error, Result, process};
 use crate::node::{Node, WeakNode};
 
@@ -72,7 +72,7 @@ struct OpsListener {
     /// The bind error, for as long as the address is unavailable.
     bind_error: Arc<Mutex<Option<String>>>,
     stop: Option<oneshot::Sender<()>>,
-    thread: Option<JoinHandle<()>>,
+    thread: Option<JoinHandle>,
     generation: u64,
 }
 
@@ -147,7 +147,7 @@ impl Drop for OpsListener {
         }
         drop(self.stop.take());
         // A request handler may drop the last node handle, and a thread cannot join itself.
-        let other = self.thread.take().filter(|t| t.thread().id() != std::thread::current().id());
+        let other = self.thread.take().filter(|t| !t.is_current());
         if other.is_some_and(|thread| thread.join().is_err()) {
             tracing::error!("the ops_listen thread panicked");
         }

@@ -11,10 +11,10 @@ use super::net::Net;
 use super::raft;
 use super::tasks;
 use super::world::World;
+use crate::base::simulated_machine::SimulatedMachine;
 use crate::base::{Clock, Config, Error, Moment, NodeId, Result, Rng, SeededRng, Status};
 use crate::consensus::{
     ConsensusHandle, ConsensusOptions, ElectionTiming, LogView, PeerServer, QueueBounds,
-    SimulatedMachine,
 };
 use crate::engine::{Engine, EventSink, RaftEngine};
 use crate::gate::GateEvent;

@@ -17,9 +17,10 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::counts::{Counts, Fault};
 use super::trace::Trace;
+use crate::base::simulated_machine::SimulatedMachine;
 use crate::base::{Error, Result, Rng, SeededRng, Status};
 use crate::consensus::{
-    ExitProbeFuture, MessageLane, PeerResponseFuture, PeerServer, PeerTransport, SimulatedMachine,
+    ExitProbeFuture, MessageLane, PeerResponseFuture, PeerServer, PeerTransport,
 };
 
 /// Time for both endpoints to detect a broken connection.

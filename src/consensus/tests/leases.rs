@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::super::simulated::SimulatedMachine;
 use super::rig::{ClusterRig, acquire, key};
+use crate::base::simulated_machine::SimulatedMachine;
 use crate::base::{SessionId, Token};
 use crate::ledger::{Event, Op, Outcome, RenewalMode, Spec, TerminationReason};
 use crate::waiting::wait_until_virtual;

@@ -14,6 +14,7 @@ use super::reads::{
 use super::{checks, validation};
 use crate::base::interrupt::{self, is_interrupted};
 use crate::base::status::{FATAL, MAYBE_APPLIED};
+use crate::base::thread;
 use crate::base::{Error, Result, Status};
 use crate::ledger::catalog::{
     CatalogOp, CatalogOutcome, CatalogPosition, CatalogRejection, CatalogStep,
@@ -287,7 +288,7 @@ impl CatalogChange {
             Some(core) => {
                 core.wait_for_change(generation, deadline.remaining().min(FALLBACK_POLL_INTERVAL))
             }
-            None => std::thread::sleep(deadline.remaining().min(POLL_INTERVAL)),
+            None => thread::sleep(deadline.remaining().min(POLL_INTERVAL)),
         }
     }
 

@@ -13,7 +13,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::checks::HostChecks;
@@ -22,7 +22,7 @@ use super::leases::{CatalogLease, LeasePublisher, LeaseTable};
 use super::reads::{RejectedCall, read_batches, read_catalog, rejection_error};
 use crate::base::interrupt::{self, is_interrupted};
 use crate::base::mutant::mutant;
-use crate::base::sync::lock;
+use crate::base::sync::{Condvar, lock};
 use crate::base::text::truncated;
 use crate::base::{Error, Key, Result, SessionId, Status};
 use crate::engine::Engine;
@@ -166,11 +166,9 @@ impl CatalogCore {
     /// Waits up to `timeout` for `condition` to hold. Returns whether it holds.
     fn wait(&self, timeout: Duration, condition: impl Fn(&CatalogProgress) -> bool) -> bool {
         let ProgressSignal { progress, changed } = &*self.progress;
-        let progress = lock(progress);
         let is_open = || !self.is_closed.load(SeqCst) && self.session.context.check().is_ok();
-        let waited = changed
-            .wait_timeout_while(progress, timeout, |progress| is_open() && !condition(progress));
-        let (progress, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let progress =
+            changed.wait_while(progress, timeout, |progress| is_open() && !condition(progress));
         condition(&progress)
     }
 

@@ -22,7 +22,6 @@ mod validation;
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, Weak};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 pub use self::change::{CatalogChange, CommittedChange};
@@ -45,6 +44,7 @@ use super::session::Session;
 use super::subsystems::NodeSubsystem;
 use super::wake::{Deadline, WakeSignal};
 use crate::base::sync::lock;
+use crate::base::thread::JoinHandle;
 use crate::base::{Error, Result, Status, process};
 use crate::ledger::catalog::{CatalogQuery, CatalogQueryResult};
 
@@ -55,7 +55,7 @@ pub struct Catalog(Arc<OpenCatalog>);
 
 struct OpenCatalog {
     core: Arc<CatalogCore>,
-    thread: Mutex<Option<JoinHandle<()>>>,
+    thread: Mutex<Option<JoinHandle>>,
 }
 
 impl std::fmt::Debug for Catalog {

@@ -3,11 +3,11 @@
 //! As in RCU, a *grace period* ends when all writes that were in flight at its start have finished.
 //! The gate keeps admitting new writes meanwhile.
 
-use std::sync::{Condvar, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::base::interrupt::is_interrupted;
-use crate::base::sync::lock;
+use crate::base::sync::{Condvar, lock};
 use crate::base::{Error, Result, Status};
 use crate::gate::GateRef;
 use crate::node::wake::Deadline;
@@ -50,7 +50,7 @@ impl GracePeriods {
                 counters.last_started += 1;
                 break counters.last_started;
             }
-            drop(self.finished.wait_timeout(counters, deadline.remaining().min(POLL_INTERVAL)));
+            self.finished.wait(counters, deadline.remaining().min(POLL_INTERVAL));
             if is_expired() {
                 return Err(Error::new(
                     Status::Timeout,

@@ -19,7 +19,6 @@
 //! - Only the current grant can store the record, so the record cannot change between the host's
 //!   comparison and its call to `accept`.
 
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
@@ -98,9 +97,7 @@ impl Gate {
                 return Ok(None);
             }
             let wait = deadline.remaining().min(POLL_INTERVAL);
-            drop(
-                self.state.granted.wait_timeout(slot, wait).unwrap_or_else(PoisonError::into_inner),
-            );
+            self.state.granted.wait(slot, wait);
         }
     }
 

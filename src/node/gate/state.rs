@@ -15,7 +15,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, TryLockError};
+use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::Duration;
 
 use super::campaign::{CampaignId, GateCampaign, OnGrant};
@@ -24,7 +24,7 @@ use super::grace::GracePeriods;
 use super::registry::{GateLeaseIndex, GateRegistry};
 use super::watchdog::Watchdog;
 use crate::base::mutant::mutant;
-use crate::base::sync::lock;
+use crate::base::sync::{Condvar, lock};
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 use crate::gate::{
     ClockReading, DenialReason, GateEvent, GateOptions, GatePhase, GateRef, GateStatus, OnExpiry,
@@ -111,10 +111,10 @@ impl GateState {
             name: name.to_owned(),
             cell: publisher.cell(),
             publisher: Mutex::new(publisher),
-            changed: Condvar::new(),
+            changed: Condvar::default(),
             waiters: AtomicU64::new(0),
             campaign: Mutex::default(),
-            granted: Condvar::new(),
+            granted: Condvar::default(),
             record_sequence: AtomicU64::new(0),
             leases: registry.leases.clone(),
             epoch_writer: registry.epoch_writer.clone(),
@@ -199,7 +199,7 @@ impl GateState {
         let publisher = lock(&self.publisher);
         if self.cell.check().is_err() {
             self.waiters.fetch_add(1, SeqCst);
-            drop(self.changed.wait_timeout(publisher, timeout));
+            self.changed.wait(publisher, timeout);
             self.waiters.fetch_sub(1, SeqCst);
         }
     }

@@ -5,11 +5,12 @@
 //! of a task's handler within an attempt.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering::*};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use super::OrchestratorCore;
 use crate::base::clock::NS_PER_MS;
+use crate::base::sync::Condvar;
 use crate::base::{Error, Moment, Result, Status, Token};
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{CHECKPOINT_MAX, OrchOp, OrchOutcome, Schedule, Throttle};
@@ -190,13 +191,8 @@ impl RunAttempt {
     }
 
     fn wait_stop(&self, timeout: Duration) -> bool {
-        let guard = self.stop_signal.0.lock().unwrap_or_else(PoisonError::into_inner);
         let keep_waiting = |(): &mut ()| self.stop() == Stop::No;
-        let _unused = self
-            .stop_signal
-            .1
-            .wait_timeout_while(guard, timeout, keep_waiting)
-            .unwrap_or_else(PoisonError::into_inner);
+        drop(self.stop_signal.1.wait_while(&self.stop_signal.0, timeout, keep_waiting));
         self.stop() != Stop::No
     }
 }

@@ -30,7 +30,6 @@ mod themis_api;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 pub use api::RunNow;
@@ -60,6 +59,7 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::histogram::DurationSummary;
 use crate::base::interrupt::{is_interrupted, receive_within};
 use crate::base::sync::lock;
+use crate::base::thread::{self, JoinHandle};
 use crate::base::{Config, Error, Result, SessionId, Status, Token, process};
 use crate::engine::Engine;
 use crate::ledger::schedules::{OrchOp, OrchOutcome, check_labels};
@@ -205,7 +205,7 @@ pub(in crate::node) struct OpenOrchestrator {
     core: Arc<OrchestratorCore>,
     /// In `lock_only` mode, the private in-memory node that stores the schedules.
     private_node: Option<Node>,
-    threads: Mutex<Vec<JoinHandle<()>>>,
+    threads: Mutex<Vec<JoinHandle>>,
 }
 
 impl std::fmt::Debug for Orchestrator {
@@ -630,14 +630,14 @@ impl Orchestrator {
             }
             running = lock(&core.runs).len();
             if running > 0 {
-                std::thread::sleep(Duration::from_millis(2));
+                thread::sleep(Duration::from_millis(2));
             }
         }
         lock(&core.election).resign();
         core.wake.stop();
         core.renewals.stop();
         for thread in std::mem::take(&mut *lock(&self.0.threads)) {
-            if thread.thread().id() != std::thread::current().id() {
+            if !thread.is_current() {
                 // A panic in that thread has already been logged.
                 let _ = thread.join();
             }

@@ -9,7 +9,7 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use super::grants::{GrantAlert, Grants, LeaseStart};
@@ -18,7 +18,7 @@ use super::orphans::{GrantAudit, INHERITED_REQUEST};
 use crate::base::clock::NS_PER_MS;
 use crate::base::interrupt;
 use crate::base::mutant::mutant;
-use crate::base::sync::lock;
+use crate::base::sync::{Condvar, lock};
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 use crate::engine::LedgerReader;
 use crate::ledger::{self, Op, Outcome, RenewalMode, Request, SessionGrant};
@@ -602,7 +602,7 @@ impl SessionState {
             if remaining.is_zero() || self.closed.load(SeqCst) {
                 return Ok(false);
             }
-            drop(self.opened_signal.1.wait_timeout(guard, remaining.min(OPEN_POLL_INTERVAL)));
+            self.opened_signal.1.wait(guard, remaining.min(OPEN_POLL_INTERVAL));
             interrupt::check()?;
         }
     }

@@ -17,8 +17,9 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use super::core::ShardsCore;
+use crate::base::interrupt::{receive, uninterruptible};
 use crate::base::sync::lock;
-use crate::base::{Key, Result, SessionId, Status, Token};
+use crate::base::{Key, Result, SessionId, Token};
 use crate::engine::LedgerReader;
 use crate::ledger::routes::{
     self, FinishedMigration, MigrationKind, RouteCommand, RouteOp, RouteOutcome, RouteSettings,
@@ -247,7 +248,7 @@ impl BalanceRunner {
                 let options = LockOptions { metadata, ..LockOptions::default() };
                 let done = Box::new(move |response| _ = sender.send(response));
                 session.request_locks(vec![key], &options, Some(Duration::ZERO), done)?;
-                receiver.recv().unwrap_or_else(|_| Err(Status::Closed.into()))?
+                uninterruptible(|| receive(&receiver))??
             }
         };
         *report = Some((token, bytes));

@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use super::balance::{BalanceRunner, ShardsSnapshot};
@@ -26,7 +26,7 @@ use super::host::HostKind;
 use super::views::TableView;
 use super::writes::PendingWrites;
 use crate::base::change_feed::FeedReadyCallback;
-use crate::base::sync::lock;
+use crate::base::sync::{Condvar, lock};
 use crate::base::worker_pool::WorkerPool;
 use crate::base::{Error, Key, Result, SessionId, Status, Token, interrupt, platform, process};
 use crate::engine::{Engine, LedgerReader};
@@ -134,7 +134,7 @@ fn identify(session: &Session) -> ProcessIdentity {
     ProcessIdentity {
         id: session.context.with_rng(|rng| rng.next_u64()).max(1),
         namespace: if boot == 0 || namespace == 0 { 0 } else { boot ^ namespace },
-        pid: std::process::id(),
+        pid: process::id(),
     }
 }
 
@@ -182,7 +182,7 @@ impl ShardsCore {
                 read_error: None,
             }),
             host,
-            round_done: Condvar::new(),
+            round_done: Condvar::default(),
             writes: PendingWrites::default(),
             inputs: Mutex::default(),
             positions: Mutex::default(),
@@ -246,7 +246,7 @@ impl ShardsCore {
 
     /// Waits up to `timeout` for the next round.
     fn wait_round(&self, state: MutexGuard<'_, ShardsState>, timeout: Duration) -> Result<()> {
-        drop(self.round_done.wait_timeout(state, timeout.min(Duration::from_millis(200))));
+        self.round_done.wait(state, timeout.min(Duration::from_millis(200)));
         interrupt::check()
     }
 

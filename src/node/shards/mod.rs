@@ -26,7 +26,6 @@ mod writes;
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, Weak};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use serde_json::json;
@@ -57,6 +56,7 @@ use super::subsystems::NodeSubsystem;
 use super::wake::{Deadline, WakeSignal};
 use super::{Node, check_not_forked};
 use crate::base::sync::lock;
+use crate::base::thread::{self, JoinHandle};
 use crate::base::{Error, Result, SessionId, Status, process};
 use crate::gate::{GateRef, RouteRef};
 use crate::ledger::routes::{
@@ -78,7 +78,7 @@ pub struct Shards(Arc<OpenShards>);
 
 struct OpenShards {
     core: Arc<ShardsCore>,
-    thread: Mutex<Option<JoinHandle<()>>>,
+    thread: Mutex<Option<JoinHandle>>,
     reads: Mutex<ReplicaReads>,
 }
 
@@ -157,7 +157,7 @@ fn run_loop(core: &Weak<ShardsCore>, wake: &WakeSignal) {
         };
         // Rounds are expensive with many groups. Pause, so that the next round batches more
         // changes.
-        std::thread::sleep(elapsed.saturating_sub(SHORT_ROUND).min(MAX_ROUND_PAUSE));
+        thread::sleep(elapsed.saturating_sub(SHORT_ROUND).min(MAX_ROUND_PAUSE));
         if !wake.wait(next) {
             return;
         }

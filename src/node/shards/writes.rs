@@ -12,6 +12,7 @@ use std::time::Duration;
 use super::core::ShardsCore;
 use super::gates::GroupGates;
 use super::{Shards, no_replica_error};
+use crate::base::interrupt::{receive_within, uninterruptible};
 use crate::base::sync::lock;
 use crate::base::{Error, Result, SessionId, Status, Token};
 use crate::gate::{GateRef, Permit, RouteDenial, Verdict, WriteClass};
@@ -156,7 +157,7 @@ impl ShardsCore {
             timeout,
             Box::new(move |verdict| _ = sender.send(verdict)),
         );
-        receiver.recv_timeout(timeout).unwrap_or(Verdict::Uncertain)
+        uninterruptible(|| receive_within(&receiver, timeout)).unwrap_or(Verdict::Uncertain)
     }
 }
 
