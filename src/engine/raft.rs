@@ -247,6 +247,19 @@ impl std::fmt::Debug for RaftEngine {
     }
 }
 
+/// Returns the cluster incarnation, or 0 if the node has not joined a cluster yet.
+fn stored_incarnation(state: &RedbState) -> Result<u128> {
+    match state.get_meta(INCARNATION)?.map(<[u8; 16]>::try_from) {
+        None => Ok(0),
+        Some(Ok(bytes)) => Ok(u128::from_le_bytes(bytes)),
+        Some(Err(_)) => Err(Error::new(
+            Status::DataCorrupt,
+            "cannot read the cluster incarnation in the data directory: the stored value is not \
+             16 bytes long",
+        )),
+    }
+}
+
 /// Returns the error for a wait whose result did not arrive in time.
 pub(super) fn wait_result_timeout() -> Error {
     let reason = "outcome unknown: the cluster did not report the result of the wait in time";
@@ -350,17 +363,7 @@ impl RaftEngine {
         let writer = Some(WorkerPool::new("tenure-persist", 1));
         let core = RaftEngineCore::new(sink, &state, access, writer);
         let handler: Arc<dyn net::ConnectionHandler> = Arc::new(core.clients.clone());
-        let incarnation = match state.get_meta(INCARNATION)?.map(<[u8; 16]>::try_from) {
-            None => 0,
-            Some(Ok(bytes)) => u128::from_le_bytes(bytes),
-            Some(Err(_)) => {
-                return Err(Error::new(
-                    Status::DataCorrupt,
-                    "cannot read the cluster incarnation in the data directory: the stored \
-                     value is not 16 bytes long",
-                ));
-            }
-        };
+        let incarnation = stored_incarnation(&state)?;
         let (cluster, network_cell) =
             (options.cluster.clone(), Arc::new(OnceLock::<Arc<PeerNetwork>>::new()));
         let opened = network_cell.clone();
@@ -499,25 +502,28 @@ impl RaftEngine {
     }
 
     /// Opens a member in the runtime of a simulation, with the simulation's disk and network.
+    /// `connect` receives the handler for client connections and the stored cluster incarnation.
     #[cfg(test)]
     pub(crate) async fn open_simulated(
         options: ConsensusOptions,
         (log, state, clock_marks): (Wal, RedbState, Option<ClockMarkFile>),
         clock: Arc<dyn Clock>,
-        transport: Arc<dyn PeerTransport>,
+        disk_space: DiskSpace,
+        connect: impl AsyncFnOnce(Arc<dyn net::ConnectionHandler>, u128) -> Arc<dyn PeerTransport>,
         server: PeerServer,
         sink: Arc<dyn EventSink>,
     ) -> Result<RaftEngine> {
         let (state, sync_times) = (Arc::new(state), log.sync_times().clone());
         let access = ClientAccess::new(Arc::default(), usize::MAX, clock.clone());
         let core = RaftEngineCore::new(sink, &state, access, None);
+        let transport = connect(Arc::new(core.clients.clone()), stored_incarnation(&state)?).await;
         let (timeout, observer) = (options.timeout, core.clone());
         let parts = ConsensusParts {
             log: Box::new(log),
             state,
             clock,
             clock_marks,
-            disk_space: DiskSpace::default(),
+            disk_space,
             transport,
             observer,
             server,

@@ -76,6 +76,9 @@ impl Pipe {
 
 struct AcceptQueue {
     listening: bool,
+    /// ID of the latest listener. That of a crashed process may be dropped after its successor
+    /// starts.
+    listener: u64,
     dialled: VecDeque<(SimulatedStream, String)>,
     acceptor: Option<Waker>,
 }
@@ -84,6 +87,8 @@ struct SimulatedNetworkState {
     rng: Box<dyn Rng>,
     default: LinkConditions,
     cut: BTreeSet<(String, String)>,
+    /// Additional one-way delay of all links of a machine.
+    latencies: BTreeMap<String, Duration>,
     listeners: BTreeMap<String, AcceptQueue>,
     pipes: BTreeMap<u64, Pipe>,
     next: u64,
@@ -97,7 +102,12 @@ impl SimulatedNetworkState {
         !self.cut.is_empty() && self.cut.contains(&(from.to_owned(), to.to_owned()))
     }
 
-    fn next_delay(&mut self) -> Duration {
+    fn next_delay(&mut self, from: &str, to: &str) -> Duration {
+        let latency = self.latencies.get(from).max(self.latencies.get(to)).copied();
+        latency.unwrap_or_default() + self.random_delay()
+    }
+
+    fn random_delay(&mut self) -> Duration {
         let conditions = self.default;
         let spread = conditions.delay_max.saturating_sub(conditions.delay_min).as_nanos() as u64;
         let delay =
@@ -135,6 +145,7 @@ impl SimulatedNetwork {
             rng,
             default: LinkConditions::default(),
             cut: BTreeSet::new(),
+            latencies: BTreeMap::new(),
             listeners: BTreeMap::new(),
             pipes: BTreeMap::new(),
             next: 0,
@@ -157,6 +168,20 @@ impl SimulatedNetwork {
     /// Sets the conditions of all links.
     pub fn set_default(&self, conditions: LinkConditions) {
         self.state().default = conditions;
+    }
+
+    /// Adds a one-way delay to all links of a machine.
+    pub fn set_latency(&self, host: &str, latency: Duration) {
+        self.state().latencies.insert(host.to_owned(), latency);
+    }
+
+    /// Returns the time that a segment would take, or `None` if either direction is blocked.
+    pub fn delay(&self, from: &str, to: &str) -> Option<Duration> {
+        let mut state = self.state();
+        if state.is_cut(from, to) || state.is_cut(to, from) {
+            return None;
+        }
+        Some(state.next_delay(from, to))
     }
 
     /// Blocks all traffic from `from` to `to` until healed. The opposite direction is unaffected.
@@ -192,7 +217,8 @@ impl SimulatedNetwork {
         self.break_where(between);
     }
 
-    /// Simulates a process crash on `host`: resets its connections and closes its listeners.
+    /// Simulates a process crash on `host`: resets its connections and closes its listeners. A peer
+    /// that is cut off sees the reset once the link heals.
     pub fn crash(&self, host: &str) {
         self.break_where(|pipe| pipe.from == host || pipe.to == host);
         let mut unaccepted = Vec::new();
@@ -238,7 +264,7 @@ impl SimulatedHost {
     async fn handshake(&self, to: &str) {
         let delay = {
             let mut state = self.network.state();
-            state.next_delay() + state.next_delay()
+            state.next_delay(&self.name, to) + state.next_delay(to, &self.name)
         };
         sleep(delay).await;
         poll_fn(|cx| {
@@ -270,13 +296,18 @@ impl Transport for SimulatedHost {
                 id
             };
             let (outbound, inbound) = (pipe(&self.name, to), pipe(to, &self.name));
-            let stream = |input, output| SimulatedStream {
+            let stream = |input, output, local: &str, remote: &str| SimulatedStream {
+                local: local.to_owned(),
+                remote: remote.to_owned(),
                 network: self.network.clone(),
                 input,
                 output,
                 timer: None,
             };
-            let (near, far) = (stream(inbound, outbound), stream(outbound, inbound));
+            let (near, far) = (
+                stream(inbound, outbound, &self.name, to),
+                stream(outbound, inbound, to, &self.name),
+            );
             let unaccepted = match state.listeners.get_mut(address) {
                 Some(queue) if queue.listening => {
                     queue.dialled.push_back((far, self.name.clone()));
@@ -308,16 +339,21 @@ impl Transport for SimulatedHost {
                 ));
             }
             let mut state = self.network.state();
+            state.next += 1;
+            let id = state.next;
             let entry = state.listeners.entry(address.to_owned());
             let queue = entry.or_insert_with(|| AcceptQueue {
                 listening: false,
+                listener: id,
                 dialled: VecDeque::new(),
                 acceptor: None,
             });
             if std::mem::replace(&mut queue.listening, true) {
                 return Err(Error::new(Status::Io, format!("{address} is in use")));
             }
+            queue.listener = id;
             Ok(Box::new(SimulatedListener {
+                id,
                 network: self.network.clone(),
                 address: address.to_owned(),
             }) as Box<dyn TransportListener>)
@@ -337,13 +373,19 @@ impl Transport for SimulatedHost {
 }
 
 struct SimulatedListener {
+    id: u64,
     network: SimulatedNetwork,
     address: String,
 }
 
 impl Drop for SimulatedListener {
     fn drop(&mut self) {
-        let queue = self.network.state().listeners.remove(&self.address);
+        let mut state = self.network.state();
+        if state.listeners.get(&self.address).is_some_and(|queue| queue.listener != self.id) {
+            return;
+        }
+        let queue = state.listeners.remove(&self.address);
+        drop(state);
         // Drop outside the lock, because dropping an unaccepted connection takes the same lock.
         drop(queue);
     }
@@ -375,6 +417,8 @@ impl TransportListener for SimulatedListener {
 
 /// One end of a connection.
 struct SimulatedStream {
+    local: String,
+    remote: String,
     network: SimulatedNetwork,
     input: u64,
     output: u64,
@@ -410,14 +454,13 @@ impl AsyncRead for SimulatedStream {
             let due = {
                 let mut state = this.network.state();
                 let state = &mut *state;
+                let cut = state.is_cut(&this.remote, &this.local);
                 let Some(pipe) = state.pipes.get_mut(&this.input) else {
                     return Poll::Ready(Err(reset()));
                 };
-                if pipe.broken {
+                if pipe.broken && !cut {
                     return Poll::Ready(Err(reset()));
                 }
-                let cut = !state.cut.is_empty()
-                    && state.cut.contains(&(pipe.from.clone(), pipe.to.clone()));
                 match pipe.segments.front_mut() {
                     None if pipe.finished && !cut => return Poll::Ready(Ok(())),
                     Some((due, bytes)) if !cut && *due <= now() => {
@@ -456,6 +499,10 @@ impl AsyncWrite for SimulatedStream {
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
         let mut state = self.network.state();
+        let is_reset = state.pipes.get(&self.output).is_none_or(|pipe| pipe.broken);
+        if is_reset && state.is_cut(&self.remote, &self.local) {
+            return Poll::Ready(Ok(buf.len()));
+        }
         let Some(pipe) = state.pipes.get(&self.output) else {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         };
@@ -463,7 +510,11 @@ impl AsyncWrite for SimulatedStream {
             return Poll::Ready(Err(reset()));
         }
         let space = WINDOW - pipe.bytes;
-        let due = if space == 0 { None } else { Some(now() + state.next_delay()) };
+        let due = if space == 0 {
+            None
+        } else {
+            Some(now() + state.next_delay(&self.local, &self.remote))
+        };
         let Some(pipe) = state.pipes.get_mut(&self.output) else {
             return Poll::Ready(Err(reset()));
         };

@@ -14,7 +14,7 @@ use super::world::World;
 use crate::base::simulated_machine::SimulatedMachine;
 use crate::base::{Clock, Config, Error, Moment, NodeId, Result, Rng, SeededRng, Status};
 use crate::consensus::{
-    ConsensusHandle, ConsensusOptions, ElectionTiming, LogView, PeerServer, QueueBounds,
+    ConsensusHandle, ConsensusOptions, DiskSpace, ElectionTiming, LogView, PeerServer, QueueBounds,
 };
 use crate::engine::{Engine, EventSink, RaftEngine};
 use crate::gate::GateEvent;
@@ -25,7 +25,7 @@ use crate::store::crash_disk::CrashDisk;
 use crate::store::{ClockMarkFile, RedbState, Wal};
 
 /// Log segment size in bytes. Kept small so that logs span many segments.
-const SEGMENT_SIZE: u64 = 128 << 10;
+pub const SEGMENT_SIZE: u64 = 128 << 10;
 /// Request timeout.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_millis(800);
 /// TTL of a node's session.
@@ -313,6 +313,22 @@ impl Host {
     }
 }
 
+/// Opens a member's log and state store. Creates them on the first boot.
+pub fn open_stores(
+    disk: &CrashDisk,
+    disk_id: u128,
+    is_first_boot: bool,
+    [create_rng, open_rng]: [Box<SeededRng>; 2],
+) -> Result<(Wal, RedbState)> {
+    let shared = Arc::new(disk.clone());
+    if is_first_boot {
+        drop(Wal::create(shared.clone(), disk_id, SEGMENT_SIZE, create_rng)?);
+        drop(RedbState::create(disk, disk_id)?);
+    }
+    let (log, recovery) = Wal::open(shared, disk_id, SEGMENT_SIZE, open_rng)?;
+    Ok((log, RedbState::open(disk, disk_id, !recovery.clean)?))
+}
+
 #[allow(clippy::too_many_arguments)]
 async fn open(
     name: String,
@@ -324,14 +340,8 @@ async fn open(
     net: Net,
     machine: SimulatedMachine,
 ) -> Result<NodeProcess> {
-    let (id, shared, is_single_member) =
-        (NodeId::new(&options.name)?, Arc::new(disk.clone()), options.initial_members.len() == 1);
-    if is_first_boot {
-        drop(Wal::create(shared.clone(), options.disk_id, SEGMENT_SIZE, create_rng)?);
-        drop(RedbState::create(&disk, options.disk_id)?);
-    }
-    let (log, recovery) = Wal::open(shared, options.disk_id, SEGMENT_SIZE, open_rng)?;
-    let state = RedbState::open(&disk, options.disk_id, !recovery.clean)?;
+    let (id, is_single_member) = (NodeId::new(&options.name)?, options.initial_members.len() == 1);
+    let (log, state) = open_stores(&disk, options.disk_id, is_first_boot, [create_rng, open_rng])?;
     let (deferred_sink, server) = (Arc::new(DeferredSink::default()), PeerServer::default());
     let (stop_error, address) = (deferred_sink.stop_error.clone(), options.address.clone());
     let host_clock = clock.clone();
@@ -344,7 +354,8 @@ async fn open(
         options,
         (log, state, marks),
         clock.clone(),
-        net.transport(&address),
+        DiskSpace::default(),
+        async |_, _| net.transport(&address),
         server.clone(),
         deferred_sink.clone(),
     )

@@ -30,6 +30,7 @@
 //! | [`raft`] | Raft safety properties of logs, votes and disks |
 //! | [`seeding`] | deterministic seeding of third-party randomness |
 //! | [`liveness`] | liveness with slow disks, high latency and outages |
+//! | [`deployment`] | replica groups and clients with default settings, under permanent faults |
 //! | [`runs`] | test entry points and seeds |
 //! | [`shards`] | separate simulation of shard and replica migrations |
 //! | [`catalog`] | separate simulation of schema changes and catalog leases |
@@ -39,6 +40,7 @@
 mod catalog;
 mod clock;
 mod counts;
+mod deployment;
 mod faults;
 mod history;
 mod host;

@@ -51,6 +51,19 @@ impl Trace {
         }
     }
 
+    /// Returns whether events are written to a file.
+    pub fn has_file(&self) -> bool {
+        self.0.lock().unwrap().file.is_some()
+    }
+
+    /// Writes a line to the file without changing the hash.
+    pub fn annotate(&self, line: &str) {
+        let now = self.now();
+        if let Some(file) = &mut self.0.lock().unwrap().file {
+            writeln!(file, "{now} {line}").unwrap();
+        }
+    }
+
     /// Returns the hash and the number of events.
     pub fn hash(&self) -> (u64, u64) {
         let state = self.0.lock().unwrap();

@@ -96,6 +96,8 @@ struct CrashDiskState {
     powered_off: bool,
     faults_fired: u64,
     capacity: u64,
+    /// If set, the disk reports no free space, but writes still succeed.
+    is_low: bool,
     /// Number of syncs blocked by the current stall, or `None` if the disk is not stalled.
     stalled_syncs: Option<u64>,
 }
@@ -128,6 +130,7 @@ impl CrashDisk {
             powered_off: false,
             faults_fired: 0,
             capacity: u64::MAX,
+            is_low: false,
             stalled_syncs: None,
         })))
     }
@@ -172,6 +175,11 @@ impl CrashDisk {
     /// Returns the number of scheduled faults that have fired.
     pub fn faults_fired(&self) -> u64 {
         self.state().faults_fired
+    }
+
+    /// Makes the disk look nearly full, without failing any write.
+    pub fn set_low(&self, is_low: bool) {
+        self.state().is_low = is_low;
     }
 
     /// Sets the disk capacity, in bytes.
@@ -233,6 +241,7 @@ impl CrashDisk {
             n.names = names.clone();
             n.durable_names = names;
             n.capacity = s.capacity;
+            n.is_low = s.is_low;
         }
         next
     }
@@ -266,6 +275,7 @@ impl CrashDisk {
             n.durable_names = s.durable_names.clone();
             n.pending_names = s.pending_names.clone();
             n.capacity = s.capacity;
+            n.is_low = s.is_low;
         }
         next
     }
@@ -403,6 +413,9 @@ impl Disk for CrashDisk {
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
+        if self.state().is_low {
+            return Ok(0);
+        }
         let capacity = self.state().capacity;
         Ok(capacity.saturating_sub(self.used()))
     }

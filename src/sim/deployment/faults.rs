@@ -1,0 +1,282 @@
+//! The faults of a deployment. A fault lasts until [`Deployment::heal`] ends it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::super::clock::ClockMode;
+use super::machine::Process;
+use super::{Deployment, GROUP, OPERATOR};
+use crate::base::sync::lock;
+use crate::ledger::routes::group_lock_key;
+use crate::store::crash_disk::CrashDisk;
+
+/// A kind of fault, and its effect on the machine that it targets.
+#[derive(Clone, Copy)]
+pub struct Fault {
+    pub name: &'static str,
+    apply: fn(&Arc<Deployment>, &'static str),
+}
+
+pub const KILL: Fault = Fault {
+    name: "kill",
+    apply: |deployment, name| {
+        deployment.machine(name).kill(deployment, CrashDisk::kill_process);
+    },
+};
+pub const RESTART: Fault = Fault {
+    name: "restart",
+    apply: |deployment, name| {
+        (KILL.apply)(deployment, name);
+        deployment.restart_soon(name);
+    },
+};
+const CLEAN_RESTART: Fault = Fault {
+    name: "clean restart",
+    apply: |deployment, name| {
+        let Some(process) = deployment.machine(name).process() else { return };
+        if !lock(&deployment.closing).insert(name) {
+            return;
+        }
+        let (closed, exit) = tokio::sync::oneshot::channel();
+        process.spawn(move |process| {
+            process.close();
+            _ = closed.send(());
+        });
+        let deployment = deployment.clone();
+        drop(tokio::spawn(async move {
+            if exit.await.is_ok() {
+                (RESTART.apply)(&deployment, name);
+            }
+            lock(&deployment.closing).remove(name);
+        }));
+    },
+};
+/// Unlike a killed process, a machine without power does not reset its connections.
+const POWER_CUT: Fault = Fault {
+    name: "power cut",
+    apply: |deployment, name| {
+        (ISOLATION.apply)(deployment, name);
+        deployment.machine(name).kill(deployment, CrashDisk::power_cycle);
+    },
+};
+const PAUSE: Fault = Fault {
+    name: "pause",
+    apply: |deployment, name| {
+        deployment.with_process(name, |process| process.tasks.pause());
+    },
+};
+const ISOLATION: Fault = Fault {
+    name: "isolation",
+    apply: |deployment, name| {
+        deployment.others(name).iter().for_each(|other| deployment.network.cut(name, other));
+    },
+};
+const DEAF: Fault = Fault {
+    name: "no inbound traffic",
+    apply: |deployment, name| {
+        deployment
+            .others(name)
+            .iter()
+            .for_each(|other| deployment.network.cut_one_way(other, name));
+    },
+};
+const MUTE: Fault = Fault {
+    name: "no outbound traffic",
+    apply: |deployment, name| {
+        deployment
+            .others(name)
+            .iter()
+            .for_each(|other| deployment.network.cut_one_way(name, other));
+    },
+};
+const SUSPEND: Fault = Fault {
+    name: "suspend",
+    apply: |deployment, name| {
+        deployment.with_process(name, |process| {
+            process.tasks.pause();
+            deployment.machine(name).clock.set_mode(ClockMode::Suspended);
+        });
+    },
+};
+const CUT_LINK: Fault = Fault {
+    name: "cut link",
+    apply: |deployment, name| {
+        deployment.network.cut(name, deployment.choose(&deployment.others(name)));
+    },
+};
+const ONE_WAY_CUT: Fault = Fault {
+    name: "one-way cut",
+    apply: |deployment, name| {
+        deployment.network.cut_one_way(name, deployment.choose(&deployment.others(name)));
+    },
+};
+pub const RECONNECT: Fault = Fault {
+    name: "reconnect",
+    apply: |deployment, name| {
+        deployment.others(name).iter().for_each(|other| deployment.network.reset(name, other));
+    },
+};
+const SLOW_LINKS: Fault = Fault {
+    name: "slow links",
+    apply: |deployment, name| {
+        deployment.network.set_latency(name, deployment.up_to(Duration::from_millis(200)));
+    },
+};
+const SLOW_DISK: Fault = Fault {
+    name: "slow disk",
+    apply: |deployment, name| {
+        let sync_time = deployment.up_to(Duration::from_millis(1_200));
+        deployment.with_process(name, |process| process.set_sync_time(sync_time));
+    },
+};
+/// The members' disks tend to fill up together, so this fault affects all of them.
+pub const FULL_DISKS: Fault = Fault {
+    name: "full disks",
+    apply: |deployment, _| {
+        deployment.machines.iter().for_each(|machine| lock(&machine.disk).set_low(true));
+    },
+};
+const STUCK_PROMOTION: Fault = Fault {
+    name: "stuck promotion",
+    apply: |deployment, name| {
+        deployment.with_process(name, |process| process.set_promotion_stuck(true));
+    },
+};
+pub const PERMISSION_CHANGE: Fault = Fault {
+    name: "permission change",
+    apply: |deployment, _| {
+        *lock(&deployment.acl) =
+            deployment.choose(&["* * read admin", "* * read admin\n* tenure/ lock"]);
+    },
+};
+const LEADER_TRANSFER: Fault = Fault {
+    name: "leader transfer",
+    apply: |deployment, _| {
+        let to = deployment.choose(&deployment.members);
+        deployment.operate(move |node| node.transfer_leader(Some(to)));
+    },
+};
+const SWITCHOVER: Fault = Fault {
+    name: "switchover",
+    apply: |deployment, _| {
+        let to = deployment.choose(&deployment.replicas);
+        deployment.operate(move |node| {
+            let shards = node.shards(None, &Default::default())?;
+            shards.switchover(GROUP, Some(to), Duration::from_secs(10)).map(drop)
+        });
+    },
+};
+const FORCED_RELEASE: Fault = Fault {
+    name: "forced release",
+    apply: |deployment, _| {
+        let key = group_lock_key(GROUP).unwrap();
+        deployment.operate(move |node| {
+            node.session().force_release(key.as_bytes(), Duration::ZERO).map(drop)
+        });
+    },
+};
+
+pub const ALL: [Fault; 20] = [
+    DEAF,
+    MUTE,
+    SUSPEND,
+    KILL,
+    RESTART,
+    CLEAN_RESTART,
+    POWER_CUT,
+    PAUSE,
+    ISOLATION,
+    CUT_LINK,
+    ONE_WAY_CUT,
+    RECONNECT,
+    SLOW_LINKS,
+    SLOW_DISK,
+    FULL_DISKS,
+    STUCK_PROMOTION,
+    PERMISSION_CHANGE,
+    LEADER_TRANSFER,
+    SWITCHOVER,
+    FORCED_RELEASE,
+];
+/// The faults that a machine outside the core gets in addition to those that it already has.
+pub const PERMANENT: [Fault; 9] =
+    [KILL, POWER_CUT, PAUSE, ISOLATION, DEAF, MUTE, SLOW_LINKS, SLOW_DISK, STUCK_PROMOTION];
+/// Lasting conditions, each of which is combined with each of the [`DISRUPTIONS`].
+const CONDITIONS: [Fault; 4] = [SLOW_LINKS, SLOW_DISK, FULL_DISKS, PERMISSION_CHANGE];
+/// Routine events that make requests be retried.
+pub const DISRUPTIONS: [Fault; 4] = [RESTART, CLEAN_RESTART, RECONNECT, LEADER_TRANSFER];
+
+impl Process {
+    fn set_sync_time(&self, time: Duration) {
+        if let Some(consensus) = self.consensus.get() {
+            consensus.set_sync_time(time);
+        }
+    }
+
+    fn set_promotion_stuck(&self, is_stuck: bool) {
+        if let Some(server) = self.server.get() {
+            *lock(&server.database.is_promotion_stuck) = is_stuck;
+        }
+    }
+}
+
+impl Deployment {
+    pub fn inject(self: &Arc<Self>, fault: Fault, name: &'static str) {
+        self.trace.record(format_args!("fault: {} {name}", fault.name));
+        self.counts.record(fault.name);
+        (fault.apply)(self, name);
+    }
+
+    /// Injects a fault or a combination of two, or heals the current faults.
+    pub async fn inject_random(self: &Arc<Self>) {
+        match self.below(8) {
+            0 => self.heal(&self.names()),
+            1 | 2 => {
+                let name = self.victim();
+                self.inject(self.choose(&CONDITIONS), name);
+                sleep(self.up_to(Duration::from_secs(3))).await;
+                self.inject(self.choose(&DISRUPTIONS), name);
+            }
+            _ => self.inject(self.choose(&ALL), self.victim()),
+        }
+    }
+
+    /// Chooses a machine, with a bias towards the Raft leader and the primary.
+    pub fn victim(&self) -> &'static str {
+        let preferred = match self.below(4) {
+            0 => self.leader().map(|process| process.name),
+            1 => self.primaries().first().copied(),
+            _ => None,
+        };
+        preferred.unwrap_or_else(|| self.choose(&self.others(OPERATOR)))
+    }
+
+    /// Ends the faults of these machines and of the links between them. It starts the processes
+    /// that are down, but restarts none: a restart would hide a hang.
+    pub fn heal(self: &Arc<Self>, names: &[&'static str]) {
+        self.trace.record(format_args!("heal {names:?}"));
+        *lock(&self.acl) = "";
+        for name in names {
+            names.iter().for_each(|other| self.network.heal(name, other));
+            self.machine(name).clock.set_mode(ClockMode::Running);
+            self.network.set_latency(name, Duration::ZERO);
+            lock(&self.machine(name).disk).set_low(false);
+            self.with_process(name, |process| {
+                process.tasks.resume();
+                process.set_sync_time(Duration::ZERO);
+                process.set_promotion_stuck(false);
+            });
+            self.machine(name).boot(self);
+        }
+    }
+
+    fn restart_soon(self: &Arc<Self>, name: &'static str) {
+        let deployment = self.clone();
+        drop(tokio::spawn(async move {
+            sleep(deployment.up_to(Duration::from_secs(2))).await;
+            deployment.machine(name).boot(&deployment);
+        }));
+    }
+}

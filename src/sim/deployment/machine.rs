@@ -1,0 +1,255 @@
+//! The machines of a deployment, and the processes that run on them.
+
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use super::super::EARLIEST_START_MS;
+use super::super::clock::{ClockMode, HostClock};
+use super::super::host::{SEGMENT_SIZE, open_stores};
+use super::database::{Log, Server};
+use super::{Deployment, application};
+use crate::base::simulated_machine::SimulatedMachine;
+use crate::base::sync::lock;
+use crate::base::{Config, NodeId, Result, Rng, SeededRng, process, simulated_thread};
+use crate::client::ClusterLinkOptions;
+use crate::consensus::{
+    ConsensusHandle, ConsensusOptions, DiskSpace, ElectionTiming, LocalIdentity, NodeAddresses,
+    PeerNetwork, PeerServer, PeerTransport, QueueBounds,
+};
+use crate::engine::{ClientEngine, Engine, EventSink, RaftEngine};
+use crate::ledger::Params;
+use crate::net::{BreakerSettings, NetSettings, TransportSecurity};
+use crate::node::{Env, Node};
+use crate::store::crash_disk::CrashDisk;
+
+const CLUSTER: &str = "sim";
+/// Time that a process gets for each step of a clean shutdown.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A machine, with what survives the processes on it.
+pub struct Machine {
+    pub name: &'static str,
+    pub clock: HostClock,
+    pub disk: Mutex<CrashDisk>,
+    disk_id: u128,
+    boots: Mutex<u64>,
+    pub log: Arc<Mutex<Log>>,
+    process: Mutex<Option<Arc<Process>>>,
+}
+
+/// One start of a machine's program. Its parts are set as it starts up.
+pub struct Process {
+    pub name: &'static str,
+    pub tasks: SimulatedMachine,
+    pub node: OnceLock<Node>,
+    pub consensus: OnceLock<ConsensusHandle>,
+    pub server: OnceLock<Server>,
+    pub progress: Mutex<application::Progress>,
+}
+
+impl Process {
+    pub fn spawn(self: &Arc<Process>, body: impl FnOnce(&Arc<Process>) + Send + 'static) {
+        let this = self.clone();
+        self.tasks.enter(|| process::spawn("host", move || body(&this))).unwrap();
+    }
+
+    /// Shuts down as a server does on SIGTERM. The steps may fail under faults.
+    pub fn close(&self) {
+        let Some(node) = self.node.get() else { return };
+        if let Some(server) = self.server.get() {
+            drop(server.replica.close(CLOSE_TIMEOUT));
+        }
+        drop(node.drain(CLOSE_TIMEOUT));
+        drop(node.close(CLOSE_TIMEOUT));
+    }
+}
+
+fn address(name: &str) -> String {
+    format!("{name}:7000")
+}
+
+fn request_timeout() -> Duration {
+    Duration::from_millis(Config::new().number("request_timeout_ms").unwrap())
+}
+
+impl Machine {
+    pub fn new(name: &'static str, rng: &mut SeededRng) -> Machine {
+        let wall_ns = EARLIEST_START_MS as u64 * 1_000_000 + rng.below(40_000_000);
+        let clock = HostClock::new(1_000_000_000 + rng.below(1 << 40), wall_ns);
+        clock.set_rate(999_950 + rng.below(100));
+        Machine {
+            name,
+            clock,
+            disk: Mutex::new(CrashDisk::new(rng.next_u64())),
+            disk_id: rng.next_u128(),
+            boots: Mutex::new(0),
+            log: Arc::default(),
+            process: Mutex::default(),
+        }
+    }
+
+    pub fn process(&self) -> Option<Arc<Process>> {
+        lock(&self.process).clone()
+    }
+
+    /// Starts a process, unless the machine has one.
+    pub fn boot(&self, deployment: &Arc<Deployment>) {
+        if self.process().is_some() {
+            return;
+        }
+        deployment.trace.record(format_args!("boot {}", self.name));
+        self.clock.set_mode(ClockMode::Running);
+        let process = Arc::new(Process {
+            name: self.name,
+            tasks: SimulatedMachine::new(deployment.child_rng().next_u64()),
+            node: OnceLock::new(),
+            consensus: OnceLock::new(),
+            server: OnceLock::new(),
+            progress: Mutex::default(),
+        });
+        process.tasks.set_observer(self.name);
+        *lock(&self.process) = Some(process.clone());
+        let deployment = deployment.clone();
+        process.spawn(move |process| {
+            let node = deployment.machine(process.name).open_node(&deployment, process);
+            let node = process.node.get_or_init(|| node);
+            if deployment.replicas.contains(&process.name) {
+                Server::start(&deployment, process, node);
+            }
+            application::start(&deployment, process, node);
+        });
+    }
+
+    fn open_node(&self, deployment: &Deployment, process: &Process) -> Node {
+        let mut config = Config::new();
+        for (name, value) in
+            [("delivery", "fd"), ("boot_id_path", "/nowhere"), ("vmgenid_path", "/nowhere")]
+        {
+            config.set(name, value).unwrap();
+        }
+        let env =
+            Env { clock: Arc::new(self.clock.clone()), rng: deployment.child_rng(), manual: false };
+        let open_engine = |sink| {
+            let engine = if deployment.members.contains(&self.name) {
+                let engine = simulated_thread::block_on(self.open_member(deployment, sink))?;
+                process.consensus.get_or_init(|| engine.consensus().handle());
+                Engine::boxed(engine)
+            } else {
+                Engine::boxed(self.open_client(deployment, sink)?)
+            };
+            Ok((engine, NodeId::new(self.name)?))
+        };
+        Node::open_with_engine(&config, env, open_engine).unwrap()
+    }
+
+    fn open_client(
+        &self,
+        deployment: &Deployment,
+        sink: Arc<dyn EventSink>,
+    ) -> Result<ClientEngine> {
+        let options = ClusterLinkOptions {
+            cluster: CLUSTER.to_owned(),
+            name: self.name.to_owned(),
+            instance_id: deployment.child_rng().next_u128() | 1,
+            addresses: deployment.members.map(address).to_vec(),
+            transport: deployment.network.host(self.name),
+            security: TransportSecurity::Loopback,
+            secret: None,
+            breaker: BreakerSettings::default(),
+            rng: deployment.child_rng(),
+            timeout: request_timeout(),
+        };
+        ClientEngine::open(options, sink)
+    }
+
+    async fn open_member(
+        &self,
+        deployment: &Deployment,
+        sink: Arc<dyn EventSink>,
+    ) -> Result<RaftEngine> {
+        *lock(&self.boots) += 1;
+        let open_count = *lock(&self.boots);
+        let instance_id = deployment.child_rng().next_u64() | 1;
+        let options = ConsensusOptions {
+            name: self.name.to_owned(),
+            address: address(self.name),
+            client_address: String::new(),
+            disk_id: self.disk_id,
+            open_count,
+            instance_id,
+            initial_members: deployment
+                .members
+                .map(|name| (name.to_owned(), address(name)))
+                .to_vec(),
+            seeds: Vec::new(),
+            bootstrap_expect: 0,
+            join_token: None,
+            tokens_required: false,
+            previous_last_token: 0,
+            params: Params::default(),
+            timing: ElectionTiming::default(),
+            timeout: request_timeout(),
+            bounds: QueueBounds::default(),
+            // Far below the default, so that a member that was down needs a snapshot.
+            snapshot_threshold_bytes: SEGMENT_SIZE,
+            retained_entries: 512,
+            inline: true,
+        };
+        let disk = lock(&self.disk).clone();
+        let rngs = [deployment.child_rng(), deployment.child_rng()];
+        let (log, state) = open_stores(&disk, self.disk_id, open_count == 1, rngs)?;
+        let server = PeerServer::default();
+        let connect = async |clients, incarnation| {
+            let identity = LocalIdentity {
+                cluster: CLUSTER.to_owned(),
+                name: NodeId::new(self.name).unwrap(),
+                disk_id: self.disk_id,
+                instance_id: instance_id.into(),
+                incarnation,
+            };
+            let addresses =
+                NodeAddresses { listen: address(self.name), ..NodeAddresses::default() };
+            let network = PeerNetwork::open(
+                identity,
+                &addresses,
+                deployment.network.host(self.name),
+                (TransportSecurity::Loopback, NetSettings::default()),
+                deployment.child_rng(),
+                server.clone(),
+                clients,
+            );
+            Arc::new(network.await.unwrap().0) as Arc<dyn PeerTransport>
+        };
+        let clock = Arc::new(self.clock.clone());
+        let space = DiskSpace::new(Arc::new(disk), SEGMENT_SIZE);
+        RaftEngine::open_simulated(
+            options,
+            (log, state, None),
+            clock,
+            space,
+            connect,
+            server.clone(),
+            sink,
+        )
+        .await
+    }
+
+    /// Kills the machine's process, if it has one. `surviving` returns what remains of the disk.
+    pub fn kill(&self, deployment: &Deployment, surviving: fn(&CrashDisk) -> CrashDisk) {
+        let Some(process) = lock(&self.process).take() else { return };
+        deployment.trace.record(format_args!("kill {}", self.name));
+        // Disconnect the process first, so that its destructors have no effect on the others.
+        deployment.network.crash(self.name);
+        let disk = surviving(&lock(&self.disk));
+        *lock(&self.disk) = disk;
+        let tasks = process.tasks.clone();
+        tasks.kill();
+        tasks.enter(|| {
+            if let Some(node) = process.node.get() {
+                node.poison("killed");
+            }
+            simulated_thread::kill(&tasks);
+            drop(process);
+        });
+    }
+}

@@ -1,0 +1,337 @@
+//! Simulates a whole deployment with default settings: three members, a replica group of three
+//! servers, an application and an operator.
+//!
+//! Each process runs the production threads (see `base::simulated_thread`), and reaches the others
+//! through the production connections, handshakes and retries. Only the byte streams, disks and
+//! clocks are simulated.
+//!
+//! A run consists of rounds, each with three phases:
+//!
+//! 1. The *fault phase* injects random faults under load.
+//! 2. The *liveness phase* heals only a core of the machines, and requires service (see
+//!    [`oracle`]).
+//! 3. In most rounds, a *quiet period* without load or new faults lets the long timers fire.
+
+mod application;
+mod database;
+mod diagnostics;
+mod faults;
+mod machine;
+mod oracle;
+mod tests;
+
+use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, resume_unwind};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio::time::{Instant, sleep};
+
+use self::database::AcknowledgedWrites;
+use self::machine::{Machine, Process};
+use super::counts::Counts;
+use super::trace::Trace;
+use super::{RunResult, seeding};
+use crate::base::sync::lock;
+use crate::base::{Result, Rng, SeededRng, simulated_thread, thread};
+use crate::ledger::Ledger;
+use crate::ledger::routes::{GroupSpec, ReplicationMode, RouteCommand};
+use crate::net::simulated_network::{LinkConditions, SimulatedNetwork};
+use crate::node::Node;
+use crate::store::crash_disk::CrashDisk;
+
+const GROUP: &str = "orders";
+const APPLICATION: &str = "web";
+/// The client that runs administrative commands. No fault targets its process.
+const OPERATOR: &str = "operator";
+const SAFETY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Where the Raft members run.
+#[derive(Clone, Copy, Debug)]
+enum Layout {
+    /// In the database servers.
+    Embedded,
+    /// On their own machines. The database servers are remote clients.
+    Dedicated,
+}
+
+const VARIANTS: [(Layout, ReplicationMode); 4] = [
+    (Layout::Dedicated, ReplicationMode::Sync),
+    (Layout::Embedded, ReplicationMode::Async),
+    (Layout::Dedicated, ReplicationMode::Async),
+    (Layout::Embedded, ReplicationMode::Sync),
+];
+
+struct Deployment {
+    mode: ReplicationMode,
+    members: [&'static str; 3],
+    replicas: [&'static str; 3],
+    machines: Vec<Machine>,
+    network: SimulatedNetwork,
+    rng: Mutex<SeededRng>,
+    counts: Counts,
+    trace: Trace,
+    writes: Mutex<AcknowledgedWrites>,
+    job_ran_at: Arc<Mutex<Option<Instant>>>,
+    /// End of the latest quiet period.
+    quiet_until: Mutex<Instant>,
+    /// The ACL that the operator wants the cluster to have.
+    acl: Mutex<&'static str>,
+    /// The machines whose process is shutting down.
+    closing: Mutex<BTreeSet<&'static str>>,
+}
+
+/// Runs `scenario` against a deployment that is serving. The seed selects one of the [`VARIANTS`].
+fn run(seed: u64, scenario: impl AsyncFnOnce(&Arc<Deployment>) + Send) -> RunResult {
+    diagnostics::watch_panics();
+    seeding::run_on_seeded_thread(seed, move || {
+        simulated_thread::enable();
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        runtime.enable_time().start_paused(true).build().unwrap().block_on(async {
+            let deployment = Arc::new(Deployment::new(seed));
+            let Deployment { trace, counts, machines, .. } = &*deployment;
+            let log = diagnostics::TraceLog(trace.clone());
+            let _log = trace.has_file().then(|| tracing::subscriber::set_default(log));
+            let checked = async {
+                tokio::select! {
+                    biased;
+                    () = deployment.check_safety() => {}
+                    () = async {
+                        deployment.start().await;
+                        scenario(&deployment).await;
+                    } => {}
+                }
+            };
+            // Even after a failure, the threads must be unwound while the runtime exists.
+            let outcome = AssertUnwindSafe(checked).catch_unwind().await;
+            machines.iter().for_each(|machine| machine.kill(&deployment, CrashDisk::kill_process));
+            outcome.unwrap_or_else(|panic| resume_unwind(panic));
+            let virtual_time = Duration::from_nanos(trace.now());
+            RunResult { hash: trace.hash(), counts: counts.clone(), virtual_time }
+        })
+    })
+}
+
+impl Deployment {
+    fn new(seed: u64) -> Deployment {
+        let (layout, mode) = VARIANTS[seed as usize % VARIANTS.len()];
+        println!("seed {seed}: {layout:?}, {mode:?}");
+        let mut rng = SeededRng::new(seed);
+        let replicas = ["a", "b", "c"];
+        let members = match layout {
+            Layout::Embedded => replicas,
+            Layout::Dedicated => ["t1", "t2", "t3"],
+        };
+        let names: BTreeSet<_> =
+            members.into_iter().chain(replicas).chain([APPLICATION, OPERATOR]).collect();
+        let network = SimulatedNetwork::new(Box::new(SeededRng::new(rng.next_u64())));
+        let delay_max = Duration::from_millis(2);
+        network.set_default(LinkConditions { delay_max, ..LinkConditions::default() });
+        Deployment {
+            mode,
+            members,
+            replicas,
+            machines: names.into_iter().map(|name| Machine::new(name, &mut rng)).collect(),
+            network,
+            rng: Mutex::new(rng),
+            counts: Counts::default(),
+            trace: Trace::new(),
+            writes: Mutex::default(),
+            job_ran_at: Arc::default(),
+            quiet_until: Mutex::new(Instant::now()),
+            acl: Mutex::default(),
+            closing: Mutex::default(),
+        }
+    }
+
+    async fn start(self: &Arc<Self>) {
+        self.heal(&self.names());
+        sleep(SECOND).await;
+        let deployment = self.clone();
+        self.operate(move |node| deployment.administer(node));
+        self.assert_live(&mut self.names()).await;
+    }
+
+    /// Creates the group, and then keeps the cluster's ACL up to date.
+    fn administer(&self, node: &Node) -> Result<()> {
+        let create = RouteCommand::CreateGroup(GroupSpec {
+            name: GROUP.to_owned(),
+            replicas: self.replicas.map(str::to_owned).to_vec(),
+            mode: self.mode,
+            ..GroupSpec::default()
+        });
+        while node.shards(None, &Default::default())?.execute(create.clone().into()).is_err() {
+            thread::sleep(SECOND);
+        }
+        loop {
+            // Compare with the ledger, because a request that has timed out can still take effect.
+            let acl = *lock(&self.acl);
+            if self.read_ledger(|ledger| ledger.acl().allows_all()) == Some(!acl.is_empty()) {
+                drop(node.set_acl(acl));
+            }
+            thread::sleep(SECOND / 4);
+        }
+    }
+
+    /// Runs a fault phase and a liveness phase, and returns the core.
+    async fn run_faults(self: &Arc<Self>) -> Vec<&'static str> {
+        // Severe faults end in restarts, which hide hangs. So some rounds have only routine events.
+        let is_routine = self.below(3) == 0;
+        for _ in 0..2 + self.below(8) {
+            if is_routine {
+                self.inject(self.choose(&faults::DISRUPTIONS), self.victim());
+                sleep(2 * SECOND).await;
+            } else {
+                self.inject_random().await;
+            }
+            sleep(self.up_to(3 * SECOND)).await;
+        }
+        let mut core = self.names();
+        for _ in 0..2 {
+            let name = self.victim();
+            let is_spare =
+                |set: &[&str; 3]| set.contains(&name) && set.iter().all(|n| core.contains(n));
+            if is_spare(&self.members) || is_spare(&self.replicas) {
+                core.retain(|other| *other != name);
+                if self.below(5) != 0 {
+                    self.inject(self.choose(&faults::PERMANENT), name);
+                }
+            }
+        }
+        self.heal(&core);
+        // The first check can pass on leases and connections from before the faults.
+        self.assert_live(&mut core).await;
+        sleep(10 * SECOND).await;
+        self.assert_live(&mut core).await;
+        core
+    }
+
+    /// Suspends the load for `time`. Locks stay held, and waiters and watches stay open.
+    async fn be_quiet(&self, time: Duration) {
+        self.trace.record(format_args!("quiet for {time:?}"));
+        self.counts.record("quiet period");
+        *lock(&self.quiet_until) = Instant::now() + time;
+        sleep(time).await;
+    }
+
+    async fn run_random_rounds(self: &Arc<Self>, rounds: u32) {
+        let mut core = self.run_faults().await;
+        for _ in 1..rounds {
+            if self.below(2) == 0 {
+                core = self.names();
+                self.heal(&core);
+            }
+            match self.below(16) {
+                0 => self.be_quiet(330 * SECOND).await,
+                1..12 => self.be_quiet(61 * SECOND + self.up_to(35 * SECOND)).await,
+                _ => {}
+            }
+            self.assert_live(&mut core).await;
+            self.heal(&self.names());
+            sleep(self.up_to(5 * SECOND)).await;
+            core = self.run_faults().await;
+        }
+    }
+
+    async fn check_safety(&self) {
+        loop {
+            sleep(SAFETY_CHECK_INTERVAL).await;
+            assert!(!diagnostics::has_panicked(), "a process has panicked");
+            let primaries = self.primaries();
+            assert!(primaries.len() <= 1, "I-02: the gates of {primaries:?} are open");
+            let mut held = BTreeSet::new();
+            for process in self.processes() {
+                for (key, token) in &lock(&process.progress).locks {
+                    let session = process.node.get().unwrap().session();
+                    if token.is_some_and(|token| session.is_held_locally(token)) {
+                        assert!(held.insert(*key), "I-01: {key} has two holders");
+                    }
+                }
+            }
+        }
+    }
+
+    fn names(&self) -> Vec<&'static str> {
+        self.machines.iter().map(|machine| machine.name).collect()
+    }
+
+    fn others(&self, name: &str) -> Vec<&'static str> {
+        self.names().into_iter().filter(|other| *other != name).collect()
+    }
+
+    fn machine(&self, name: &str) -> &Machine {
+        self.machines.iter().find(|machine| machine.name == name).unwrap()
+    }
+
+    fn processes(&self) -> impl Iterator<Item = Arc<Process>> {
+        self.machines.iter().filter_map(Machine::process)
+    }
+
+    fn with_process(&self, name: &str, action: impl FnOnce(&Arc<Process>)) {
+        if let Some(process) = self.machine(name).process() {
+            action(&process);
+        }
+    }
+
+    /// Returns the servers whose gate admits writes.
+    fn primaries(&self) -> Vec<&'static str> {
+        let is_open = |process: &Arc<Process>| {
+            process.server.get().is_some_and(|server| server.replica.gate().check().is_ok())
+        };
+        self.processes().filter(is_open).map(|process| process.name).collect()
+    }
+
+    fn leader(&self) -> Option<Arc<Process>> {
+        self.processes().filter(|process| process.tasks.is_running()).find(|process| {
+            process.consensus.get().is_some_and(|member| member.status().is_ok_and(|s| s.is_leader))
+        })
+    }
+
+    /// Reads the Raft leader's ledger directly.
+    fn read_ledger<T>(&self, read: impl FnOnce(&Ledger) -> T) -> Option<T> {
+        self.leader()?.consensus.get()?.read_local(read).ok()
+    }
+
+    /// Runs an operator's command in the background.
+    fn operate(&self, command: impl FnOnce(&Node) -> Result<()> + Send + 'static) {
+        let trace = self.trace.clone();
+        self.machine(OPERATOR).process().unwrap().spawn(move |process| {
+            let result = command(process.node.get().unwrap());
+            trace.record(format_args!("the command returned {result:?}"));
+        });
+    }
+
+    /// Starts a thread that repeats `step` until the process is killed.
+    fn repeat(self: &Arc<Self>, process: &Arc<Process>, step: fn(&Deployment, &Process)) {
+        let deployment = self.clone();
+        process.spawn(move |process| {
+            loop {
+                step(&deployment, process);
+            }
+        });
+    }
+
+    /// Pauses a thread between two requests, for up to `limit` and through any quiet period.
+    fn think(&self, limit: Duration) {
+        let quiet_until = *lock(&self.quiet_until);
+        thread::sleep(quiet_until - Instant::now() + self.up_to(limit));
+    }
+
+    fn below(&self, bound: u64) -> u64 {
+        lock(&self.rng).below(bound)
+    }
+
+    fn up_to(&self, limit: Duration) -> Duration {
+        Duration::from_millis(1 + self.below(limit.as_millis() as u64))
+    }
+
+    fn choose<T: Copy>(&self, items: &[T]) -> T {
+        items[self.below(items.len() as u64) as usize]
+    }
+
+    fn child_rng(&self) -> Box<SeededRng> {
+        Box::new(SeededRng::new(lock(&self.rng).next_u64()))
+    }
+}

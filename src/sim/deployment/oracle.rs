@@ -1,0 +1,199 @@
+//! The liveness check (I-39, I-40), after TigerBeetle's "Simulation Testing for Liveness" (2023).
+//!
+//! The *core* is a set of machines that must be enough to provide service: a Raft quorum, the
+//! replicas that the election rules require, and the application's clients. Only the core is
+//! healed. All other faults are permanent, so no wait can end merely because the other party
+//! returns.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::application::{LEADER, MUTEX};
+use super::{APPLICATION, Deployment, GROUP};
+use crate::base::sync::lock;
+use crate::ledger::routes::{
+    GroupPhase, GroupProgress, GroupRow, ReplicationMode, RouteQuery, RouteQueryResult, RouteRow,
+};
+use crate::ledger::{ComponentQuery, ComponentResult, Ledger, Query, QueryResult};
+use crate::net::MemberHealth;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What the core must provide.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Service {
+    /// The group acknowledges a write.
+    Write,
+    /// The replica is in sync and proven, so that the group can survive the next failure.
+    InSync(&'static str),
+    /// The application gets a catalog lease.
+    CatalogLease,
+    /// A due job runs.
+    Job,
+    /// The process gets a lock.
+    Grant(&'static str),
+    /// The process's watch is notified.
+    Watch(&'static str),
+    /// Each of the process's grants and waiters in the ledger has an owner.
+    NoOrphan(&'static str),
+    /// The leader reports the member as healthy.
+    Healthy(&'static str),
+}
+
+impl Service {
+    /// Returns the time within which the service must be provided.
+    fn timeout(self) -> Duration {
+        Duration::from_secs(match self {
+            // A dead winner's deadline is 14 s, and a dead process's session lasts 10 s.
+            Service::Write | Service::InSync(_) | Service::CatalogLease | Service::Healthy(_) => 20,
+            // A dead waiter can get the lock after a dead holder, and the live ones then contend.
+            Service::Grant(_) | Service::Watch(_) | Service::NoOrphan(_) => 40,
+            // The driver's lease and then a run's lease may have to expire.
+            Service::Job => 45,
+        })
+    }
+}
+
+fn query_routes(ledger: &Ledger, query: RouteQuery) -> RouteQueryResult {
+    match ledger.query(&Query::Component(ComponentQuery::Routes(query))) {
+        QueryResult::Component(ComponentResult::Routes(result)) => result,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn read_group(ledger: &Ledger) -> Option<(GroupRow, GroupProgress)> {
+    let RouteQueryResult::Rows(page) = query_routes(ledger, RouteQuery::Page(None)) else {
+        return None;
+    };
+    let group = page.rows.into_iter().find_map(|row| match row {
+        RouteRow::Group(group) if group.name == GROUP => Some(group),
+        _ => None,
+    })?;
+    match query_routes(ledger, RouteQuery::Progress(vec![group.number])) {
+        RouteQueryResult::Progress(mut page) => Some((group, page.groups.pop()?)),
+        other => panic!("{other:?}"),
+    }
+}
+
+impl Deployment {
+    /// Waits until `core` has provided every service anew. If the documented rules make the group
+    /// depend on another replica, heals that replica and adds it to the core.
+    pub async fn assert_live(self: &Arc<Self>, core: &mut Vec<&'static str>) {
+        let in_sync = self.replicas.into_iter().filter(|name| core.contains(name));
+        let of_group: Vec<_> = in_sync.map(Service::InSync).chain([Service::Write]).collect();
+        let mut services = vec![Service::Job, Service::CatalogLease];
+        services.extend(&of_group);
+        for &name in core.iter() {
+            services.extend([Service::Grant(name), Service::Watch(name), Service::NoOrphan(name)]);
+            if self.members.contains(&name) {
+                services.push(Service::Healthy(name));
+            }
+        }
+        let mut missing = self.await_services(services).await;
+        if missing.iter().any(|service| of_group.contains(service))
+            && let Some(reason) = self.excuse(core)
+        {
+            self.counts.record(reason);
+            core.retain(|name| !self.replicas.contains(name));
+            core.extend(self.replicas);
+            self.heal(core);
+            missing.retain(|service| !of_group.contains(service));
+            missing.extend(self.await_services(of_group).await);
+        }
+        self.assert_none_missing(&missing);
+        self.counts.record("liveness checked");
+    }
+
+    pub fn assert_none_missing(&self, missing: &[Service]) {
+        assert!(
+            missing.is_empty(),
+            "I-39: no {missing:?} in time; leader {:?}\n{:?}\n{:?}",
+            self.leader().map(|process| process.name),
+            self.read_ledger(read_group).flatten().map(|(group, _)| group),
+            self.read_ledger(|ledger| ledger.locks(b"", None, 100)),
+        );
+    }
+
+    /// Returns the services that are not provided in time.
+    pub async fn await_services(&self, mut pending: Vec<Service>) -> Vec<Service> {
+        let (since, mut missing) = (Instant::now(), Vec::new());
+        while !pending.is_empty() {
+            sleep(POLL_INTERVAL).await;
+            for service in pending.extract_if(.., |s| self.is_provided(*s, since) == Some(true)) {
+                self.trace.record(format_args!("{service:?} after {:?}", since.elapsed()));
+            }
+            missing.extend(pending.extract_if(.., |service| since.elapsed() >= service.timeout()));
+        }
+        missing
+    }
+
+    /// Returns `None` if that is unknown, for example because there is no leader.
+    fn is_provided(&self, service: Service, since: Instant) -> Option<bool> {
+        let process = |name| self.machine(name).process();
+        Some(match service {
+            Service::Write => lock(&self.writes).latest()? > since,
+            Service::InSync(name) => {
+                let (group, _) = self.read_ledger(read_group)??;
+                group.replica(name).is_some_and(|replica| replica.in_sync && replica.is_proven())
+            }
+            Service::CatalogLease => lock(&process(APPLICATION)?.progress).leased_at? > since,
+            Service::Job => (*lock(&self.job_ran_at))? > since,
+            Service::Grant(name) => lock(&process(name)?.progress).granted_at? > since,
+            Service::Watch(name) => lock(&process(name)?.progress).notified_at? > since,
+            Service::NoOrphan(name) => !self.has_orphan(name)?,
+            Service::Healthy(name) => {
+                let members = self.leader()?.consensus.get()?.status().ok()?.members;
+                members.iter().any(|m| m.name == name && m.health == MemberHealth::Healthy)
+            }
+        })
+    }
+
+    /// A process never has two requests for one lock, so a second record is an orphan too.
+    fn has_orphan(&self, name: &str) -> Option<bool> {
+        let process = self.machine(name).process()?;
+        let session = process.node.get()?.session();
+        let mut records = BTreeMap::new();
+        for view in self.read_ledger(|ledger| ledger.locks(b"", None, usize::MAX))? {
+            let grants: Vec<_> =
+                view.holders.iter().filter(|h| h.session == session.id()).collect();
+            if grants.iter().any(|grant| !session.is_held_locally(grant.token)) {
+                return Some(true);
+            }
+            let waiters = view.waiters.iter().filter(|w| w.session == session.id()).count();
+            records.insert(view.key.to_string(), grants.len() + waiters);
+        }
+        let requested = &lock(&process.progress).locks;
+        let is_unwanted =
+            |key: &str| [MUTEX, LEADER].contains(&key) && !requested.contains_key(key);
+        Some(records.iter().any(|(key, count)| *count > if is_unwanted(key) { 0 } else { 1 }))
+    }
+
+    /// Returns the documented rule by which the core's replicas cannot serve on their own. The
+    /// rules are restated from the guide, so that a mistake in the ledger cannot excuse itself.
+    fn excuse(&self, core: &[&str]) -> Option<&'static str> {
+        let (group, progress) = self.read_ledger(read_group)??;
+        let (inside, outside): (Vec<_>, Vec<_>) =
+            group.replicas.iter().partition(|replica| core.contains(&replica.node.as_str()));
+        if outside.is_empty() {
+            return None;
+        }
+        if group.phase != GroupPhase::Electing {
+            let keeps_lease = self.primaries().iter().any(|name| !core.contains(name));
+            return keeps_lease.then_some("excused: the primary is faulty but keeps its lease");
+        }
+        let proven = inside.iter().filter(|replica| replica.is_proven()).count();
+        let has_witness = inside.iter().any(|replica| replica.in_sync && replica.is_proven());
+        let has_enough = match self.mode {
+            ReplicationMode::Sync => has_witness || outside.iter().all(|replica| !replica.in_sync),
+            ReplicationMode::Async => has_witness && 2 * proven >= group.replicas.len(),
+        };
+        if !has_enough {
+            return Some("excused: too few proven replicas");
+        }
+        let furthest = inside.iter().filter_map(|r| lock(&self.machine(&r.node).log).end()).max();
+        (furthest < progress.floor).then_some("excused: behind the floor")
+    }
+}

@@ -1,0 +1,84 @@
+//! The deployment's random sweep and scripted scenarios. See `sim::runs` for the environment
+//! variables.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::super::counts::Counts;
+use super::super::runs::seeds;
+use super::oracle::Service;
+use super::{SECOND, VARIANTS, faults, run};
+
+// I-01, I-02, I-24, I-35, I-36, I-39, I-40.
+#[test]
+fn random_faults_leave_the_core_live() {
+    let seeds = seeds(0..VARIANTS.len() as u64);
+    let runs = seeds.end - seeds.start;
+    let (totals, mut virtual_time) = (Counts::default(), Duration::ZERO);
+    for seed in seeds {
+        let simulate = || run(seed, async |deployment| deployment.run_random_rounds(3).await);
+        let result = simulate();
+        if seed % 17 == 0 {
+            assert_eq!(result.hash, simulate().hash, "I-36: seed {seed} is not deterministic");
+        }
+        totals.merge(&result.counts);
+        virtual_time += result.virtual_time;
+    }
+    println!("{runs} seeds, {:.2} virtual hours; {totals}", virtual_time.as_secs_f64() / 3_600.0);
+    if runs >= 20 {
+        let faults = faults::ALL.iter().map(|fault| fault.name);
+        for counter in faults.chain(["primary changed", "quiet period"]) {
+            assert!(totals.result_count(counter) > 0, "I-35: no `{counter}`");
+        }
+    }
+}
+
+#[test]
+fn one_round_of_faults_leaves_the_core_live() {
+    for seed in [1_000, 1_001] {
+        run(seed, async |deployment| deployment.run_random_rounds(1).await);
+    }
+}
+
+#[test]
+fn deployment_is_live_after_a_quiet_hour() {
+    for seed in 0..2 {
+        run(seed, async |deployment| {
+            let mut core = deployment.run_faults().await;
+            deployment.be_quiet(3_900 * SECOND).await;
+            deployment.assert_live(&mut core).await;
+            deployment.heal(&deployment.names());
+            deployment.run_faults().await;
+        });
+    }
+}
+
+#[test]
+fn rejected_retry_leaves_no_waiter() {
+    for condition in [faults::FULL_DISKS, faults::PERMISSION_CHANGE] {
+        run(0, async move |deployment| {
+            deployment.inject(condition, "t1");
+            sleep(4 * SECOND).await;
+            deployment.inject(faults::RECONNECT, deployment.leader().unwrap().name);
+            sleep(2 * SECOND).await;
+            deployment.heal(&deployment.names());
+            sleep(2 * SECOND).await;
+            let primary = deployment.primaries()[0];
+            deployment.inject(faults::KILL, primary);
+            deployment.assert_live(&mut deployment.others(primary)).await;
+        });
+    }
+}
+
+#[test]
+fn replicas_return_while_the_disks_are_full() {
+    run(0, async |deployment| {
+        deployment.inject(faults::FULL_DISKS, "t1");
+        for _ in 0..3 {
+            sleep(4 * SECOND).await;
+            deployment.inject(faults::RESTART, deployment.primaries()[0]);
+            deployment.assert_none_missing(&deployment.await_services(vec![Service::Write]).await);
+        }
+    });
+}
