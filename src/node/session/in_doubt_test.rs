@@ -196,3 +196,15 @@ fn inherited_locks_are_released_unless_the_host_collects_them() {
         assert_eq!(rig.holder(b"a").is_some(), collects);
     }
 }
+
+#[test]
+fn release_all_keeps_the_grant_that_it_passes_to_a_waiter() {
+    let rig = LossyNode::open(Faults::default());
+    let session = rig.node.session();
+    session.state.start_audits();
+    rig.acquire(b"a").unwrap();
+    session.submit_acquire(b"a", &LockOptions::default(), None, Box::new(drop)).unwrap();
+    assert_eq!(session.release_all().unwrap(), 1);
+    rig.run_for_seconds(11);
+    assert!(session.is_held_locally(rig.holder(b"a").unwrap()));
+}

@@ -22,12 +22,13 @@ pub use self::grant::Grant;
 pub(super) use self::state::{SessionObserver, SessionState, Takeover};
 
 use crate::engine::LedgerReader;
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use self::in_doubt::in_doubt;
+use self::orphans::INHERITED_REQUEST;
 use super::context::NodeContext;
 use super::convert::{not_holder, unexpected};
 use super::delivery::{check_may_block, in_callback};
@@ -304,11 +305,14 @@ impl Session {
     /// the releases are retried in the background until they get a response.
     pub fn release_all(&self) -> Result<u64> {
         let session = self.check()?;
+        if self.context.engine.outcome_may_be_unknown() {
+            return self.release_each(session);
+        }
         if let Some(gate_leases) = self.state.gate_lease_tokens() {
             return self.release_all_except(&gate_leases);
         }
         let result = self.context.engine.execute_op(session, Op::ReleaseAll);
-        if result.as_ref().is_err_and(|error| self.state.retries_after(error)) {
+        if result.as_ref().is_err_and(in_doubt) {
             // Retry per grant: resending `ReleaseAll` would also release locks acquired later.
             self.state
                 .grants
@@ -323,6 +327,36 @@ impl Session {
             }
             other => Err(unexpected(other)),
         }
+    }
+
+    /// Releases each grant by its token. `Op::ReleaseAll` does not say which grants it has
+    /// released, and a delayed copy would release locks that were acquired later.
+    fn release_each(&self, session: SessionId) -> Result<u64> {
+        let mut grants: BTreeSet<(Key, Token)> = self.state.grants.list().into_iter().collect();
+        if self.state.has_ever_inherited() {
+            let held = self.context.engine.held_by(session)?;
+            let inherited = held.into_iter().filter(|grant| grant.req == INHERITED_REQUEST);
+            grants.extend(inherited.map(|grant| (grant.key, grant.token)));
+        }
+        grants.retain(|(_, token)| !self.state.is_gate_lease(*token));
+        let (sender, receiver) = mpsc::channel();
+        for (key, token) in &grants {
+            self.state.grants.remove(*token);
+            let sender = sender.clone();
+            let done = Box::new(move |result| _ = sender.send(result));
+            self.state.release_with_retry(session, key.clone(), *token, done);
+        }
+        drop(sender);
+        let mut count = 0;
+        for _ in &grants {
+            match receive(&receiver)?? {
+                Outcome::Released => count += 1,
+                // The grant was lost concurrently.
+                Outcome::NotHolder { .. } => {}
+                other => return Err(unexpected(other)),
+            }
+        }
+        Ok(count)
     }
 
     fn release_all_except(&self, kept: &HashSet<Token>) -> Result<u64> {

@@ -75,6 +75,10 @@ impl SessionState {
         self.start_audits();
     }
 
+    pub(super) fn has_ever_inherited(&self) -> bool {
+        lock(&self.audit).inherited_at.is_some()
+    }
+
     /// Starts an audit if one is due.
     pub(super) fn audit_if_due(self: &Arc<SessionState>, now: Moment) {
         let elapsed = |since: Moment| Duration::from_nanos(since.elapsed_ns(now));
