@@ -66,6 +66,8 @@ struct ClientEngineState {
     sessions: HashMap<SessionId, OwnedSession>,
     /// Acquires that are queued in the cluster, as originally sent.
     waits: HashMap<SessionRequestId, Request>,
+    /// Acquires that may wait, but have no response yet. Their grant can overtake that response.
+    unanswered: HashMap<SessionRequestId, Request>,
     /// The subset of `waits` with a resend in progress.
     resending: HashSet<SessionRequestId>,
     /// Incremented on every reconnect.
@@ -152,6 +154,7 @@ impl ClientEngineCore {
         result: Result<Outcome>,
         connection_count: u64,
     ) {
+        self.state().unanswered.remove(&op);
         match result {
             // Check that the callback is still parked, because the event that completes the wait
             // may arrive before this response.
@@ -342,8 +345,9 @@ impl SessionListener for Arc<ClientEngineCore> {
         for event in received {
             match &event {
                 SessionEvent::Granted(session, req, token, _) => {
+                    let op = SessionRequestId { session: *session, req: *req };
                     if let Some(request) =
-                        state.waits.remove(&SessionRequestId { session: *session, req: *req })
+                        state.waits.remove(&op).or_else(|| state.unanswered.remove(&op))
                     {
                         state.record_grant(&request, *token);
                     }
@@ -562,6 +566,7 @@ impl Backend for ClientEngine {
             return self.link.submit(request.clone(), Box::new(on_result));
         };
         core.delivery.park(op, done);
+        core.state().unanswered.insert(op, request.clone());
         let connection_count = core.state().connection_count;
         let timeout = Duration::from_millis(wait_ms).saturating_add(self.timeout);
         self.link.submit(

@@ -72,3 +72,26 @@ fn watch_above_the_pattern_limit_receives_no_initial_state() {
     // A second watch of the same pattern does not count against the limit.
     client.engine.watch(pattern(0)).unwrap();
 }
+
+#[test]
+fn grant_that_overtakes_its_response_is_recorded() {
+    let cluster = RaftTestCluster::new(1);
+    let (engine, _) = connect(&cluster, "c1", &[0]);
+    let session = SessionId(7);
+    engine.core.state().sessions.insert(session, OwnedSession::default());
+    // Run on the link's thread, so that the request cannot time out in between.
+    let (sender, receiver) = mpsc::channel();
+    let engine = Arc::new(engine);
+    let shared = engine.clone();
+    engine.link.after(Duration::ZERO, move || {
+        shared.submit(
+            &Request { session, seq: 0, op: acquire("k", Some(u64::MAX), 2) },
+            Box::new(drop),
+        );
+        shared.core.events(vec![SessionEvent::Granted(session, 2, Token(9), 1_000)]);
+        drop(shared);
+        sender.send(()).unwrap();
+    });
+    receiver.recv_timeout(*LIMIT).unwrap();
+    assert_eq!(engine.local_counts().unwrap().last_token, 9);
+}
