@@ -149,7 +149,7 @@ impl CatalogCore {
         let (session, registration) = *lock(&self.registration);
         if registration != 0 {
             let op = CatalogOp::Close { registration };
-            self.engine().submit_op(session, op, Box::new(|_| {}));
+            self.session.state.deregister(session, op.into(), Box::new(drop));
         }
     }
 

@@ -367,7 +367,10 @@ impl GateState {
             let Some(gate) = gate.upgrade().filter(|gate| !gate.is_closed()) else { return };
             match result {
                 Ok(Outcome::Component(_)) => {}
-                Err(error) if error.status() == Status::Unavailable && gate.belongs_to(session) => {
+                Err(error)
+                    if matches!(error.status(), Status::Unavailable | Status::Limit)
+                        && gate.belongs_to(session) =>
+                {
                     *lock(&gate.unannounced) = Some(lease_key);
                 }
                 result => {

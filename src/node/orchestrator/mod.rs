@@ -535,7 +535,11 @@ impl OrchestratorCore {
                 "the ledger rejected the worker registration"
             ),
             Err(error) => {
-                tracing::warn!(node = self.session.name(), %error, "cannot register as a worker")
+                tracing::warn!(node = self.session.name(), %error, "cannot register as a worker");
+                if self.is_closed() && !self.session.state.has_orchestrator.load(SeqCst) {
+                    // The registration may have committed despite the error.
+                    self.deregister();
+                }
             }
         }
     }
@@ -548,7 +552,7 @@ impl OrchestratorCore {
         lock(&self.election).resign();
         let session = self.session.id();
         if session.0 != 0 {
-            self.engine().submit_op(session, OrchOp::Leave, Box::new(|_| {}));
+            self.session.state.deregister(session, OrchOp::Leave.into(), Box::new(drop));
         }
     }
 
@@ -609,9 +613,9 @@ impl Orchestrator {
                 let _ = core.execute_as(session, OrchOp::Leave);
             } else {
                 let (sender, receiver) = std::sync::mpsc::channel();
-                core.engine().submit_op(
+                core.session.state.deregister(
                     session,
-                    OrchOp::Leave,
+                    OrchOp::Leave.into(),
                     Box::new(move |_| _ = sender.send(())),
                 );
                 // Signal the runs before waiting for the response to `Leave`. Without a quorum,

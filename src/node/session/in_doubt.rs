@@ -63,7 +63,42 @@ impl SessionState {
             match in_doubt_request {
                 InDoubtRequest::Acquire(keys, req) => self.cancel_in_doubt(keys, req),
                 InDoubtRequest::Release(key, token) => self.release_lost(key, token),
+                #[cfg(feature = "cluster")]
+                InDoubtRequest::Deregistration(session, op) => {
+                    self.retry_deregistration(session, op)
+                }
             }
+        }
+    }
+
+    /// Submits a deregistration, retrying until the ledger responds or the session ends. Otherwise
+    /// the ledger would wait for a closed catalog host, or assign runs to a closed orchestrator.
+    /// `first_result` receives the result of the first attempt.
+    #[cfg(feature = "cluster")]
+    pub(in crate::node) fn deregister(
+        self: &Arc<SessionState>,
+        session: SessionId,
+        op: Op,
+        first_result: Completion,
+    ) {
+        let (state, retry) = (self.clone(), InDoubtRequest::Deregistration(session, op.clone()));
+        let done = move |result: Result<Outcome>| {
+            if result.as_ref().is_err_and(|e| state.retries_after(e)) && state.id() == session {
+                state.retry_later(retry);
+            }
+            first_result(result);
+        };
+        self.context.engine.submit_op(session, op, Box::new(done));
+    }
+
+    #[cfg(feature = "cluster")]
+    fn retry_deregistration(self: &Arc<SessionState>, session: SessionId, op: Op) {
+        // `Leave` names only the session, so it must wait while a later orchestrator uses it.
+        let is_leave = op == Op::from(crate::ledger::schedules::OrchOp::Leave);
+        if is_leave && self.has_orchestrator.load(std::sync::atomic::Ordering::SeqCst) {
+            self.in_doubt().push(InDoubtRequest::Deregistration(session, op));
+        } else {
+            self.deregister(session, op, Box::new(drop));
         }
     }
 

@@ -66,6 +66,9 @@ pub(super) enum InDoubtRequest {
     Acquire(Vec<Key>, u64),
     /// A release that must be resent.
     Release(Key, Token),
+    /// The deregistration of a catalog host or a worker, which must be resent.
+    #[cfg(feature = "cluster")]
+    Deregistration(SessionId, Op),
 }
 
 /// Notifies the rest of the node of session changes.

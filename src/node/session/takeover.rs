@@ -130,7 +130,9 @@ impl Session {
             }
             // Only exclusive locks can be transferred. Release the lock to unblock the request.
             Ok(Outcome::Rejected(_)) => this.state.release_lost(key, token),
-            _ => {}
+            // The release is retried, and has no effect if the transfer has succeeded.
+            Err(_) => this.state.release_lost(key, token),
+            Ok(_) => {}
         };
         self.context.engine.submit_op(session, op, Box::new(done));
     }

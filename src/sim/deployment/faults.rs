@@ -67,7 +67,7 @@ const PAUSE: Fault = Fault {
         deployment.with_process(name, |process| process.tasks.pause());
     },
 };
-const ISOLATION: Fault = Fault {
+pub const ISOLATION: Fault = Fault {
     name: "isolation",
     apply: |deployment, name| {
         deployment.others(name).iter().for_each(|other| deployment.network.cut(name, other));

@@ -1,6 +1,7 @@
 //! The deployment's random sweep and scripted scenarios. See `sim::runs` for the environment
 //! variables.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -9,6 +10,9 @@ use super::super::counts::Counts;
 use super::super::runs::seeds;
 use super::oracle::Service;
 use super::{SECOND, VARIANTS, faults, run};
+use crate::base::thread;
+use crate::ledger::schedules::OrchestratorState;
+use crate::node::orchestrator::Handler;
 
 // I-01, I-02, I-24, I-35, I-36, I-39, I-40.
 #[test]
@@ -80,5 +84,29 @@ fn replicas_return_while_the_disks_are_full() {
             deployment.inject(faults::RESTART, deployment.primaries()[0]);
             deployment.assert_none_missing(&deployment.await_services(vec![Service::Write]).await);
         }
+    });
+}
+
+#[test]
+fn orchestrator_that_closes_in_an_outage_is_deregistered() {
+    run(0, async |deployment| {
+        let is_registered = || {
+            let has_worker = |state: &OrchestratorState| state.workers().any(|w| w.name == "extra");
+            deployment.read_ledger(|ledger| ledger.with_orchestrator(has_worker)).unwrap()
+        };
+        deployment.machine("t1").process().unwrap().spawn(|process| {
+            let session = process.node.get().unwrap().open_session("extra", 60 * SECOND).unwrap();
+            let orchestrator = session.orchestrator(Default::default(), false).unwrap();
+            orchestrator.register("other", Handler::Blocking(Arc::new(|_| Ok(())))).unwrap();
+            thread::sleep(10 * SECOND);
+            orchestrator.close(SECOND).unwrap();
+        });
+        sleep(2 * SECOND).await;
+        deployment.inject(faults::ISOLATION, "t1");
+        sleep(15 * SECOND).await;
+        assert!(is_registered());
+        deployment.heal(&deployment.names());
+        sleep(5 * SECOND).await;
+        assert!(!is_registered());
     });
 }
