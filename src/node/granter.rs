@@ -22,7 +22,7 @@ use serde::Serialize;
 use super::context::NodeContext;
 use super::convert::unexpected;
 use super::options::{LockOptions, ttl_ms};
-use super::session::Session;
+use super::session::{Grant, Session};
 use crate::base::sync::lock;
 use crate::base::{Error, Key, NodeId, Result, SessionId, Status, Token};
 use crate::ledger::{
@@ -84,11 +84,12 @@ fn serialize_ms<S: serde::Serializer>(
 /// The component with which a controller issues and extends leases for other nodes. It works only
 /// while it holds the granter lock. Once the granter loses the lock, its updates fail with
 /// [`Status::Fenced`], and its successor is bound by the leases that this granter recorded.
-/// Thread-safe; clones share the granter.
+/// Thread-safe; clones share the granter. Dropping the last clone releases the lock.
 #[derive(Clone)]
 pub struct Granter {
     session: Session,
     granter_lock: RequiredLock,
+    _grant: Arc<Grant>,
     /// Cached epoch and holder of each lease. The cache stays valid while this granter holds its
     /// lock, because nobody else can then change the leases.
     lease_cache: Arc<Mutex<HashMap<Key, (u64, String)>>>,
@@ -108,6 +109,7 @@ impl Granter {
             timeout => session.acquire_token(key, &options, timeout)?,
         };
         Ok(Granter {
+            _grant: Arc::new(Grant::new(session.clone(), Key::new(key)?, term)),
             session,
             granter_lock: RequiredLock { key: Key::new(key)?, token: term },
             lease_cache: Arc::default(),
@@ -183,7 +185,10 @@ impl Granter {
             holder: holder.to_owned(),
             epoch: epoch.unwrap_or(0),
         };
-        match self.execute(op)? {
+        let outcome = self.execute(op);
+        // The promotion may have committed despite an error.
+        self.lease_cache().remove(&Key::new(key)?);
+        match outcome? {
             IssuedLeaseOutcome::Promoted { epoch } => {
                 self.lease_cache().insert(Key::new(key)?, (epoch, holder.to_owned()));
                 Ok(epoch)
@@ -242,7 +247,7 @@ impl Granter {
         };
         match self.execute(IssuedLeaseOp::Extend {
             by: self.granter_lock.clone(),
-            lease_key,
+            lease_key: lease_key.clone(),
             epoch,
             ttl_ms,
         })? {
@@ -253,11 +258,12 @@ impl Granter {
                 holder,
                 reserved: Duration::from_millis(remaining_ms),
             }),
-            IssuedLeaseOutcome::Stale { epoch } => Err(Error::new(
-                Status::NotHolder,
-                "cannot extend the lease: its holder has stepped down or was replaced",
-            )
-            .with_token(epoch)),
+            IssuedLeaseOutcome::Stale { epoch } => {
+                self.lease_cache().remove(&lease_key);
+                let message =
+                    "cannot extend the lease: its holder has stepped down or was replaced";
+                Err(Error::new(Status::NotHolder, message).with_token(epoch))
+            }
             other => Err(unexpected_outcome(other)),
         }
     }

@@ -17,7 +17,7 @@ pub struct Grant {
 }
 
 impl Grant {
-    pub(super) fn new(session: Session, key: Key, token: Token) -> Grant {
+    pub(in crate::node) fn new(session: Session, key: Key, token: Token) -> Grant {
         Grant { session, key, token, released: false }
     }
 

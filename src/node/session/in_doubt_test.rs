@@ -21,8 +21,8 @@ struct Faults {
     releases_seen: u32,
     /// Number of upcoming releases and cancellations that a full queue rejects.
     rejected_cleanups: u32,
-    /// If set, the next acquire is executed, but fails with this status.
-    acquire_error: Option<Status>,
+    /// If set, the next acquire or component operation is executed, but fails with this status.
+    next_error: Option<Status>,
     /// If set, responses to acquires are kept here instead of being delivered.
     withheld: Option<Vec<(Completion, Result<Outcome>)>>,
 }
@@ -60,8 +60,8 @@ impl Backend for LossyBackend {
         if is_cleanup && take_one(&mut lock(&self.1).rejected_cleanups) {
             return done(Err(Status::Limit.into()));
         }
-        if matches!(request.op, Op::Acquire { .. }) {
-            let error = lock(&self.1).acquire_error.take();
+        if matches!(request.op, Op::Acquire { .. } | Op::Component(_)) {
+            let error = lock(&self.1).next_error.take();
             if let Some(status) = error {
                 self.0.submit(request, Box::new(drop));
                 return done(Err(status.into()));
@@ -148,7 +148,7 @@ fn cleanup_is_retried_after_a_full_queue_rejects_it() {
         |rig| rig.node.session().release_later(b"a", rig.acquire(b"a").unwrap()),
         |rig| _ = rig.node.session().release(b"a", rig.acquire(b"a").unwrap()).unwrap_err(),
         |rig| {
-            lock(&rig.faults).acquire_error = Some(Status::Unavailable);
+            lock(&rig.faults).next_error = Some(Status::Unavailable);
             rig.acquire(b"a").unwrap_err();
         },
     ];
@@ -165,7 +165,7 @@ fn cleanup_is_retried_after_a_full_queue_rejects_it() {
 #[test]
 fn audit_releases_only_grants_without_an_owner() {
     for status in [Status::Limit, Status::Forbidden, Status::Internal] {
-        let rig = LossyNode::open(Faults { acquire_error: Some(status), ..Faults::default() });
+        let rig = LossyNode::open(Faults { next_error: Some(status), ..Faults::default() });
         rig.acquire(b"orphan").unwrap_err();
         let owned = rig.acquire(b"owned").unwrap();
         lock(&rig.faults).withheld = Some(Vec::new());
@@ -207,4 +207,16 @@ fn release_all_keeps_the_grant_that_it_passes_to_a_waiter() {
     assert_eq!(session.release_all().unwrap(), 1);
     rig.run_for_seconds(11);
     assert!(session.is_held_locally(rig.holder(b"a").unwrap()));
+}
+
+#[test]
+fn granter_survives_a_promotion_in_doubt_and_releases_its_lock_on_drop() {
+    let (rig, ttl) = (LossyNode::open(Faults::default()), Duration::from_secs(10));
+    let granter = rig.node.granter(b"granter", ttl, None).unwrap();
+    granter.promote(b"lease", "a", None).unwrap();
+    lock(&rig.faults).next_error = Some(Status::Unavailable);
+    granter.promote(b"lease", "b", None).unwrap_err();
+    assert_eq!(granter.heartbeat(b"lease", ttl, Some(1)).unwrap().holder, "b");
+    drop(granter);
+    assert_eq!(rig.holder(b"granter"), None);
 }
