@@ -468,6 +468,8 @@ impl ServiceLocks {
                 return;
             }
             (Ok(AcquireOutcome::Held { token }), Some(index)) => {
+                // The service has recovered, so a timeout now means that the lock is busy.
+                entry.queue[index].last_error = None;
                 if entry.queue.get(index).is_some_and(|queued| queued.deadline_ns.is_some()) {
                     entry.next_attempt_ns = next_attempt_ns;
                 } else if let Some(request) = entry.queue.remove(index) {
