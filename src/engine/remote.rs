@@ -58,7 +58,13 @@ struct OwnedSession {
     /// The secret with which the session was opened. Proves ownership after a reconnect.
     secret: u128,
     /// Grants that this process believes the session holds.
-    held: HashMap<Token, Key>,
+    held: HashMap<Token, HeldGrant>,
+}
+
+struct HeldGrant {
+    key: Key,
+    /// ID of the request that received the grant.
+    req: u64,
 }
 
 #[derive(Default)]
@@ -90,16 +96,34 @@ impl ClientEngineState {
         change
     }
 
-    fn record_grant(&mut self, request: &Request, first: Token) {
+    /// Stops verifying a grant that the host is giving up. Otherwise a reconnect before the
+    /// response would report the grant as lost.
+    fn record_request(&mut self, request: &Request) {
         let Some(OwnedSession { held, .. }) = self.sessions.get_mut(&request.session) else {
             return;
         };
         match &request.op {
-            Op::Acquire { key, .. } => drop(held.insert(first, key.clone())),
-            Op::AcquireAll { keys, .. } => {
-                held.extend((0..).zip(keys).map(|(i, key)| (Token(first.0 + i), key.clone())))
+            Op::Release { key, token }
+                if held.get(token).is_some_and(|grant| grant.key == *key) =>
+            {
+                held.remove(token);
             }
+            Op::Cancel { req, .. } => held.retain(|_, grant| grant.req != *req),
             _ => {}
+        }
+    }
+
+    fn record_grant(&mut self, request: &Request, first: Token) {
+        let Some(OwnedSession { held, .. }) = self.sessions.get_mut(&request.session) else {
+            return;
+        };
+        let (keys, req) = match &request.op {
+            Op::Acquire { key, req, .. } => (std::slice::from_ref(key), *req),
+            Op::AcquireAll { keys, req, .. } => (keys.as_slice(), *req),
+            _ => return,
+        };
+        for (token, key) in (first.0..).zip(keys) {
+            held.insert(Token(token), HeldGrant { key: key.clone(), req });
         }
     }
 
@@ -111,7 +135,7 @@ impl ClientEngineState {
                 Op::OpenSession { secret, .. } | Op::TakeOver { secret, .. },
             ) => self.sessions.entry(*id).or_default().secret = *secret,
             (Outcome::Granted { token, .. }, _) => self.record_grant(request, *token),
-            (Outcome::Released | Outcome::NotHolder { .. }, Op::Release { token, .. }) => {
+            (Outcome::Released, Op::HandOver { token, .. }) => {
                 if let Some(OwnedSession { held, .. }) = self.sessions.get_mut(&request.session) {
                     held.remove(token);
                 }
@@ -394,7 +418,11 @@ impl SessionListener for Arc<ClientEngineCore> {
         state.connection_count += 1;
         let waiting: Vec<SessionRequestId> = state.waits.keys().copied().collect();
         let held = state.sessions.iter().flat_map(|(&session, owned)| {
-            owned.held.iter().map(move |(&token, key)| GrantId { session, key: key.clone(), token })
+            owned.held.iter().map(move |(&token, grant)| GrantId {
+                session,
+                key: grant.key.clone(),
+                token,
+            })
         });
         let held: Vec<GrantId> = held.collect();
         drop(state);
@@ -431,7 +459,12 @@ impl LedgerReader for ClientEngine {
                 if let QueryResult::Held(held) = &result
                     && let Some(owned) = self.core.state().sessions.get_mut(&session)
                 {
-                    owned.held.extend(held.iter().map(|grant| (grant.token, grant.key.clone())));
+                    for grant in held {
+                        owned.held.insert(
+                            grant.token,
+                            HeldGrant { key: grant.key.clone(), req: grant.req },
+                        );
+                    }
                 }
                 Ok(result)
             }
@@ -557,6 +590,7 @@ impl Backend for ClientEngine {
     fn submit(&self, request: &Request, done: Completion) {
         let core = self.core.clone();
         let Some((op, wait_ms)) = wait_params(request) else {
+            core.state().record_request(request);
             let on_result = move |request: Request, result: Result<Outcome>| {
                 if let Ok(outcome) = &result {
                     core.state().record_outcome(&request, outcome);
@@ -634,7 +668,7 @@ impl Backend for ClientEngine {
             _ => None,
         });
         let keys: HashSet<&Key> =
-            held().map(|(_, key)| key).chain(waiting.clone().flatten()).collect();
+            held().map(|(_, grant)| &grant.key).chain(waiting.clone().flatten()).collect();
         Ok(LedgerCounts {
             sessions: state.sessions.len() as u64,
             keys: keys.len() as u64,

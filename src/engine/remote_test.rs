@@ -95,3 +95,20 @@ fn grant_that_overtakes_its_response_is_recorded() {
     receiver.recv_timeout(*LIMIT).unwrap();
     assert_eq!(engine.local_counts().unwrap().last_token, 9);
 }
+
+#[test]
+fn grant_is_not_verified_once_the_host_gives_it_up() {
+    let (session, token) = (SessionId(7), Token(9));
+    for (op, remaining) in [
+        (Op::Release { key: key("k"), token }, 0),
+        (Op::Release { key: key("other"), token }, 1),
+        (Op::Cancel { keys: vec![key("k")], req: 2 }, 0),
+        (Op::Cancel { keys: vec![key("k")], req: 3 }, 1),
+    ] {
+        let mut state = ClientEngineState::default();
+        state.sessions.insert(session, OwnedSession::default());
+        state.record_grant(&Request { session, seq: 0, op: acquire("k", None, 2) }, token);
+        state.record_request(&Request { session, seq: 0, op });
+        assert_eq!(state.sessions[&session].held.len(), remaining);
+    }
+}
