@@ -94,6 +94,10 @@ pub(super) struct PendingOperation {
 
 impl PendingOperation {
     fn complete(self, result: Result<Outcome>) {
+        debug_assert!(
+            self.attempts <= 1 || self.request.is_idempotent(),
+            "an operation that is unsafe to retry is sent once"
+        );
         (self.done)(self.request, result);
     }
 }

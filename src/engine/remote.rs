@@ -215,6 +215,7 @@ impl ClientEngineCore {
         let Some(link) = self.link.get().and_then(Weak::upgrade) else { return };
         let mut state = self.state();
         let Some(request) = state.waits.get(&op).cloned() else { return };
+        debug_assert!(request.is_idempotent(), "a resent acquire must not join the queue twice");
         if !state.resending.insert(op) {
             return;
         }

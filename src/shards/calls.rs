@@ -150,6 +150,9 @@ impl CallTable {
         if self.busy_lanes.contains_key(lane) {
             return None;
         }
+        if let HostCall::Follow { group, .. } | HostCall::Promote { group, .. } = call {
+            debug_assert!(!self.is_changing_role(group), "role changes must not overlap");
+        }
         self.last_call += 1;
         self.busy_lanes.insert(lane.clone(), self.last_call);
         let (lane, call) = (lane.clone(), call.clone());
@@ -162,6 +165,14 @@ impl CallTable {
     /// Returns the host callbacks that are running, including those past their deadline.
     pub(super) fn running(&self) -> impl Iterator<Item = &HostCall> {
         self.callbacks.values().map(|running| &running.call)
+    }
+
+    /// Returns whether a `follow` or `promote` callback is running for the group `name`.
+    pub(super) fn is_changing_role(&self, name: &str) -> bool {
+        self.running().any(|call| match call {
+            HostCall::Follow { group, .. } | HostCall::Promote { group, .. } => group == name,
+            _ => false,
+        })
     }
 
     /// Completes a call. Returns its lane and the outcome to deliver; `None` if the call has

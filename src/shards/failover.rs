@@ -489,6 +489,16 @@ impl ReplicaMachine {
             }
             LeaseRole::Primary(primary) if !primary.is_open => {
                 let epoch = primary.epoch;
+                debug_assert!(
+                    group.phase == GroupPhase::Serving
+                        && group.epoch == epoch
+                        && group.primary == context.name,
+                    "the gate opens only once the table shows this node's promotion"
+                );
+                debug_assert!(
+                    self.host == HostRole::Promoted(epoch),
+                    "the gate opens only on a promoted host"
+                );
                 let command = |call| DriverCommand::Open { call, group: name, epoch };
                 return context.call(&mut self.pacer, ReplicaCall::Open(epoch), command);
             }
@@ -502,6 +512,14 @@ impl ReplicaMachine {
     }
 
     fn change_role(&mut self, role: HostRole, epoch: Token, context: &mut PollContext<'_>) {
+        debug_assert!(
+            role == HostRole::Detached || context.session.0 != 0,
+            "an unregistered process must detach"
+        );
+        debug_assert!(
+            matches!(role, HostRole::Promoted(_)) == self.lease_epoch().is_some(),
+            "only the lease holder is promoted, and it neither follows nor detaches"
+        );
         let group = self.name.clone();
         let call = match role.clone() {
             HostRole::Promoted(epoch) => HostCall::Promote { group, epoch },
@@ -522,6 +540,10 @@ impl ReplicaMachine {
         group.replica(context.name)?;
         let is_detached = self.host == HostRole::Detached || mutant!("report-without-detaching");
         let can_vote = is_detached && context.is_due(self.abstains_until_us);
+        debug_assert!(
+            self.host != HostRole::Detached || !context.calls.is_changing_role(&self.name),
+            "a replica reports in an election only after it has finished detaching"
+        );
         self.sampler.next_report(group, can_vote, context)
     }
 

@@ -12,7 +12,7 @@ use super::in_sync::InSyncSet;
 use super::sampler::PositionSample;
 use super::switchover::SwitchoverMachine;
 use crate::base::Token;
-use crate::ledger::routes::{GroupRow, LogPosition};
+use crate::ledger::routes::{GroupPhase, GroupRow, LogPosition};
 
 #[derive(Debug)]
 pub(super) struct PrimaryMachine {
@@ -68,6 +68,10 @@ impl PrimaryMachine {
     /// switchover's drain may wait for writes that are stuck on a lagging replica. Those writes
     /// complete only after `in_sync` has removed that replica from the in-sync set.
     pub(super) fn step(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
+        debug_assert!(
+            group.phase == GroupPhase::Serving && group.epoch == self.epoch,
+            "a primary must not act, or resume writes, after its handover or replacement"
+        );
         if let Some(sample) = self.sample.take() {
             self.in_sync.on_sample(group, &sample, context);
             self.switchover.on_sample(&sample);

@@ -245,6 +245,11 @@ impl SwitchoverMachine {
         if self.pause.is_some() || is_reached(&initial) {
             let Some((paused_us, last)) = self.drain(group, deadline_us, context) else { return };
             if let Some(position) = last.position.filter(|_| is_reached(&last)) {
+                debug_assert!(self.is_drained(), "the final position is read after the drain");
+                debug_assert!(
+                    successor.in_sync && successor.is_proven(),
+                    "the successor must have every acknowledged write"
+                );
                 let (pause_us, rev) = (now_us - paused_us, group.rev);
                 return self.propose(
                     group,

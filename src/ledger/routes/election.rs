@@ -340,6 +340,10 @@ impl RouteChange<'_> {
     }
 
     pub(super) fn set_phase(&mut self, group: GroupRow, phase: GroupPhase) {
+        debug_assert!(
+            phase != GroupPhase::Serving || matches!(group.phase, GroupPhase::Elected(_)),
+            "only an elected replica becomes the primary"
+        );
         let progress = self.progress(group.number);
         (progress.first_report_ms, progress.enough_since_ms) = (None, None);
         match &phase {
@@ -355,6 +359,10 @@ impl RouteChange<'_> {
                 .map(|node| self.now.saturating_add(node.spec.promotion_timeout_ms)),
             GroupPhase::Electing | GroupPhase::Serving => None,
         };
+        debug_assert!(
+            deadline_ms.is_some() == matches!(phase, GroupPhase::Elected(_)),
+            "every winner has a deadline"
+        );
         self.set_timer(group.number, deadline_ms);
         self.put_group(GroupRow { phase, round: self.rev, ..group });
     }
@@ -439,6 +447,7 @@ impl RouteChange<'_> {
             GroupPhase::Elected(elect) if elect.session == session => elect.clone(),
             _ => return Err(RouteRejection::Stale),
         };
+        debug_assert!(epoch > group.epoch, "each promotion has a higher epoch");
         let is_reset = group.basis != ElectionBasis::Positions;
         self.record_promotion_event(&group, &elect, epoch, is_reset);
         let (rev, progress) = (self.rev, self.progress(group.number));

@@ -109,6 +109,7 @@ impl GateCampaign {
 
     /// Records a grant. Returns what to do with it.
     pub(super) fn record_grant(&mut self, lease: GateLeaseEntry) -> OnGrant {
+        debug_assert!(self.held_token().is_none(), "a replaced grant would have no owner");
         self.phase = CampaignPhase::Held { lease, activated: false };
         self.on_grant.clone()
     }

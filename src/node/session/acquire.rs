@@ -573,6 +573,7 @@ impl Session {
     /// Completes a request and passes the result to the caller.
     pub(super) fn complete(&self, acquire: AcquireRequest, result: Result<Token>) {
         let pending = self.state.pending().remove(&acquire.caller_id);
+        debug_assert!(pending.is_some(), "a request completes exactly once");
         let (keys, cancelled) = pending.map_or_else(Default::default, |p| (p.keys, p.cancelled));
         let may_hold =
             acquire.refresh_attempts > 0 || result.as_ref().map_or_else(in_doubt, |_| true);

@@ -564,6 +564,7 @@ impl SessionState {
                 return Err(unexpected(other));
             }
         };
+        debug_assert!(self.id().0 == 0, "a session has one ledger session at a time");
         self.identity().takeover = None;
         self.period_start_ns.store(sent.boottime_ns as i64, SeqCst);
         let now = self.context.now();

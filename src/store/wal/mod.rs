@@ -411,6 +411,10 @@ impl LogStore for Wal {
         if result.is_err() {
             self.locations.truncate(before);
         }
+        debug_assert!(
+            result.is_err() || self.last_index() + 1 == first_index + records.len() as u64,
+            "the log ends with the appended entries"
+        );
         result
     }
 
