@@ -163,9 +163,14 @@ async fn returning_member_follows_a_leader_added_in_its_absence() {
     let transfer = AdminCommand::TransferLeader(Some("d".into()));
     members::admin(rig.core(online).clone(), transfer).await.unwrap();
     wait_until_virtual("the new member is the leader", || rig.is_leader(new)).await;
+    // Without entries, the member cannot learn that its leader is a member. Another member's
+    // confirmation of that expires during the wait.
+    rig.net.block_lane(&rig.machines[offline].name, super::super::MessageLane::Bulk);
+    rig.boot(offline).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(70)).await;
+    rig.net.heal();
     let session = rig.open_session(new, 60_000).await;
     let token = rig.acquire(new, session, "k").await.unwrap();
-    rig.boot(offline).await.unwrap();
     wait_until_virtual("the member has caught up", || {
         rig.core(offline)
             .shared
@@ -287,4 +292,17 @@ async fn rejection_stops_a_leader_only_if_it_comes_from_the_voters() {
     assert!(core.check_running().is_ok());
     core.record_rejection(voter, &reason);
     assert!(core.check_running().is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn join_that_outlasts_its_timeout_is_retried() {
+    let mut rig = ClusterRig::start(3, 24).await;
+    let (leader, new) = (rig.leader().await, rig.add("d"));
+    rig.net.block_lane("d", super::super::MessageLane::Bulk);
+    rig.boot_with_seeds(new, vec!["a".into()]).await.unwrap();
+    tokio::time::sleep(members::JOIN_TIMEOUT * 2).await;
+    let is_voter = || rig.core(leader).is_voter(rig.core(new).raft_id);
+    assert!(!is_voter());
+    rig.net.heal();
+    wait_until_virtual("the new member is a voter", is_voter).await;
 }

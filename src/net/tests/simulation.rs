@@ -1,5 +1,10 @@
 //! Tests on the simulated network: partitions, packet loss, restarts and determinism.
 
+use std::path::Path;
+
+use rcgen::{CertificateParams, CertifiedIssuer, KeyPair, SanType};
+use tempfile::NamedTempFile;
+
 use super::super::simulated_network::{LinkConditions, SimulatedNetwork};
 use super::super::transport::{Duplex, TransportFuture};
 use super::*;
@@ -202,13 +207,14 @@ fn same_seed_gives_the_same_run() {
     assert_ne!(runs[0].0, runs[1].0);
 }
 
-/// A transport whose DNS lookups take five seconds, as when the first name server is down.
-struct SlowResolver(Arc<dyn Transport>);
+/// A transport whose first DNS lookup takes the given time, as when a name server is down.
+struct SlowResolver(Arc<dyn Transport>, Mutex<Duration>);
 
 impl Transport for SlowResolver {
     fn resolve<'a>(&'a self, address: &'a str) -> TransportFuture<'a, Result<Vec<String>>> {
         Box::pin(async move {
-            sleep(5 * SECOND).await;
+            let delay = std::mem::take(&mut *self.1.lock().unwrap());
+            sleep(delay).await;
             self.0.resolve(address).await
         })
     }
@@ -235,12 +241,69 @@ impl Transport for SlowResolver {
 
 #[tokio::test(start_paused = true)]
 async fn slow_dns_lookup_is_reported_and_still_connects() {
-    let pair = two_hosts();
-    let transport = Arc::new(SlowResolver(pair.network.host("c")));
-    let process = NetProcessBuilder { transport, ..process_on(&pair.network, "c") }.build();
-    let peer = process.net.peer(Some(id("b")), vec!["b:1".to_owned()]);
-    let error = peer.connection(ConnectionClass::Control, 4 * SECOND).await.unwrap_err();
-    assert!(error.message().contains("DNS lookup of b:1"), "{error}");
-    sleep(4 * SECOND).await;
-    peer.call(ConnectionClass::Control, short_call(ECHO), b"").await.unwrap();
+    // The second lookup outlasts the link's timeout.
+    for (lookup_s, wait_s) in [(5, 4), (86_400, 29)] {
+        let pair = two_hosts();
+        let transport =
+            Arc::new(SlowResolver(pair.network.host("c"), Mutex::new(lookup_s * SECOND)));
+        let process = NetProcessBuilder { transport, ..process_on(&pair.network, "c") }.build();
+        let peer = process.net.peer(Some(id("b")), vec!["b:1".to_owned()]);
+        let error = peer.connection(ConnectionClass::Control, 4 * SECOND).await.unwrap_err();
+        assert!(error.message().contains("DNS lookup of b:1"), "{error}");
+        sleep(wait_s * SECOND).await;
+        peer.call(ConnectionClass::Control, short_call(ECHO), b"").await.unwrap();
+    }
+}
+
+/// Creates a process with a TLS certificate from `ca`, whose files are kept in `directory`.
+fn tls_process(
+    network: &SimulatedNetwork,
+    name: &str,
+    ca: &CertifiedIssuer<'_, KeyPair>,
+    directory: &Path,
+) -> NetProcess {
+    let builder = process_on(network, name);
+    let Hello { cluster, party, .. } = &builder.hello;
+    let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+    let uri = format!("tenure://{cluster}/{name}");
+    params.subject_alt_names = vec![SanType::URI(uri.try_into().unwrap())];
+    let write = |pem: String| {
+        let (mut file, path) = NamedTempFile::new_in(directory).unwrap().keep().unwrap();
+        std::io::Write::write_all(&mut file, pem.as_bytes()).unwrap();
+        path
+    };
+    let files = TlsFiles {
+        ca: write(ca.pem()),
+        certificate: write(params.signed_by(&key, ca).unwrap().pem()),
+        key: write(key.serialize_pem()),
+        revoked: None,
+    };
+    let tls = Tls::open(files, cluster, party, Arc::new(crate::base::SystemClock)).unwrap();
+    NetProcessBuilder { security: TransportSecurity::Tls(Arc::new(tls)), ..builder }.build()
+}
+
+#[tokio::test(start_paused = true)]
+async fn aged_tls_connections_are_replaced_whether_busy_or_idle() {
+    let (directory, mut params) = (tempfile::tempdir().unwrap(), CertificateParams::default());
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+    let network = SimulatedNetwork::new(Box::new(SeededRng::new(3)));
+    let [a, b] = ["a", "b"].map(|name| tls_process(&network, name, &ca, directory.path()));
+    b.net.listen("b:1", AllowedParties::All).await.unwrap();
+    let peer = a.net.peer(Some(id("b")), vec!["b:1".to_owned()]);
+    let echo = || peer.call(ConnectionClass::Control, short_call(ECHO), b"");
+
+    let first = peer.connection(ConnectionClass::Control, SECOND).await.unwrap();
+    let stuck =
+        tokio::spawn(async move { first.call(CallOptions::new(NEVER, 7_200 * SECOND), b"").await });
+    for _ in 0..360 {
+        echo().await.unwrap();
+        sleep(10 * SECOND).await;
+    }
+    let error = stuck.await.unwrap().unwrap_err();
+    assert!(error.message().contains("replaced because of its age"), "{error}");
+
+    sleep(3_600 * SECOND).await;
+    echo().await.unwrap();
+    assert_eq!((a.net.status().established, a.net.status().connections), (3, 1));
 }

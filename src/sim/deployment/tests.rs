@@ -1,7 +1,7 @@
 //! The deployment's random sweep and scripted scenarios. See `sim::runs` for the environment
 //! variables.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -10,8 +10,9 @@ use super::super::counts::Counts;
 use super::super::runs::seeds;
 use super::oracle::Service;
 use super::{SECOND, VARIANTS, faults, run};
+use crate::base::sync::lock;
 use crate::base::thread;
-use crate::ledger::schedules::OrchestratorState;
+use crate::ledger::schedules::{OrchestratorState, RunScope, Schedule, Task};
 use crate::node::orchestrator::Handler;
 
 // I-01, I-02, I-24, I-35, I-36, I-39, I-40.
@@ -80,7 +81,7 @@ fn replicas_return_while_the_disks_are_full() {
     run(0, async |deployment| {
         deployment.inject(faults::FULL_DISKS, "t1");
         for _ in 0..3 {
-            sleep(4 * SECOND).await;
+            sleep(12 * SECOND).await;
             deployment.inject(faults::RESTART, deployment.primaries()[0]);
             deployment.assert_none_missing(&deployment.await_services(vec![Service::Write]).await);
         }
@@ -108,5 +109,35 @@ fn orchestrator_that_closes_in_an_outage_is_deregistered() {
         deployment.heal(&deployment.names());
         sleep(5 * SECOND).await;
         assert!(!is_registered());
+    });
+}
+
+#[test]
+fn close_does_not_wait_for_a_stuck_job() {
+    run(0, async |deployment| {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        deployment.machine("t1").process().unwrap().spawn(|process| {
+            let node = process.node.get().unwrap();
+            let session = node.open_session("extra", 10 * SECOND).unwrap();
+            let orchestrator = session.orchestrator(Default::default(), false).unwrap();
+            let unfinished = Mutex::new(Vec::new());
+            let hang = Handler::Deferred(Arc::new(move |task| lock(&unfinished).push(task)));
+            orchestrator.register("stuck", hang).unwrap();
+            let schedule = Schedule {
+                id: "stuck".to_owned(),
+                every_ms: 1_000,
+                grace_ms: 300_000,
+                scope: Some(RunScope::Singleton),
+                tasks: vec![Task { kind: "stuck".to_owned(), ..Task::default() }],
+                ..Schedule::default()
+            };
+            orchestrator.put(&schedule, None).unwrap();
+            thread::sleep(20 * SECOND);
+            let start = thread::now();
+            drop(node.close(600 * SECOND));
+            sender.send(thread::now() - start).unwrap();
+        });
+        let elapsed = receiver.await.unwrap();
+        assert!((29 * SECOND..31 * SECOND).contains(&elapsed), "{elapsed:?}");
     });
 }
