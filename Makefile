@@ -168,7 +168,8 @@ test-portable: ## cross-check for macOS, and test the macOS fallback on Linux
 sim: ## deterministic simulation with fault injection; SEEDS=200
 	@$(SETUP)
 	@$(CARGO) test --no-run --profile sim --features mutants
-	@TENURE_SEEDS=0..$(or $(SEEDS),200) $(SIM_TESTS) sim::runs
+	@TENURE_SEEDS=0..$(or $(SEEDS),200) $(SIM_TESTS) -- sim::runs \
+	  sim::deployment::tests::random
 	@TENURE_SEEDS=0..$$((6 * $(or $(SEEDS),200))) $(SIM_TESTS) -- sim::shards sim::catalog
 
 mutants: python ## check that the tests catch every mutant; MUTANTS="name ..." selects some

@@ -13,7 +13,7 @@ real_time=(
 )
 sweeps=(
   fuzz:: ledger::cost_test ledger::model_check orchestrator::fault_injection sim::liveness sim::runs
-  sim::shards
+  sim::deployment sim::shards
 )
 # `make check` and `make test` leave these to `make test-slow`.
 slow=(
@@ -23,6 +23,10 @@ slow=(
   ledger::model_check::memory_engine_matches_the_model
   ledger::model_check::replicas_agree_with_small_slices
   orchestrator::fault_injection::guarantees_hold_under_faults
+  sim::deployment::tests::close_does_not_wait_for_a_stuck_job
+  sim::deployment::tests::deployment_is_live_after_a_quiet_hour
+  sim::deployment::tests::random_faults_leave_the_core_live
+  sim::deployment::tests::replicas_return_while_the_disks_are_full
   sim::liveness::cluster_tolerates_1200_ms_syncs
   sim::liveness::follower_partitioned_from_leader_keeps_lease_and_watches
   sim::liveness::lease_of_60_s_survives_an_outage_of_32_s
