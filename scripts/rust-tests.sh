@@ -25,6 +25,7 @@ slow=(
   orchestrator::fault_injection::guarantees_hold_under_faults
   sim::deployment::tests::close_does_not_wait_for_a_stuck_job
   sim::deployment::tests::deployment_is_live_after_a_quiet_hour
+  sim::deployment::tests::leadership_reaches_the_only_member_with_space
   sim::deployment::tests::random_faults_leave_the_core_live
   sim::deployment::tests::replicas_return_while_the_disks_are_full
   sim::liveness::cluster_tolerates_1200_ms_syncs

@@ -614,6 +614,25 @@ async fn transfer_leadership(core: &Arc<MemberCore>, to: Option<&MemberIdentity>
     waited.await.map_err(|_| unavailable("the leadership transfer timed out"))
 }
 
+/// On the leader: transfers leadership to the next voter, in the order of Raft IDs, that can take
+/// over. Successive transfers thus reach every voter. If each leader chose the most up-to-date
+/// voter, two members could pass leadership back and forth.
+pub(super) async fn rotate_leadership(core: Arc<MemberCore>) -> Result<()> {
+    let (members, voters) = members(&core)?;
+    let failing = core.health.failing();
+    let mut successors: Vec<u64> = voters.into_iter().filter(|id| *id != core.raft_id).collect();
+    successors.sort_by_key(|id| (failing.contains(id), id.wrapping_sub(core.raft_id)));
+    for id in successors {
+        if !matches!(core.role(), RaftRole::Leader { .. }) {
+            break;
+        }
+        if transfer_leadership(&core, members.get(&id)).await.is_ok() {
+            break;
+        }
+    }
+    Ok(())
+}
+
 /// Executes an admin command on the leader. Retries while the leader is unavailable, until the
 /// request timeout expires.
 pub(super) async fn admin(core: Arc<MemberCore>, command: AdminCommand) -> Result<()> {

@@ -30,7 +30,6 @@ use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, SessionId, Status};
 use crate::ledger::{LogEntry, Op, Request};
-use crate::net::AdminCommand;
 
 /// Normal number of entries in flight. Further operations accumulate for the next entry.
 const PROPOSE_DEPTH: usize = 2;
@@ -291,8 +290,7 @@ async fn propose(core: &Arc<MemberCore>, mut batch: OperationBatch, term: u64) {
                     error = %reason,
                     "disk is full; transferring leadership"
                 );
-                let transfer =
-                    super::members::admin(core.clone(), AdminCommand::TransferLeader(None));
+                let transfer = super::members::rotate_leadership(core.clone());
                 drop(spawn(async move { drop(transfer.await) }));
             }
             FullDiskAction::Accept => {}

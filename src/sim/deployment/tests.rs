@@ -89,6 +89,19 @@ fn replicas_return_while_the_disks_are_full() {
 }
 
 #[test]
+fn leadership_reaches_the_only_member_with_space() {
+    for spacious in ["t1", "t2", "t3"] {
+        run(0, async move |deployment| {
+            deployment.inject(faults::FULL_DISKS, spacious);
+            deployment.heal(&[spacious]);
+            deployment.network.set_latency(spacious, SECOND / 50);
+            sleep(5 * SECOND).await;
+            assert_eq!(deployment.leader().unwrap().name, spacious);
+        });
+    }
+}
+
+#[test]
 fn orchestrator_that_closes_in_an_outage_is_deregistered() {
     run(0, async |deployment| {
         let is_registered = || {
