@@ -86,7 +86,7 @@ fn read_group(ledger: &Ledger) -> Option<(GroupRow, GroupProgress)> {
 }
 
 impl Deployment {
-    /// Waits until `core` has provided every service anew. If the documented rules make the group
+    /// Waits until `core` has provided every service again. If the documented rules make the group
     /// depend on another replica, heals that replica and adds it to the core.
     pub async fn assert_live(self: &Arc<Self>, core: &mut Vec<&'static str>) {
         let in_sync = self.replicas.into_iter().filter(|name| core.contains(name));

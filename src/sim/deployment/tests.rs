@@ -80,10 +80,16 @@ fn rejected_retry_leaves_no_waiter() {
 fn replicas_return_while_the_disks_are_full() {
     run(0, async |deployment| {
         deployment.inject(faults::FULL_DISKS, "t1");
+        // Every 30 s, the leader accepts all requests during a leadership transfer. The first
+        // replica must return before that.
+        sleep(2 * SECOND).await;
         for _ in 0..3 {
+            let primary = deployment.primaries()[0];
+            deployment.inject(faults::RESTART, primary);
+            for service in [Service::Write, Service::InSync(primary)] {
+                deployment.assert_none_missing(&deployment.await_services(vec![service]).await);
+            }
             sleep(12 * SECOND).await;
-            deployment.inject(faults::RESTART, deployment.primaries()[0]);
-            deployment.assert_none_missing(&deployment.await_services(vec![Service::Write]).await);
         }
     });
 }
