@@ -166,8 +166,12 @@ impl InSyncSet {
             return;
         }
         let admitted = self.admissions.values().find(|admission| admission.is_caught_up);
-        let admit =
-            admitted.map(|a| PrimaryOp::Admit { node: a.replica.node.clone(), rev: group.rev });
+        // A repeated report of an earlier regression can arrive after the promotion, and mark the
+        // primary as unproven. Its log is intact, or it would have stepped down.
+        let unproven_primary = group.replica(&group.primary).filter(|local| !local.is_proven());
+        let admit = unproven_primary
+            .or(admitted.map(|admission| &admission.replica))
+            .map(|replica| PrimaryOp::Admit { node: replica.node.clone(), rev: group.rev });
         let exclude = self.laggard(group, context).map(|node| PrimaryOp::Exclude { node });
         let op = exclude.or(admit).or(change).or_else(|| self.change_replica(group, context));
         if let Some(op) = op {
