@@ -84,12 +84,8 @@ impl ScheduleChecker {
             self.started.insert((run, attempt, context.try_number())),
             "G1: attempt {attempt} of run {run} started twice"
         );
-        // A node does not report a clock step of up to 1 s. If it also corrects for a slow clock,
-        // such a step puts its estimate of cluster time ahead of every wall clock.
-        let has_stepped = world.counts.fault_count(Fault::WallClockStep) > 0;
-        let unreported_ms = if has_stepped { 1_000 } else { 0 };
         assert!(
-            context.tick_ms() <= self.latest_ms + unreported_ms,
+            context.tick_ms() <= self.latest_ms,
             "I-27: {context:?} started early; the latest wall-clock time is {}",
             self.latest_ms
         );
