@@ -19,7 +19,6 @@ use crate::ledger::routes::{
 };
 use crate::ledger::{ComponentQuery, ComponentResult, Ledger, Query, QueryResult};
 use crate::net::MemberHealth;
-use crate::store::disk::Disk;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -46,14 +45,8 @@ pub enum Service {
 
 impl Service {
     /// Returns the time within which the service must be provided.
-    fn timeout(self, leader_was_full: bool) -> Duration {
+    fn timeout(self) -> Duration {
         Duration::from_secs(match self {
-            // After all disks were full, the leader transfers leadership again only after 30 s.
-            Service::CatalogLease | Service::Grant(_) | Service::Watch(_) | Service::Job
-                if leader_was_full =>
-            {
-                30 + self.timeout(false).as_secs()
-            }
             // A dead winner's deadline is 14 s, and a dead process's session lasts 10 s.
             Service::Write | Service::InSync(_) | Service::CatalogLease | Service::Healthy(_) => 20,
             // A dead waiter can get the lock after a dead holder, and the live ones then contend.
@@ -127,17 +120,12 @@ impl Deployment {
     /// Returns the services that are not provided in time.
     pub async fn await_services(&self, mut pending: Vec<Service>) -> Vec<Service> {
         let (since, mut missing) = (Instant::now(), Vec::new());
-        let is_full = |name| lock(&self.machine(name).disk).free_bytes().is_ok_and(|n| n == 0);
-        let mut leader_was_full = false;
         while !pending.is_empty() {
             sleep(POLL_INTERVAL).await;
-            leader_was_full |= self.leader().is_some_and(|leader| is_full(leader.name));
             for service in pending.extract_if(.., |s| self.is_provided(*s, since) == Some(true)) {
                 self.trace.record(format_args!("{service:?} after {:?}", since.elapsed()));
             }
-            let is_late =
-                |service: &mut Service| since.elapsed() >= service.timeout(leader_was_full);
-            missing.extend(pending.extract_if(.., is_late));
+            missing.extend(pending.extract_if(.., |service| since.elapsed() >= service.timeout()));
         }
         missing
     }
