@@ -18,11 +18,9 @@ use crate::store::{SpaceReserve, is_shortage};
 
 /// Delay before retrying a write that failed for lack of resources.
 const WRITE_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Minimum interval between leadership transfers caused by a full disk. The other members' disks
-/// may be full too, and leadership would then keep circulating.
-const TRANSFER_COOLDOWN: Duration = Duration::from_secs(30);
-/// How long a leader with a full disk keeps accepting new work after it starts a leadership
-/// transfer.
+/// Minimum interval between two searches of a leader with a full disk for a successor with space.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a leader with a full disk keeps accepting new work during its first search.
 const TRANSFER_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// Delay before retrying a log segment preallocation that failed for lack of space.
 const PREALLOCATION_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -33,8 +31,8 @@ struct DiskSpaceState {
     /// When segment preallocation last failed for lack of space. A successful preallocation clears
     /// it.
     preallocation_failed_at: Mutex<Option<Instant>>,
-    /// When this member last started a leadership transfer because its disk was full.
-    last_transfer_at: Mutex<Option<Instant>>,
+    /// `None` unless this member has led since its disk became full.
+    search: Mutex<Option<SuccessorSearch>>,
     stopped: Mutex<bool>,
     stop: Condvar,
     segment_bytes: u64,
@@ -51,14 +49,12 @@ pub(super) fn is_resource_shortage(error: &Error) -> bool {
     error.status() == Status::Limit && is_shortage(error.os_errno())
 }
 
-/// What a leader does while its disk is full; see [`DiskSpace::leader_action`].
-pub(super) enum FullDiskAction {
-    /// Start a leadership transfer.
-    TransferLeadership,
-    /// Keep accepting work while the transfer is in progress.
-    Accept,
-    /// Reject new sessions and locks, because no other member has taken over.
-    Reject,
+/// The latest search of a leader with a full disk for a successor with space.
+struct SuccessorSearch {
+    term: u64,
+    started_at: Instant,
+    is_first: bool,
+    is_running: bool,
 }
 
 impl DiskSpaceState {
@@ -71,12 +67,12 @@ impl DiskSpace {
     /// Monitors the data directory `disk`. `segment_bytes` is the size of a log segment.
     pub fn new(disk: Arc<dyn Disk>, segment_bytes: u64) -> DiskSpace {
         let reserve = SpaceReserve::new(disk, segment_bytes).into();
-        let (preallocation_failed_at, last_transfer_at, stopped, stop) = Default::default();
+        let (preallocation_failed_at, search, stopped, stop) = Default::default();
         DiskSpace(Some(Arc::new(DiskSpaceState {
             created_at: now(),
             reserve,
             preallocation_failed_at,
-            last_transfer_at,
+            search,
             stopped,
             stop,
             segment_bytes,
@@ -88,7 +84,11 @@ impl DiskSpace {
         let inner = self.0.as_ref()?;
         let mut reserve = lock(&inner.reserve);
         reserve.snapshot_bytes = snapshot_bytes;
-        reserve.poll_is_full(inner.now_ns()).then(|| reserve.rejection())
+        if reserve.poll_is_full(inner.now_ns()) {
+            return Some(reserve.rejection());
+        }
+        *lock(&inner.search) = None;
+        None
     }
 
     /// Returns whether free space is too low for new sessions and locks.
@@ -96,19 +96,39 @@ impl DiskSpace {
         self.0.as_ref().is_some_and(|inner| lock(&inner.reserve).poll_is_full(inner.now_ns()))
     }
 
-    /// Decides what a leader with a full disk does now. The leader first tries to transfer
-    /// leadership, because another member may have space.
-    pub(super) fn leader_action(&self) -> FullDiskAction {
-        let Some(inner) = &self.0 else { return FullDiskAction::Reject };
-        let mut last = lock(&inner.last_transfer_at);
-        match last.map(|at| now().saturating_duration_since(at)) {
-            Some(since) if since < TRANSFER_GRACE_PERIOD => FullDiskAction::Accept,
-            Some(since) if since < TRANSFER_COOLDOWN => FullDiskAction::Reject,
-            _ => {
-                *last = Some(now());
-                FullDiskAction::TransferLeadership
-            }
+    /// On the leader of `term`, whose disk is full: returns whether to search for a successor now.
+    /// If so, the caller must call [`DiskSpace::finish_search`] afterwards.
+    pub(super) fn start_search(&self, term: u64) -> bool {
+        let Some(inner) = &self.0 else { return false };
+        let mut search = lock(&inner.search);
+        search.take_if(|last| last.term != term);
+        if let Some(last) = &*search
+            && (last.is_running || last.started_at.elapsed() < SEARCH_INTERVAL)
+        {
+            return false;
         }
+        let is_first = search.is_none();
+        *search = Some(SuccessorSearch { term, started_at: now(), is_first, is_running: true });
+        true
+    }
+
+    pub(super) fn finish_search(&self) {
+        if let Some(inner) = &self.0
+            && let Some(search) = &mut *lock(&inner.search)
+        {
+            search.is_running = false;
+        }
+    }
+
+    /// Returns whether a leader with a full disk still accepts new work, because another member is
+    /// likely to take over in a moment.
+    pub(super) fn expects_successor(&self) -> bool {
+        let Some(inner) = &self.0 else { return false };
+        lock(&inner.search).as_ref().is_some_and(|search| {
+            search.is_first
+                && search.is_running
+                && search.started_at.elapsed() < TRANSFER_GRACE_PERIOD
+        })
     }
 
     /// Runs `body`, and retries on a resource shortage until the member stops. Blocks, so it must

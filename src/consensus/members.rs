@@ -40,6 +40,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 
@@ -614,23 +616,28 @@ async fn transfer_leadership(core: &Arc<MemberCore>, to: Option<&MemberIdentity>
     waited.await.map_err(|_| unavailable("the leadership transfer timed out"))
 }
 
-/// On the leader: transfers leadership to the next voter, in the order of Raft IDs, that can take
-/// over. Successive transfers thus reach every voter. If each leader chose the most up-to-date
-/// voter, two members could pass leadership back and forth.
-pub(super) async fn rotate_leadership(core: Arc<MemberCore>) -> Result<()> {
-    let (members, voters) = members(&core)?;
-    let failing = core.health.failing();
-    let mut successors: Vec<u64> = voters.into_iter().filter(|id| *id != core.raft_id).collect();
-    successors.sort_by_key(|id| (failing.contains(id), id.wrapping_sub(core.raft_id)));
-    for id in successors {
-        if !matches!(core.role(), RaftRole::Leader { .. }) {
-            break;
-        }
-        if transfer_leadership(&core, members.get(&id)).await.is_ok() {
-            break;
+/// On the leader: transfers leadership to a voter that has disk space, if there is one. Asking
+/// first keeps leadership from circulating among members whose disks are all full.
+pub(super) async fn transfer_to_voter_with_space(core: &Arc<MemberCore>) {
+    let Ok((members, voters)) = members(core) else { return };
+    let ask = async |voter: MemberIdentity| {
+        let (request, timeout) = (PeerRequest::HasSpace, core.options.timeout);
+        let response = core.send_request(&voter, MessageLane::Client, &request, &[], timeout).await;
+        matches!(response, Ok(PeerResponse::HasSpace(true))).then_some(voter)
+    };
+    let mut responses = FuturesUnordered::new();
+    for (raft_id, member) in members {
+        if raft_id != core.raft_id && voters.contains(&raft_id) {
+            responses.push(ask(member));
         }
     }
-    Ok(())
+    while let Some(response) = responses.next().await {
+        let Some(successor) = response else { continue };
+        if transfer_leadership(core, Some(&successor)).await.is_ok() {
+            tracing::warn!(to = successor.name, "disk is full; transferred leadership");
+            return;
+        }
+    }
 }
 
 /// Executes an admin command on the leader. Retries while the leader is unavailable, until the

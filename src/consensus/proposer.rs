@@ -19,7 +19,6 @@ use tokio::time::Instant;
 
 use super::change::RaftProposal;
 use super::core::{MemberCore, RaftRole};
-use super::disk_space::FullDiskAction;
 use super::errors::{fatal, unavailable};
 use super::levels;
 use super::queue::{OperationBatch, ProposalQueue};
@@ -279,24 +278,17 @@ async fn propose(core: &Arc<MemberCore>, mut batch: OperationBatch, term: u64) {
     }
     if let Some(reason) = core.shared.disk_space.rejection(core.shared.snapshot_bytes.load(Relaxed))
     {
-        match if core.is_sole_voter() {
-            FullDiskAction::Reject
-        } else {
-            core.shared.disk_space.leader_action()
-        } {
-            FullDiskAction::TransferLeadership => {
-                tracing::warn!(
-                    node = %core.me.name,
-                    error = %reason,
-                    "disk is full; transferring leadership"
-                );
-                let transfer = super::members::rotate_leadership(core.clone());
-                drop(spawn(async move { drop(transfer.await) }));
-            }
-            FullDiskAction::Accept => {}
-            FullDiskAction::Reject => batch.reject(|request| {
+        if !core.is_sole_voter() && core.shared.disk_space.start_search(term) {
+            let core = core.clone();
+            drop(spawn(async move {
+                super::members::transfer_to_voter_with_space(&core).await;
+                core.shared.disk_space.finish_search();
+            }));
+        }
+        if !core.shared.disk_space.expects_successor() {
+            batch.reject(|request| {
                 core.shared.live().state.ledger.needs_space(request).then(|| reason.clone())
-            }),
+            });
         }
         if batch.requests.is_empty() {
             return;

@@ -4,6 +4,7 @@
 //! random identifier of a data directory. A cluster *incarnation* is a random ID that changes when
 //! the cluster is recovered from quorum loss.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -302,6 +303,10 @@ async fn handle_request(
                 Duration::from_millis(timeout_ms).min(core.options.timeout),
             )
             .await?
+        }
+        PeerRequest::HasSpace => {
+            let snapshot_bytes = core.shared.snapshot_bytes.load(Relaxed);
+            PeerResponse::HasSpace(core.shared.disk_space.rejection(snapshot_bytes).is_none())
         }
         PeerRequest::ReadIndex => {
             core.commit_demand.record_request(wire::raft_id_of(sender.instance.disk_id));

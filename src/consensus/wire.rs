@@ -138,6 +138,8 @@ pub(super) enum PeerRequest {
     /// Requests the nodes that the receiver would choose as the initial members of a new cluster;
     /// see [`super::discovery`].
     Discover,
+    /// Queries whether the receiver has enough disk space for new sessions and locks.
+    HasSpace,
 }
 
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
@@ -197,6 +199,7 @@ pub(super) enum PeerResponse {
     Bootstrapped,
     /// Like `Appended`, from a follower whose forwarded operations do not reach the leader.
     AppendedButCannotForward,
+    HasSpace(bool),
 }
 
 fn encode<T: Encode>(sender: &SenderIdentity, message: &T, records: &[Bytes]) -> Result<Vec<u8>> {

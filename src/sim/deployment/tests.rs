@@ -80,8 +80,6 @@ fn rejected_retry_leaves_no_waiter() {
 fn replicas_return_while_the_disks_are_full() {
     run(0, async |deployment| {
         deployment.inject(faults::FULL_DISKS, "t1");
-        // Every 30 s, the leader accepts all requests during a leadership transfer. The first
-        // replica must return before that.
         sleep(2 * SECOND).await;
         for _ in 0..3 {
             let primary = deployment.primaries()[0];
@@ -105,6 +103,23 @@ fn leadership_reaches_the_only_member_with_space() {
             assert_eq!(deployment.leader().unwrap().name, spacious);
         });
     }
+}
+
+#[test]
+fn leader_stays_while_all_disks_are_full_and_yields_when_one_has_space() {
+    run(0, async |deployment| {
+        deployment.inject(faults::FULL_DISKS, "t1");
+        sleep(5 * SECOND).await;
+        let leader = deployment.leader().unwrap().name;
+        for _ in 0..10 {
+            sleep(SECOND / 2).await;
+            assert_eq!(deployment.leader().unwrap().name, leader);
+        }
+        let spacious = if leader == "t1" { "t2" } else { "t1" };
+        deployment.heal(&[spacious]);
+        sleep(3 * SECOND).await;
+        assert_eq!(deployment.leader().unwrap().name, spacious);
+    });
 }
 
 #[test]
