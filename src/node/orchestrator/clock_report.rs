@@ -82,8 +82,13 @@ impl OrchestratorCore {
         // early one.
         let has_unreported_step =
             reporting.confirmed_session.0 != 0 && wall_ms.abs_diff(extrapolated) > MAX_DRIFT_MS;
-        (if has_unreported_step { extrapolated.min(wall_ms) } else { wall_ms })
-            .saturating_sub(reporting.ahead_ms)
+        // `ahead_ms` describes the clock as it was reported. If the clock has since moved towards
+        // cluster time, by however little, the correction would overshoot.
+        let is_corrected = reporting.ahead_ms != 0;
+        if has_unreported_step || is_corrected {
+            return extrapolated.min(wall_ms).saturating_sub(reporting.ahead_ms);
+        }
+        wall_ms
     }
 
     /// Returns whether the ledger has a clock report from this node's current session.
