@@ -15,7 +15,6 @@ use super::change::ReplicatedState;
 use super::encoding::{self, LoggedMembership, RaftPosition};
 use super::log::RaftLog;
 use super::roster::Roster;
-use super::runtime::now;
 use super::types::{RaftEntryId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::mutant::mutant;
@@ -70,9 +69,8 @@ impl std::fmt::Debug for SnapshotContent {
 
 pub(super) type RaftSnapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotContent>;
 
-/// Retry interval and overall timeout for spawning a worker thread.
+/// Retry interval for spawning a worker thread.
 const SPAWN_RETRY_DELAY: Duration = Duration::from_millis(50);
-const SPAWN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The threads for snapshot work; `None` in simulations, which have only one thread. The pool is
 /// unbounded, because a transfer blocks its thread for as long as the peer stalls, and must not
@@ -88,7 +86,6 @@ pub(super) async fn run_on_thread<T: Send + 'static>(
     let Some(workers) = workers else { return body() };
     let (tx, rx) = oneshot::channel();
     let work = Arc::new(Mutex::new(Some(move || drop(tx.send(body())))));
-    let started_at = now();
     loop {
         let shared_work = work.clone();
         let started = workers.submit(Box::new(move || {
@@ -99,7 +96,6 @@ pub(super) async fn run_on_thread<T: Send + 'static>(
         }));
         match started {
             Ok(()) => break,
-            Err(error) if started_at.elapsed() >= SPAWN_TIMEOUT => return Err(error),
             Err(_) => tokio::time::sleep(SPAWN_RETRY_DELAY).await,
         }
     }
