@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tenure::base::{Config, Result, Status};
 use tenure::node::orchestrator::{Handler, OrchestratorOptions, RunNow, Stop, TaskContext};
-use tenure::node::{Grant, LockOptions, Node};
+use tenure::node::{Grant, LockOptions, Node, Renew};
 
 use crate::real_time::unique_address;
 use crate::waiting::{LIMIT, scaled, scaled_ms, wait_until};
@@ -171,7 +171,8 @@ fn in_doubt_grant_is_released() {
     let members = TwoMembers::new();
     // Without its follower, the leader appends requests to its log but cannot commit them.
     let (mut nodes, leader, other) = members.start();
-    let options = LockOptions::default();
+    // Only the cancellation frees such a grant in time: the session's audit leaves it to expire.
+    let options = LockOptions { renew: Renew::Manual, ttl: *LIMIT * 4, ..LockOptions::default() };
     drop(nodes[other].take());
     let session = nodes[leader].as_ref().unwrap().session();
     for (key, timeout) in
