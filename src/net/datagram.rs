@@ -265,4 +265,17 @@ mod tests {
         drop(a);
         assert!(bind(&port).is_ok());
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn hung_lookup_is_started_again() {
+        // Nothing drives this runtime, so its lookups never finish.
+        let stalled = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let socket = UdpDatagrams::bind("127.0.0.1:0", stalled.handle()).unwrap();
+        for lookups in [1, 1, 2] {
+            socket.send("localhost:1", b"hello");
+            assert_eq!(stalled.metrics().num_alive_tasks(), lookups);
+            tokio::time::sleep(LOOKUP_TIMEOUT / 2).await;
+        }
+        stalled.shutdown_background();
+    }
 }

@@ -129,3 +129,12 @@ fn frequent_ticks_are_shown_as_an_interval() {
     assert!(matches!(next, NextTicks::Times(times) if times.is_empty()));
     assert_eq!(far_ms, Some(3 * DAY_MS - 5));
 }
+
+#[test]
+fn migration_is_stuck_after_a_minute_without_progress() {
+    for (seconds, is_stuck) in [(59, false), (60, true)] {
+        let idle = Duration::from_secs(seconds);
+        let migration = MigrationOverview { idle, ..MigrationOverview::default() };
+        assert_eq!(migration_row(&migration).stuck, is_stuck);
+    }
+}

@@ -418,7 +418,7 @@ mod tests {
     use crate::ledger::Op;
 
     /// A service on which no lock is ever free.
-    struct BusyService;
+    struct BusyService(Capabilities);
 
     impl LockService for BusyService {
         fn node_id(&self) -> Result<String> {
@@ -426,7 +426,7 @@ mod tests {
         }
 
         fn capabilities(&self) -> Capabilities {
-            Capabilities::default()
+            self.0
         }
 
         fn try_acquire(&self, _: &[u8], _: Duration, _: Duration) -> Result<AcquireOutcome> {
@@ -442,8 +442,12 @@ mod tests {
         }
     }
 
-    #[test]
-    fn call_abandoned_while_queued_is_removed() {
+    /// Returns an engine with one lock request. The effects are not executed, so the call to the
+    /// service stays queued.
+    fn with_request(
+        capabilities: Capabilities,
+        request: Op,
+    ) -> (LockServiceEngine, Arc<VirtualClock>, DeferredEffects) {
         let (clock, second) = (Arc::new(VirtualClock::new(0)), Duration::from_secs(1));
         let options = LockServiceEngineOptions {
             params: Params::default(),
@@ -451,17 +455,51 @@ mod tests {
             poll_interval: second,
         };
         let (rng, sink) = (Box::new(SeededRng::new(1)), Arc::new(ClientEventLog::default()));
-        let engine =
-            LockServiceEngine::open(Arc::new(BusyService), options, clock.clone(), rng, sink)
-                .unwrap();
+        let engine = LockServiceEngine::open(
+            Arc::new(BusyService(capabilities)),
+            options,
+            clock.clone(),
+            rng,
+            sink,
+        )
+        .unwrap();
         let core = &engine.core;
-        // The effects are not executed, so the call stays queued.
         let mut effects = DeferredEffects::default();
         let open = Op::OpenSession { secret: 1, name: "s".into(), ttl_ms: 10_000 };
-        for op in [open, acquire("k", None, 1)] {
+        for op in [open, request] {
             let request = Request { session: SessionId(1), seq: 0, op };
             core.locks().unwrap().submit(&request, Box::new(drop), core.now(), &mut effects);
         }
+        (engine, clock, effects)
+    }
+
+    #[test]
+    fn long_wait_is_sent_again() {
+        let capabilities = Capabilities { wait: true, renew: true, ..Capabilities::default() };
+        let (engine, clock, mut effects) =
+            with_request(capabilities, acquire("k", Some(3_600_000), 1));
+        let core = &engine.core;
+        let mut waited = Duration::ZERO;
+        while waited < Duration::from_secs(180) {
+            let call = effects.calls.pop().unwrap();
+            let elapsed = match call.operation {
+                ServiceOperation::Acquire { wait, .. } => wait,
+                _ => Duration::from_millis(500),
+            };
+            assert!(elapsed <= Duration::from_secs(60));
+            waited += elapsed;
+            clock.advance(elapsed.as_nanos() as u64);
+            let busy = LockServiceResult::Attempt(Ok(AcquireOutcome::Held { token: 0 }));
+            core.locks().unwrap().on_response(call.id, core.now(), busy, core.now(), &mut effects);
+            clock.advance(2_000 * NS_PER_MS);
+            core.locks().unwrap().tick(core.now(), &mut effects);
+        }
+    }
+
+    #[test]
+    fn call_abandoned_while_queued_is_removed() {
+        let (engine, clock, effects) = with_request(Capabilities::default(), acquire("k", None, 1));
+        let core = &engine.core;
         clock.advance(2_000 * NS_PER_MS);
         engine.tick().unwrap();
         assert_eq!(core.locks().unwrap().calls.len(), 1);

@@ -129,3 +129,15 @@ impl Orchestrator {
         Ok(jobs)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn change_limit_starts_over_after_a_minute() {
+        let mut limiter = ChangeRateLimiter::default();
+        let accepted = [0, 59_999, 60_000].map(|now_ms| limiter.count("s", 1, now_ms).is_ok());
+        assert_eq!(accepted, [true, false, true]);
+    }
+}

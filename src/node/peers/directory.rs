@@ -117,12 +117,14 @@ impl HostList {
     }
 }
 
+/// Departed sessions, oldest first, each with the time this process learned of it (µs).
+type Departures = VecDeque<(u64, (String, u64, Departure))>;
+
 struct FollowerState {
     /// Watches on the participant list and the routing table.
     changes: [LockFeed; 2],
     list: HostList,
-    /// Departed sessions, oldest first, each with the time this process learned of it (µs).
-    departed: VecDeque<(u64, (String, u64, Departure))>,
+    departed: Departures,
     /// The session under which this process last registered.
     registered_session: SessionId,
     /// Earliest time of the next registration attempt.
@@ -285,7 +287,7 @@ impl DirectoryFollower {
         if !state.list.hosts.contains_key(self.session.name()) {
             state.registered_session = SessionId(0);
         }
-        record_departures(state, departed, now_us);
+        record_departures(&mut state.departed, departed, now_us);
         self.publish(state);
         Ok(())
     }
@@ -334,14 +336,14 @@ impl DirectoryFollower {
 }
 
 /// Records departures and prunes old ones.
-fn record_departures(state: &mut FollowerState, hosts: Vec<(ListedHost, Departure)>, now_us: u64) {
+fn record_departures(departed: &mut Departures, hosts: Vec<(ListedHost, Departure)>, now_us: u64) {
     for (host, departure) in hosts {
-        state.departed.push_back((now_us, (host.name, host.session, departure)));
+        departed.push_back((now_us, (host.name, host.session, departure)));
     }
     let is_old =
         |(since_us, _): &(u64, _)| now_us.saturating_sub(*since_us) > DEPARTURE_RETENTION_US;
-    while state.departed.len() > GOSSIP_HOSTS_MAX || state.departed.front().is_some_and(is_old) {
-        state.departed.pop_front();
+    while departed.len() > GOSSIP_HOSTS_MAX || departed.front().is_some_and(is_old) {
+        departed.pop_front();
     }
 }
 
@@ -414,5 +416,16 @@ mod tests {
         let rows = vec![b, closed, restarted, (9, "d", 5, listed())];
         assert_eq!(update(8, rows), [(3, Departure::Expired)]);
         assert_eq!(list.hosts.keys().collect::<Vec<_>>(), ["a", "b", "d"]);
+    }
+
+    #[test]
+    fn departure_is_forgotten_after_an_hour() {
+        let host = ListedHost { name: "a".into(), address: "h:1".into(), session: 1 };
+        let mut departed = Departures::new();
+        record_departures(&mut departed, vec![(host, Departure::Closed)], 0);
+        for (minutes, remaining) in [(59, 1), (61, 0)] {
+            record_departures(&mut departed, Vec::new(), minutes * 60_000_000);
+            assert_eq!(departed.len(), remaining);
+        }
     }
 }
