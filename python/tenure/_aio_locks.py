@@ -21,7 +21,7 @@ from tenure._aio_watch import Watch
 from tenure._help import LOCK_OPTIONS, with_options
 from tenure._noncopyable import NonCopyable
 from tenure._settings import milliseconds
-from tenure._threads import current_owner, owner_ids
+from tenure._threads import current_owner, owner_ids, seconds
 from tenure._typing import Unpack
 from tenure.errors import BusyError, CancelledError, LockDelayError, LockTimeout, OperationTimeout
 from tenure.types import DEFAULT_TTL, Contenders, Duration, Holder, Key, LocalHolder, LockOptions
@@ -63,7 +63,7 @@ class Locks(NonCopyable):
         """Acquires the locks for ``grants`` and sets their tokens."""
         core = self._sync._core
         # ID 0 means that the session is not open yet, or is being reopened after a loss.
-        if core.id == 0:
+        if core.id == 0 and seconds(timeout) == 0:
             await self._run(core.ready)
         request, keys = Request(), [grant.key for grant in grants]
         owner_id = _owner_id(options)

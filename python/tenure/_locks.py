@@ -60,7 +60,9 @@ class Locks(GrantOwner):
 
         Keep the grant and release it: the lock stays held even if the grant is garbage-collected.
 
-        Raises ``InvalidArgumentError``, ``LimitError``, ``ClosedError`` or ``ForkedError``.
+        Raises ``UnavailableError`` without a quorum, and ``RefusedError`` if the members reject
+        this client. Also ``InvalidArgumentError``, ``LimitError``, ``ClosedError`` or
+        ``ForkedError``.
         """
         grant = Grant(self, key, 0, ttl, _owner_id(options))
         try:
@@ -84,8 +86,9 @@ class Locks(GrantOwner):
         Waiters are served in FIFO order. ``timeout=None`` waits indefinitely. Ctrl-C interrupts the
         wait; the lock is then not acquired.
 
-        Raises ``LockTimeout`` if the lock is not acquired in time, and the same exceptions as
-        :meth:`try_acquire`.
+        Raises ``LockTimeout`` if the lock is still busy at the timeout, and ``UnavailableError`` if
+        the cluster does not respond then. An outage does not end the wait earlier. Also raises the
+        exceptions of :meth:`try_acquire`.
         """
         grant = Grant(self, key, 0, ttl, _owner_id(options))
         try:

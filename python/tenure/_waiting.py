@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from tenure._inbox import inbox
-from tenure._threads import Flag
+from tenure._threads import Flag, seconds
 from tenure.errors import BusyError, Error, LockDelayError
 from tenure.types import Duration
 
@@ -63,7 +63,8 @@ def acquire(
     Returns ``False`` if ``stopped()`` becomes true first. Raises the same exceptions as
     ``Node.acquire_all``.
     """
-    core.ready()
+    if seconds(timeout) == 0:
+        core.ready()
     keys = [grant.key for grant in grants]
     result = _Result()
     tag = inbox().expect(result.receive)

@@ -238,8 +238,8 @@ class Node(LocksAndElections, BaseNode):
 
         Only cluster members and clients need to wait. They are ready once the cluster has a quorum
         and their session is open. Raises ``OperationTimeout`` after ``timeout``, ``ForbiddenError``
-        if the client has no permissions, and ``PoisonedError``, with the reason, if the cluster
-        rejected this node.
+        if the client has no permissions, and ``RefusedError`` (on a client) or ``PoisonedError``
+        (on a member), with the reason, if the cluster rejected this node.
         """
         self._open.wait_ready(timeout)
 
@@ -622,7 +622,8 @@ def connect(addresses: str | Iterable[str] | None = None, **options: Unpack[Node
     disk.
 
     This function does not wait for a connection. The first call that needs one waits up to
-    ``request_timeout`` and then raises ``UnavailableError``. Use ``wait_ready()`` to wait longer.
+    its own timeout, or else ``request_timeout``, and then raises ``UnavailableError``. Use
+    ``wait_ready()`` to wait longer.
     """
     options["connect"] = members(addresses, options.get("connect"))
     return Node(**options)

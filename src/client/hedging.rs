@@ -101,8 +101,14 @@ impl<T: Send + 'static> HedgedCall<T> {
         self.last_error = Some(error);
     }
 
-    /// Builds the timeout error, with `outcome` appended to its message.
+    /// Builds the timeout error, with `outcome` appended to its message. If the members refuse this
+    /// client, returns that error instead.
     pub fn timeout_error(&self, outcome: &str) -> Error {
+        if let Some(error) = self.dispatcher.targets().error()
+            && error.status() == Status::Refused
+        {
+            return error;
+        }
         let cause = match &self.last_error {
             Some(error) => error.message(),
             None if self.busy.is_empty() => "no member is reachable",

@@ -412,6 +412,11 @@ impl ClusterLink {
         self.dispatcher.targets().failures()
     }
 
+    /// Returns why no member can be connected to, if all of them have been tried.
+    pub fn error(&self) -> Option<Error> {
+        self.dispatcher.targets().error()
+    }
+
     /// Returns the connection to which the sessions are attached.
     fn attached(&self) -> Option<Connection> {
         let attached = self.dispatcher.attached.load(SeqCst);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
-use crate::base::Error;
+use crate::base::{Error, Status};
 use crate::net::{Connection, ConnectionClass, LinkState, Net, Peer};
 
 /// Maximum number of tracked addresses. Clusters have far fewer members.
@@ -143,6 +143,25 @@ impl MemberTargets {
         let failure =
             |t: &MemberTarget| t.peer.as_ref()?.failure().map(|error| (t.address.clone(), error));
         self.all.iter().filter_map(failure).collect()
+    }
+
+    /// Returns an error if the last attempt to connect has failed for every address. It is a
+    /// refusal only if most addresses refuse, because one of them may have passed to another
+    /// cluster.
+    pub fn error(&self) -> Option<Error> {
+        let failures = self.failures();
+        if failures.len() < self.all.len() {
+            return None;
+        }
+        let refusals = failures.iter().filter(|(_, error)| error.status() == Status::Refused);
+        let (status, summary) = if refusals.count() * 2 > failures.len() {
+            (Status::Refused, "the members refuse this client")
+        } else {
+            (Status::Unavailable, "no member is reachable")
+        };
+        let causes: Vec<String> =
+            failures.iter().map(|(address, e)| format!("{address} ({})", e.message())).collect();
+        Some(Error::new(status, format!("{summary}: {}", causes.join(", "))))
     }
 
     pub fn addresses(&self) -> Vec<String> {

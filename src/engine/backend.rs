@@ -162,6 +162,11 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
         None
     }
 
+    /// On a client: returns why no member can be connected to, if all of them have been tried.
+    fn link_error(&self) -> Option<Error> {
+        None
+    }
+
     /// Returns the cluster interface, if this node is a member or a client.
     #[cfg(feature = "cluster")]
     fn as_cluster(&self) -> Option<super::ClusterEngine<'_>> {

@@ -616,6 +616,10 @@ impl Backend for ClientEngine {
         );
     }
 
+    fn link_error(&self) -> Option<Error> {
+        self.link.error()
+    }
+
     fn close(&self) {
         self.link.close();
         self.core.delivery.close(&Status::Closed.into());

@@ -153,7 +153,7 @@ pub unsafe extern "C" fn tenure_session_try_acquire(
 }
 
 /// Acquires a lock, waiting in FIFO order. Closing the session ends the wait, but freeing the
-/// session's handle does not.
+/// session's handle does not. Neither does an outage of the cluster; see docs/reference/locks.md.
 ///
 /// @param session Session handle.
 /// @param key Lock key, 1 to 1024 bytes.
@@ -161,8 +161,9 @@ pub unsafe extern "C" fn tenure_session_try_acquire(
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param out_token Receives the fencing token.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_TIMEOUT; #TENURE_ERR_BUSY if the lock is held and `timeout_ms` is 0;
-///   #TENURE_ERR_EXPIRED or #TENURE_ERR_CLOSED if the session ends. Otherwise #TENURE_OK or a
+/// @return #TENURE_ERR_TIMEOUT if the lock is still busy at the timeout; #TENURE_ERR_UNAVAILABLE if
+///   the cluster does not respond then; #TENURE_ERR_BUSY if the lock is held and `timeout_ms` is 0;
+///   #TENURE_ERR_CLOSED if the session is closed. Otherwise #TENURE_OK or a
 ///   common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]

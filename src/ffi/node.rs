@@ -220,7 +220,8 @@ pub unsafe extern "C" fn tenure_connect_abi(
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_TIMEOUT; #TENURE_ERR_FORBIDDEN for a client without permissions;
 ///   #TENURE_ERR_LIMIT if the client's session quota is exhausted; #TENURE_ERR_POISONED if the
-///   cluster rejected the node. Otherwise #TENURE_OK or a common error.
+///   cluster rejected the member; #TENURE_ERR_REFUSED if it rejects the client. Otherwise
+///   #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_node_wait_ready(

@@ -87,10 +87,7 @@ impl TokenSlot {
 
     /// Waits for the result. Returns `None` on timeout or interruption.
     pub(super) fn wait(&self, timeout: Option<Duration>) -> Option<Result<Token>> {
-        // A zero timeout means "do not queue for the lock". It does not limit the wait for the
-        // ledger's response, which arrives only after a commit.
-        let timeout = timeout.filter(|t| !t.is_zero()).unwrap_or(Duration::MAX);
-        let deadline = Deadline::after(timeout);
+        let deadline = Deadline::after(timeout.unwrap_or(Duration::MAX));
         loop {
             let remaining = deadline.remaining();
             let is_empty = |r: &mut Option<Result<Token>>| r.is_none();

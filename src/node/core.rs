@@ -156,7 +156,13 @@ impl NodeCore {
         for state in self.session_list() {
             state.handle_termination(state.id(), LossReason::Poisoned);
         }
+        self.end_waits();
         self.context.emit(Event::Poisoned { message: reason.to_owned() });
+    }
+
+    /// Fails the waits for locks of a node that is closed or poisoned.
+    pub(super) fn end_waits(&self) {
+        self.session_list().into_iter().for_each(|state| Session::new(state).end_waits());
     }
 
     /// Checks each grant against this node's copy of the ledger and reports the grants that are

@@ -239,6 +239,7 @@ impl OpenNode {
         let recorded =
             finished && (context.check().is_err() || close_sessions(core, deadline.remaining()));
         let first = context.begin_close();
+        core.end_waits();
         context.wake.stop();
         let keeper = lock(&self.keeper).take();
         if let Some(keeper) = keeper
@@ -280,6 +281,7 @@ impl Drop for OpenNode {
             // left to expire.
             self.core.gates.close_all();
             self.context.begin_close();
+            self.core.end_waits();
             self.context.wake.stop();
         } else if let Err(error) = self.close(DROP_TIMEOUT) {
             tracing::warn!(node = %self.context.id, %error, "cannot close the node on drop");

@@ -22,6 +22,8 @@ impl Exit {
     pub const UNAVAILABLE: Exit = Exit(69);
     /// The lock was lost while the program was running.
     pub const LOCK_LOST: Exit = Exit(75);
+    /// The cluster rejects this client.
+    pub const REFUSED: Exit = Exit(77);
 
     /// Returns [`Exit::SUCCESS`] or [`Exit::FAILURE`].
     pub fn success_if(succeeded: bool) -> Exit {
@@ -78,6 +80,18 @@ impl Error {
     /// Creates the error "cannot `action`: `cause`".
     pub fn io(action: impl fmt::Display, cause: &io::Error) -> Error {
         Error::Library(tenure::base::Error::io(format_args!("cannot {action}"), cause))
+    }
+
+    /// Replaces the exit status 1 of a library error, for a command in which 1 means "busy".
+    pub fn never_busy(self) -> Error {
+        let exit = match &self {
+            Error::Library(error) if self.exit() == Exit::FAILURE => match error.status() {
+                Status::Forbidden | Status::Refused => Exit::REFUSED,
+                _ => Exit::UNAVAILABLE,
+            },
+            _ => return self,
+        };
+        Error::Failed { code: self.code(), message: self.to_string(), exit }
     }
 
     /// Returns the value of `error` in JSON output.

@@ -97,7 +97,9 @@ impl Session {
         timeout: Option<Duration>,
         grant: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<u64> {
-        self.wait_until_open(py)?;
+        if timeout == Some(Duration::ZERO) {
+            self.wait_until_open(py)?;
+        }
         let session = self.inner.get(py)?;
         let slot = Arc::new(GrantSlot::default());
         let (set, owner, names) = (slot.clone(), session.clone(), keys.clone());
@@ -115,8 +117,7 @@ impl Session {
                 session.cancel(op);
             }
         }
-        let timeout =
-            timeout.map(|t| if t.is_zero() { t } else { t.max(session.min_response_wait()) });
+        let timeout = session.local_timeout(timeout);
         let mut max_slice = SIGNAL_CHECK_INTERVAL;
         loop {
             let slice = timeout.map_or(max_slice, |t| {
@@ -140,12 +141,7 @@ impl Session {
                 let result = result.map(|granted| granted.take().0);
                 return result.map_err(|e| self.not_acquired(py, &keys, e));
             }
-            // The ledger also enforces the timeout, by its own clock. This local check is needed
-            // when the ledger is unreachable. The check skips a zero timeout. Such a request never
-            // waits in the lock's queue, but it needs time to commit, and the node's request
-            // timeout limits that time.
-            if timeout.is_some_and(|t| !t.is_zero() && started.elapsed() >= t) && session.cancel(op)
-            {
+            if timeout.is_some_and(|t| started.elapsed() >= t) && session.cancel(op) {
                 slot.abandon();
                 return Err(self.not_acquired(py, &keys, Status::Timeout.into()));
             }

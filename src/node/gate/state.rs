@@ -368,8 +368,10 @@ impl GateState {
             match result {
                 Ok(Outcome::Component(_)) => {}
                 Err(error)
-                    if matches!(error.status(), Status::Unavailable | Status::Limit)
-                        && gate.belongs_to(session) =>
+                    if matches!(
+                        error.status(),
+                        Status::Unavailable | Status::Limit | Status::Refused
+                    ) && gate.belongs_to(session) =>
                 {
                     *lock(&gate.unannounced) = Some(lease_key);
                 }

@@ -29,20 +29,16 @@ use crate::node::delivery::check_may_block;
 use crate::node::options::{LockOptions, LockTerms, Renew, not_reentrant};
 
 /// Identifies an asynchronous lock request for [`Session::cancel`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AcquireId(pub u64);
 
 /// Receives the result of a request, exactly once.
-type AcquireCallback = Box<dyn FnOnce(Result<Token>) + Send>;
+pub(super) type AcquireCallback = Box<dyn FnOnce(Result<Token>) + Send>;
 
 /// Maximum number of attempts to refresh a new grant before releasing it. A grant is passed to the
 /// caller only if half its TTL is left. If each response takes longer than half the TTL, no attempt
 /// can succeed, so the attempts must be limited.
 const REFRESH_ATTEMPTS_MAX: u32 = 5;
-
-/// Lower bound of [`Session::min_response_wait`]. On a fast network, a wait derived from the
-/// latency alone would be too short to cover thread scheduling delays.
-const RESPONSE_WAIT_MIN: Duration = Duration::from_secs(1);
 
 /// A lock request in progress.
 pub(super) struct AcquireRequest {
@@ -85,6 +81,13 @@ struct LateGrantRenewal {
     pending: usize,
     failure: Option<Error>,
     request: Option<(AcquireRequest, Token)>,
+}
+
+fn check_request(keys: &[Key], options: &LockOptions) -> Result<()> {
+    if options.owner != 0 && keys.len() != 1 {
+        return Err(not_reentrant());
+    }
+    options.terms().check()
 }
 
 #[cold]
@@ -309,11 +312,13 @@ impl Session {
     }
 
     /// Acquires the lock and returns its fencing token, waiting in the queue for up to `timeout`
-    /// (`None` waits indefinitely).
+    /// (`None` waits indefinitely). The wait continues through an outage of the cluster; see
+    /// `docs/reference/locks.md`.
     ///
     /// # Errors
-    /// [`Status::Timeout`]; [`Status::WouldDeadlock`] inside a callback; the errors of
-    /// [`Session::try_acquire_token`], except that it waits instead of returning `Busy` or
+    /// [`Status::Timeout`] if the lock is still busy at the timeout, and [`Status::Unavailable`] if
+    /// the cluster does not respond then; [`Status::WouldDeadlock`] inside a callback; the errors
+    /// of [`Session::try_acquire_token`], except that it waits instead of returning `Busy` or
     /// `LockDelay`.
     pub fn acquire_token(
         &self,
@@ -347,15 +352,15 @@ impl Session {
         timeout: Option<Duration>,
     ) -> Result<Vec<Token>> {
         check_may_block()?;
-        self.ready()?;
+        if !self.outlasts_outages(timeout) {
+            self.ready()?;
+        }
         let slot = Arc::new(TokenSlot::default());
         let sender_slot = slot.clone();
         let done = Box::new(move |result| sender_slot.set(result));
-        let ledger_id = self.request_locks(keys.clone(), options, timeout, done)?;
-        let result = match slot.wait(timeout.map(|timeout| timeout.max(self.min_response_wait()))) {
+        let ledger_id = self.request_for_host(keys.clone(), options, timeout, done)?;
+        let result = match slot.wait(self.local_timeout(timeout)) {
             Some(result) => result,
-            // The ledger enforces the timeout too, but only this local timeout works when the
-            // ledger is unreachable.
             None if self.cancel(ledger_id) => Err(Status::Timeout.into()),
             // Too late to cancel: the request has just completed and its result is imminent.
             None => interrupt::uninterruptible(|| slot.wait(None))
@@ -374,18 +379,40 @@ impl Session {
         }
     }
 
-    /// Returns the minimum time that a blocking request waits for the ledger's response. The
-    /// caller's timeout is meant to limit only the wait in the lock's queue. Without this minimum,
-    /// a timeout below the round-trip time would fail a request even for a free lock.
-    pub fn min_response_wait(&self) -> Duration {
-        if self.context.engine.as_memory().is_some() {
-            return Duration::ZERO;
-        }
-        (self.state.latency() * 4).max(RESPONSE_WAIT_MIN).min(self.request_timeout())
+    /// Returns the time after which a blocked caller must cancel its request itself. That is
+    /// necessary only on an in-memory node, whose clock may be simulated.
+    #[doc(hidden)]
+    pub fn local_timeout(&self, timeout: Option<Duration>) -> Option<Duration> {
+        self.context.engine.as_memory()?;
+        timeout.filter(|timeout| !timeout.is_zero())
     }
 
-    /// Sends a lock request. `done` receives the token of the first key, on whichever thread
-    /// completes the request.
+    fn outlasts_outages(&self, timeout: Option<Duration>) -> bool {
+        timeout != Some(Duration::ZERO) && self.context.engine.outcome_may_be_unknown()
+    }
+
+    pub(super) fn next_request_id(&self) -> AcquireId {
+        AcquireId(self.state.next_request_id.fetch_add(1, SeqCst))
+    }
+
+    fn request_for_host(
+        &self,
+        keys: Vec<Key>,
+        options: &LockOptions,
+        timeout: Option<Duration>,
+        done: AcquireCallback,
+    ) -> Result<AcquireId> {
+        if !self.outlasts_outages(timeout) {
+            return self.request_locks(keys, options, timeout, done);
+        }
+        // A forked child must fail before it takes a mutex.
+        self.context.check()?;
+        check_request(&keys, options)?;
+        self.start_wait(keys, options, timeout, done)
+    }
+
+    /// Sends a lock request, without retries. `done` receives the token of the first key, on
+    /// whichever thread completes the request.
     pub(in crate::node) fn request_locks(
         &self,
         keys: Vec<Key>,
@@ -393,7 +420,7 @@ impl Session {
         timeout: Option<Duration>,
         done: Box<dyn FnOnce(Result<Token>) + Send>,
     ) -> Result<AcquireId> {
-        self.start_request(keys, options, false, timeout, done)
+        self.start_request(self.next_request_id(), keys, options, false, timeout, done)
     }
 
     /// Requests the lease of a gate, and waits in its queue without a timeout.
@@ -404,11 +431,12 @@ impl Session {
         done: AcquireCallback,
     ) -> Result<AcquireId> {
         self.state.has_gates.store(true, SeqCst);
-        self.start_request(vec![key], options, true, None, done)
+        self.start_request(self.next_request_id(), vec![key], options, true, None, done)
     }
 
-    fn start_request(
+    pub(super) fn start_request(
         &self,
+        AcquireId(caller_id): AcquireId,
         keys: Vec<Key>,
         options: &LockOptions,
         for_gate: bool,
@@ -416,19 +444,19 @@ impl Session {
         done: AcquireCallback,
     ) -> Result<AcquireId> {
         let session = self.check()?;
-        self.is_tracked(options)?;
-        let caller_id = self.state.next_request_id.fetch_add(1, SeqCst);
-        if options.owner != 0 {
-            let [key] = &keys[..] else { return Err(not_reentrant()) };
-            if let Some(token) = self.acquire_nested(key.clone(), &options.terms())? {
-                done(Ok(token));
-                return Ok(AcquireId(caller_id));
-            }
+        check_request(&keys, options)?;
+        if options.owner != 0
+            && let Some(token) = self.acquire_nested(keys[0].clone(), &options.terms())?
+        {
+            done(Ok(token));
+            return Ok(AcquireId(caller_id));
         }
         let wait_ms = match timeout {
             None => Some(u64::MAX),
             Some(Duration::ZERO) => None,
-            Some(t) => Some(u64::try_from(t.as_millis()).unwrap_or(u64::MAX).max(1)),
+            Some(t) => {
+                Some(u64::try_from(t.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX).max(1))
+            }
         };
         self.state
             .pending()
@@ -494,7 +522,9 @@ impl Session {
                 "cannot acquire the lock: too little of the {ttl_ms} ms TTL remained when the \
                  response arrived; use a longer TTL"
             );
-            return self.complete(acquire, Err(Error::new(Status::Unavailable, message)));
+            let error = Error::new(Status::Unavailable, message);
+            self.end_wait_of(AcquireId(acquire.caller_id), &error);
+            return self.complete(acquire, Err(error));
         }
         (acquire.refresh_attempts, acquire.sent) =
             (acquire.refresh_attempts + 1, self.context.now());
@@ -608,7 +638,8 @@ impl Session {
     /// ownership of the grant and is responsible for releasing it.
     ///
     /// # Errors
-    /// Invalid arguments, and a session that is not open. Later errors are passed to `done`.
+    /// Invalid arguments, a closed session, and, if `timeout` is zero, a session that is not open
+    /// yet. Later errors are passed to `done`.
     pub fn submit_acquire(
         &self,
         key: &[u8],
@@ -644,7 +675,7 @@ impl Session {
     ) -> Result<AcquireId> {
         self.context.delivery.start()?;
         let context = self.context.clone();
-        self.request_locks(
+        self.request_for_host(
             keys,
             options,
             timeout,
@@ -656,9 +687,12 @@ impl Session {
     /// [`Status::Cancelled`], and any lock granted meanwhile is released. Returns false if the
     /// request has already completed: its callback has received the result or soon will.
     pub fn cancel(&self, request_id: AcquireId) -> bool {
+        if self.end_wait(request_id, Status::Cancelled.into()) {
+            return true;
+        }
         let keys = match self.state.pending().get_mut(&request_id.0) {
             Some(pending) => {
-                pending.cancelled = Some(Status::Cancelled);
+                pending.cancelled.get_or_insert(Status::Cancelled);
                 pending.keys.clone()
             }
             None => return false,

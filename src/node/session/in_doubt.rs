@@ -43,10 +43,11 @@ pub(super) fn in_doubt(error: &Error) -> bool {
 
 impl SessionState {
     /// Returns whether a release or a cancellation is retried after this error. A full queue
-    /// rejects the request for certain, but nobody else would repeat it.
+    /// or a refused connection rejects the request for certain, but nobody else would repeat it.
     pub(super) fn retries_after(&self, error: &Error) -> bool {
         in_doubt(error)
-            || (error.status() == Status::Limit && self.context.engine.outcome_may_be_unknown())
+            || (matches!(error.status(), Status::Limit | Status::Refused)
+                && self.context.engine.outcome_may_be_unknown())
     }
 
     /// Queues a request for retry after the next successful renewal, and schedules that renewal

@@ -14,6 +14,7 @@ mod orphans;
 mod state;
 mod takeover;
 mod timeout_error;
+mod waits;
 
 pub use self::acquire::AcquireId;
 pub(super) use self::election::LeaderView;
@@ -33,11 +34,15 @@ use super::context::NodeContext;
 use super::convert::{not_holder, unexpected};
 use super::delivery::{check_may_block, in_callback};
 use super::options::{Holder, LockOptions, ttl_ms};
+use super::wake::Deadline;
 use crate::base::clock::NS_PER_MS;
 use crate::base::clock::holder_ttl;
-use crate::base::interrupt::receive;
+use crate::base::interrupt::{self, receive, receive_within};
 use crate::base::{Error, Key, KeyRef, Result, SessionId, Status, Token};
 use crate::ledger::{self, Op, Outcome};
+
+/// Delay between two checks of [`Session::wait_ready`].
+const READY_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// An identity under which locks are held. Thread-safe; clones share the session.
 #[derive(Clone)]
@@ -64,11 +69,17 @@ impl Session {
     }
 
     #[inline]
-    pub(super) fn check(&self) -> Result<SessionId> {
+    fn check_not_closed(&self) -> Result<()> {
         self.context.check()?;
         if self.state.closed.load(SeqCst) {
             return Err(Error::new(Status::Closed, "the session has been closed"));
         }
+        Ok(())
+    }
+
+    #[inline]
+    pub(super) fn check(&self) -> Result<SessionId> {
+        self.check_not_closed()?;
         match self.state.id() {
             SessionId(0) => Err(self.state.not_open_error(Status::Unavailable)),
             id => Ok(id),
@@ -85,21 +96,55 @@ impl Session {
         self.wait_until_open()
     }
 
-    /// Waits up to `timeout` for the session to open. In a cluster this requires a quorum. Outside
-    /// a cluster, a session is open immediately.
+    /// Waits up to `timeout` until the session is open and a quorum has responded. Outside
+    /// a cluster, a session is ready immediately. With a zero timeout, the last renewal decides.
     ///
     /// # Errors
     /// - [`Status::Timeout`]: the message lists the unreachable members.
     /// - [`Status::Forbidden`] if a client lacks permission, or [`Status::Limit`] if it has
     ///   exhausted its session quota. See [`super::Node::set_acl`].
+    /// - [`Status::Refused`] if the members reject this client.
     /// - [`Status::WouldDeadlock`] inside a callback.
     /// - [`Status::Closed`], [`Status::Poisoned`] or [`Status::Forked`] if the node is unusable.
     pub fn wait_ready(&self, timeout: Duration) -> Result<()> {
         check_may_block()?;
-        if self.state.wait_open(timeout)? {
-            return Ok(());
+        let deadline = Deadline::after(timeout);
+        loop {
+            let was_open = self.id().0 != 0;
+            if self.state.wait_open(deadline.remaining())? {
+                self.check_not_closed()?;
+                if !was_open || self.reaches_quorum(timeout, &deadline) {
+                    return Ok(());
+                }
+            }
+            self.check_not_closed()?;
+            if deadline.remaining().is_zero() || self.state.rejection().is_some() {
+                return Err(self.state.outage_error(Status::Timeout, None));
+            }
+            interrupt::sleep(READY_RETRY_DELAY.min(deadline.remaining()))?;
         }
-        Err(self.state.not_open_error(Status::Timeout))
+    }
+
+    /// Renews the session, because an open session shows only that there once was a quorum.
+    fn reaches_quorum(&self, timeout: Duration, deadline: &Deadline) -> bool {
+        if !self.context.engine.needs_quorum() {
+            return true;
+        }
+        if self.context.engine.link_error().is_some() {
+            return false;
+        }
+        if timeout.is_zero() {
+            return self.state.is_responding();
+        }
+        let (sender, receiver) = mpsc::sync_channel(1);
+        let (state, id, sent) = (self.state.clone(), self.id(), self.context.now());
+        let done = move |outcome: Result<Outcome>| {
+            let is_renewed = matches!(outcome, Ok(Outcome::Renewed { .. }));
+            state.finish_renewal(id, sent, outcome);
+            _ = sender.send(is_renewed);
+        };
+        self.context.engine.submit_op(id, Op::RenewSession, Box::new(done));
+        receive_within(&receiver, deadline.remaining().max(self.response_wait())).unwrap_or(false)
     }
 
     /// Returns the `request_timeout_ms` setting, which bounds every call that does not wait for a

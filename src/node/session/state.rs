@@ -12,9 +12,11 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering::S
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
+use super::Session;
 use super::grants::{GrantAlert, Grants, LeaseStart};
 use super::in_doubt::UnconfirmedReleases;
 use super::orphans::{GrantAudit, INHERITED_REQUEST};
+use super::waits::LockWaits;
 use crate::base::clock::NS_PER_MS;
 use crate::base::interrupt;
 use crate::base::mutant::mutant;
@@ -113,6 +115,8 @@ pub(in crate::node) struct SessionState {
     /// Set once a gate has requested a lease in this session.
     pub(super) has_gates: AtomicBool,
     is_opening: AtomicBool,
+    /// Set once the first ledger session is open.
+    pub(super) has_opened: AtomicBool,
     renewals_in_flight: AtomicU32,
     /// Latency of the last successful renewal or open request.
     latency_ns: AtomicU64,
@@ -124,6 +128,7 @@ pub(in crate::node) struct SessionState {
     period_start_ns: AtomicI64,
     pub(super) next_request_id: AtomicU64,
     pending: Mutex<HashMap<u64, PendingAcquire>>,
+    pub(super) waits: Mutex<LockWaits>,
     in_doubt: Mutex<Vec<InDoubtRequest>>,
     pub(super) unconfirmed: Mutex<UnconfirmedReleases>,
     pub(super) audit: Mutex<GrantAudit>,
@@ -173,6 +178,10 @@ const LOSSES_MAX: usize = 1_024;
 /// Maximum number of simultaneous losses that are logged individually.
 const LOSSES_LOGGED_MAX: usize = 20;
 
+fn is_refusal(error: &Error) -> bool {
+    error.status() == Status::Refused
+}
+
 impl SessionState {
     pub(in crate::node) fn new(
         context: &Arc<NodeContext>,
@@ -200,12 +209,14 @@ impl SessionState {
             closed: AtomicBool::new(false),
             has_gates: AtomicBool::new(false),
             is_opening: AtomicBool::new(false),
+            has_opened: AtomicBool::new(false),
             renewals_in_flight: AtomicU32::new(0),
             latency_ns: AtomicU64::new(0),
             renewal_error: Mutex::default(),
             period_start_ns: AtomicI64::new(NEVER_NS),
             next_request_id: AtomicU64::new(u64::from(first_request_id).max(1)),
             pending: Mutex::default(),
+            waits: Mutex::default(),
             in_doubt: Mutex::default(),
             unconfirmed: Mutex::default(),
             audit: Mutex::default(),
@@ -513,7 +524,8 @@ impl SessionState {
         let failure =
             open_failure.get_or_insert(OpenFailure { since: now, logged: false, rejection: None });
         failure.rejection =
-            matches!(error.status(), Status::Forbidden | Status::Limit).then_some(error);
+            matches!(error.status(), Status::Forbidden | Status::Limit | Status::Refused)
+                .then_some(error);
         if failure.logged || now.saturating_sub(failure.since) < OPEN_WARNING_DELAY_NS {
             return;
         }
@@ -531,10 +543,31 @@ impl SessionState {
     #[cold]
     pub(super) fn not_open_error(&self, fallback: Status) -> Error {
         self.rejection()
+            .or_else(|| self.context.engine.link_error().filter(is_refusal))
             .unwrap_or_else(|| Error::new(fallback, self.context.explain_session_not_open()))
     }
 
-    fn rejection(&self) -> Option<Error> {
+    /// Explains why the cluster does not respond, like [`SessionState::not_open_error`].
+    /// `last_error` is the caller's own most recent failure.
+    pub(super) fn outage_error(&self, fallback: Status, last_error: Option<&Error>) -> Error {
+        if self.id().0 == 0 {
+            return self.not_open_error(fallback);
+        }
+        let renewal_error = lock(&self.renewal_error).clone();
+        match self.context.engine.link_error().or(renewal_error).or(last_error.cloned()) {
+            Some(error) if is_refusal(&error) => error,
+            Some(error) => Error::new(fallback, error.message().to_owned()),
+            None => {
+                Error::new(fallback, "the cluster does not respond; check that it has a quorum")
+            }
+        }
+    }
+
+    /// Returns the error with which the cluster last declined to open or renew the session.
+    pub(super) fn rejection(&self) -> Option<Error> {
+        if self.id().0 != 0 {
+            return lock(&self.renewal_error).clone().filter(is_refusal);
+        }
         lock(&self.open_failure).as_ref().and_then(|failure| failure.rejection.clone())
     }
 
@@ -572,6 +605,8 @@ impl SessionState {
         self.grants.renewed(sent, now);
         *lock(&self.renewal_error) = None;
         *lock(&self.open_failure) = None;
+        self.renewals_failing.store(false, SeqCst);
+        self.has_opened.store(true, SeqCst);
         self.id.store(id.0, SeqCst);
         self.notify(|node| node.session_opened(self));
         if self.closed.load(SeqCst) {
@@ -590,7 +625,7 @@ impl SessionState {
     /// Waits up to `timeout` for the ledger session to open. Returns whether it is open.
     ///
     /// # Errors
-    /// [`Status::Forbidden`] as soon as the cluster denies permission to open the session.
+    /// [`Status::Forbidden`] or [`Status::Refused`] as soon as the cluster rejects this client.
     pub(super) fn wait_open(&self, timeout: Duration) -> Result<bool> {
         let deadline = Deadline::after(timeout);
         loop {
@@ -599,7 +634,7 @@ impl SessionState {
             if self.id().0 != 0 {
                 return Ok(true);
             }
-            if let Some(rejection) = self.rejection().filter(|e| e.status() == Status::Forbidden) {
+            if let Some(rejection) = self.rejection().filter(|e| e.status() != Status::Limit) {
                 return Err(rejection);
             }
             let remaining = deadline.remaining();
@@ -646,6 +681,7 @@ impl SessionState {
     pub(super) fn close_locally(self: &Arc<SessionState>) -> SessionId {
         let id = self.id();
         self.notify(|node| node.session_closed(self));
+        Session::new(self.clone()).end_waits();
         for (index, (key, token)) in self.grants.take_all().into_iter().enumerate() {
             // Closing the session frees the leases of its gates, so each gate must stop admitting
             // writes first.
@@ -705,7 +741,9 @@ impl SessionState {
         if self.is_responding() {
             self.audit_if_due(now);
         }
-        self.confirm_releases(now).min(self.renew_if_due(now))
+        let next_wait = Session::new(self.clone()).advance_waits(now);
+        let next_wait_ns = u64::try_from(next_wait.as_nanos()).unwrap_or(u64::MAX);
+        self.confirm_releases(now).min(self.renew_if_due(now)).min(next_wait_ns)
     }
 
     /// Returns the time until the next renewal is due, in ns.

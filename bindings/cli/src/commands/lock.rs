@@ -21,8 +21,8 @@ should pass the token to every resource that it writes to. The lock is held unti
 of its descendants have exited.
 
 Exit status: that of COMMAND (128 + N if signal N killed it, 127 if it was not found); 1, or the \
-value of -E, if the lock was not acquired; 69 if the cluster is unavailable; 75 if the lock was \
-lost while COMMAND was running.";
+value of -E, if the lock is busy; 69 if the cluster is unavailable; 75 if the lock was lost while \
+COMMAND was running; 77 if the cluster rejects this client.";
 
 #[derive(clap::Args)]
 #[command(after_help = DETAILS)]
@@ -39,7 +39,7 @@ pub struct Args {
     /// Maximum time to wait for the lock [default: no limit]
     #[arg(short = 'w', long, value_name = "SECONDS", value_parser = time::duration)]
     timeout: Option<Duration>,
-    /// Exit status if the lock is not acquired
+    /// Exit status if the lock is busy
     #[arg(short = 'E', long, value_name = "N", default_value_t = 1)]
     conflict_exit_code: u8,
     /// Lock TTL: how long the lock stays held if this machine fails, at most session_ttl_ms
@@ -70,8 +70,8 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
     // `job::supervise` forks.
     let options = lock_options(args, &program);
     job::supervise(StopPolicy { on_loss: args.on_loss, grace: args.grace }, |supervisor| {
-        let client = context.connect()?;
-        let grant = acquire(&client.session(), &options, args)?;
+        let client = context.connect().map_err(Error::never_busy)?;
+        let grant = acquire(&client.session(), &options, args).map_err(Error::never_busy)?;
         run_locked(supervisor, program, grant, &args.key)
     })
 }
@@ -89,11 +89,10 @@ fn lock_options(args: &Args, program: &Command) -> LockOptions {
 
 fn acquire(session: &Session, options: &LockOptions, args: &Args) -> Result<Grant> {
     let key = &args.key;
-    let grant = match session.try_acquire(key.as_bytes(), options)? {
-        None if !args.nonblock && args.timeout != Some(Duration::ZERO) => {
-            wait(session, options, args)?
-        }
-        grant => grant,
+    let grant = if args.nonblock || args.timeout == Some(Duration::ZERO) {
+        session.try_acquire(key.as_bytes(), options)?
+    } else {
+        wait(session, options, args)?
     };
     let grant = grant.ok_or_else(|| Error::Failed {
         code: "busy",
@@ -109,7 +108,14 @@ fn acquire(session: &Session, options: &LockOptions, args: &Args) -> Result<Gran
 fn wait(session: &Session, options: &LockOptions, args: &Args) -> Result<Option<Grant>> {
     let key = &args.key;
     if args.verbose {
-        output::notice(format_args!("waiting for {key}{}", describe_holder(session, key)));
+        // Unlike `try_acquire`, a short wait does not take the request timeout in an outage.
+        let holder = match session.acquire(key.as_bytes(), options, Some(Duration::from_millis(1)))
+        {
+            Ok(grant) => return Ok(Some(grant)),
+            Err(error) if error.status() == Status::Timeout => describe_holder(session, key),
+            Err(_) => String::new(),
+        };
+        output::notice(format_args!("waiting for {key}{holder}"));
     }
     match session.acquire(key.as_bytes(), options, args.timeout) {
         Err(error) if error.status() == Status::Timeout => Ok(None),
@@ -145,6 +151,10 @@ fn run_locked(
         Err(error) if error.status() == Status::NotHolder => {
             Err(lost(format!("lock {key} was lost before the command exited")))
         }
-        Err(error) => Err(error.into()),
+        // The command ran under the lock, so a script must not conclude that it has to run again.
+        Err(error) => {
+            output::notice(format_args!("lock {key} is left to expire: {}", error.message()));
+            Ok(exit)
+        }
     }
 }
