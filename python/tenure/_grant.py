@@ -190,12 +190,16 @@ class Lost(NonCopyable):
         self._watched = False
         self._released = False
         self._reason: LossReason | None = None
+        # Set if the application has seen the loss before its reason arrived.
+        self._seen = False
 
     def is_set(self) -> bool:
         """Returns whether the grant is lost, even if the reason is not known yet. Never blocks."""
         if self._flag.is_set() or self._owner._node._pid != os.getpid():
             return True
-        return not self._released and self._owner._core.remaining(self._key, self._token) <= 0
+        if not self._released and self._owner._core.remaining(self._key, self._token) <= 0:
+            self._seen = not self._released
+        return self._seen
 
     __bool__ = is_set
 
@@ -288,6 +292,8 @@ class Lost(NonCopyable):
 
     def _mark_released(self) -> None:
         self._released = True
+        # A concurrent `is_set` may have mistaken the release for a loss.
+        self._seen = False
         if not self._flag.is_set():
             self._callbacks.clear()
         if self._watching:
@@ -352,7 +358,10 @@ class BaseGrant(NonCopyable):
         determined. Reading the property sends no network request. For a ``renew="manual"`` grant on
         an in-memory or durable node, it queries the ledger in this process.
         """
-        return 0.0 if self._released else self._owner._core.remaining(self._key, self._token)
+        remaining = 0.0 if self._released else self._owner._core.remaining(self._key, self._token)
+        if remaining <= 0 and not self._released:
+            self._lost_event()._seen = True
+        return remaining
 
     @property
     def held(self) -> bool:
@@ -384,7 +393,12 @@ class BaseGrant(NonCopyable):
         if self._lost is not None and self._lost._reason is not None:
             return self._lost._reason
         reason = self._owner._core.loss_reason(self._token)
-        return None if reason is None else LossReason(reason)
+        if reason is not None:
+            return LossReason(reason)
+        if self._lost is not None and self._lost._seen:
+            is_closed = self._owner._closed or self._owner._node._closed
+            return LossReason.CLOSED if is_closed else LossReason.EXPIRED
+        return None
 
     def _not_held(
         self, verb: str, loss: LossReason | None, kind: type[Error] = NotHolderError

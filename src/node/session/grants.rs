@@ -395,10 +395,29 @@ impl Grants {
     }
 
     /// Returns a grant's remaining time in the holder's view, or `None` if it is not tracked.
+    /// Once it has returned zero, a renewal that was in flight cannot revive the grant.
     pub(super) fn remaining_ns(&self, token: Token, now: Moment) -> Option<u64> {
-        let stripe = self.stripe(token);
+        let mut stripe = self.stripe(token);
         let renewed = *lock(&self.renewed);
-        stripe.grants.get(&token).map(|g| self.remaining(g, renewed, now))
+        let grant = stripe.grants.get_mut(&token)?;
+        let remaining_ns = self.remaining(grant, renewed, now);
+        if remaining_ns == 0 {
+            grant.expired = true;
+            stripe.quiet = None;
+        }
+        Some(remaining_ns)
+    }
+
+    /// Records the local expiry of an untracked grant. Returns whether the host has to be notified.
+    pub(super) fn record_expiry(&self, token: Token) -> bool {
+        let mut stripe = self.stripe(token);
+        !stripe.early_losses.contains(&token) && stripe.reported.insert(token)
+    }
+
+    /// Returns whether the grant has expired in this view, although the ledger may still record it.
+    pub(super) fn has_expired(&self, token: Token) -> bool {
+        let stripe = self.stripe(token);
+        stripe.reported.contains(&token) || stripe.grants.get(&token).is_some_and(|g| g.expired)
     }
 
     /// Returns whether a new grant whose lease starts at `start` has enough time left to be
@@ -691,10 +710,13 @@ mod tests {
         g.renewed(at(5 * S), at(5 * S));
         g.add(key(), Token(1), 10 * S, EARLIEST_START, true);
         assert_eq!(g.remaining_ns(Token(1), at(5 * S)), Some(10 * S * 99 / 101));
-        assert_eq!(g.remaining_ns(Token(1), at(15 * S)), Some(0));
         // An out-of-order acknowledgement neither shortens nor extends the lease.
         g.renewed(at(2 * S), at(2 * S));
         assert_eq!(g.lease(Token(1), at(6 * S)), Some((10 * S, at(5 * S))));
+        assert_eq!(g.remaining_ns(Token(1), at(15 * S)), Some(0));
+        // A renewal that was in flight does not undo the loss.
+        g.confirm(Token(1), at(14 * S));
+        assert_eq!(g.remaining_ns(Token(1), at(15 * S)), Some(0));
     }
 
     #[test]

@@ -33,6 +33,7 @@ use self::orphans::INHERITED_REQUEST;
 use super::context::NodeContext;
 use super::convert::{not_holder, unexpected};
 use super::delivery::{check_may_block, in_callback};
+use super::event::LossReason;
 use super::options::{Holder, LockOptions, ttl_ms};
 use super::wake::Deadline;
 use crate::base::clock::NS_PER_MS;
@@ -317,6 +318,10 @@ impl Session {
         let session = self.check()?;
         let key = Key::new(key)?;
         ttl_ms(ttl)?;
+        let expired = || Error::new(Status::NotHolder, "cannot renew the lock: it has expired");
+        if self.state.grants.has_expired(token) {
+            return Err(expired());
+        }
         // An automatically renewed grant keeps its TTL, which determines the renewal interval.
         let ttl = self.state.grants.ttl_ns(token).map_or(ttl, Duration::from_nanos);
         let (ttl_ms, sent) = (ttl_ms(ttl)?, self.context.now());
@@ -325,6 +330,10 @@ impl Session {
         }
         let op = Op::Renew { key: key.clone(), token, ttl_ms };
         match self.context.engine.execute_op(session, op)? {
+            Outcome::Renewed { .. } if self.state.grants.has_expired(token) => {
+                self.state.release_lost(key, token);
+                Err(expired())
+            }
             Outcome::Renewed { remaining_ms, .. } => {
                 let ttl_ns = ttl.as_nanos() as u64;
                 self.state.grants.confirm(token, sent);
@@ -465,7 +474,9 @@ impl Session {
         if let Some(ns) = self.state.grants.remaining_ns(token, self.context.now()) {
             return Duration::from_nanos(ns);
         }
-        if self.context.engine.has_per_grant_deadlines() || self.state.loss_reason(token).is_some()
+        if self.context.engine.has_per_grant_deadlines()
+            || self.state.grants.has_expired(token)
+            || self.state.loss_reason(token).is_some()
         {
             return Duration::ZERO;
         }
@@ -474,8 +485,15 @@ impl Session {
             return Duration::ZERO;
         };
         let own_grant = info.holders.iter().find(|h| h.token == token && h.session == self.id());
-        let remaining = Duration::from_millis(own_grant.map_or(0, |h| holder_ttl(h.remaining_ms)));
-        remaining.saturating_sub(Duration::from_nanos(sent.elapsed_ns(self.context.now())))
+        let Some(own_grant) = own_grant else { return Duration::ZERO };
+        let latency = Duration::from_nanos(sent.elapsed_ns(self.context.now()));
+        let remaining =
+            Duration::from_millis(holder_ttl(own_grant.remaining_ms)).saturating_sub(latency);
+        // The next query may be faster. It must not revive a grant that the host has seen as lost.
+        if remaining.is_zero() && self.state.grants.record_expiry(token) {
+            self.state.report_loss(self.id(), info.key, token, LossReason::Expired);
+        }
+        remaining
     }
 
     /// Returns whether an automatically renewed grant is held, using only the local clocks. Never
