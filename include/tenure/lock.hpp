@@ -283,7 +283,8 @@ class Session {
     return detail::get_list<std::vector<Grant>, tenure_grant>(
         convert, tenure_session_inherited, get());
   }
-  /// Closes the session and releases its locks. The default session cannot be closed.
+  /// Closes the session, and leaves the locks that are still held to expire.
+  /// The default session cannot be closed.
   Result<void> close() { return detail::call(tenure_session_close, get()); }
   tenure_session get() const noexcept { return handle_.get(); }
 

@@ -162,6 +162,9 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
         None
     }
 
+    /// Stops the renewals that the engine itself sends for a session, so that its grants expire.
+    fn abandon_session(&self, _session: SessionId) {}
+
     /// On a client: returns why no member can be connected to, if all of them have been tried.
     fn link_error(&self) -> Option<Error> {
         None

@@ -237,9 +237,9 @@ pub unsafe extern "C" fn tenure_node_wait_ready(
 /// Closes a node. Idempotent, and allowed on a poisoned node.
 ///
 /// Orchestrators close first, within half of `timeout_ms` or 30 s, whichever is shorter. Next the
-/// gates are shut down, and then the sessions close and release their locks. Finally the threads
-/// exit and pending callbacks run. No callback runs after this call returns. With `delivery = fd`,
-/// callbacks run inside this call.
+/// gates are shut down, and then the sessions close as in tenure_session_close(). Finally the
+/// threads exit and pending callbacks run. No callback runs after this call returns. With `delivery
+/// = fd`, callbacks run inside this call.
 ///
 /// @param node Node handle.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
@@ -263,7 +263,7 @@ pub unsafe extern "C" fn tenure_node_close(
 }
 
 /// Frees the handles of the node and its default session, without blocking. If the node is still
-/// open, a library thread closes it, and its locks are released or expire.
+/// open, a library thread closes it, and its locks expire.
 ///
 /// @param node Handle to free. May be zero or already freed.
 /// @note Thread-safe, even during other calls on the handle. May be called from a callback. Does

@@ -104,8 +104,9 @@ pub unsafe extern "C" fn tenure_session_open(
     })
 }
 
-/// Closes a session: its locks are released, and its pending calls fail with #TENURE_ERR_CLOSED.
-/// Idempotent.
+/// Closes a session: its pending calls fail with #TENURE_ERR_CLOSED. Locks that are still held are
+/// reported as lost and left to expire, because another thread may be using them. If their work has
+/// ended, call tenure_session_release_all() first. Idempotent.
 ///
 /// @param session Session handle.
 /// @param err Receives error details. May be NULL.

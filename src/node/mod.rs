@@ -698,7 +698,7 @@ impl Node {
     /// Shuts the node down. Idempotent.
     ///
     /// Orchestrators are closed first. They get half of `timeout`, but at most 30 s. The node then
-    /// shuts down its gates, closes its sessions (releasing their locks), stops its threads and
+    /// shuts down its gates, closes its sessions (see [`Session::close`]), stops its threads and
     /// delivers all queued callbacks. The node waits up to `timeout` for the ledger to record that
     /// the sessions are closed. Any session not recorded as closed by then is left to expire.
     ///
@@ -740,17 +740,14 @@ fn wait_for_gate_writes(core: &NodeCore, deadline: &wake::Deadline) -> bool {
 /// Closes all sessions concurrently. Returns false unless all responses arrive in time.
 fn close_sessions(core: &NodeCore, timeout: Duration) -> bool {
     let (tx, rx) = std::sync::mpsc::channel();
-    let mut waiting = 0;
     let sessions = core.session_list();
     // Cancel all waiting lock requests first. Otherwise closing one session could grant its locks
     // to another session that is also about to close.
     sessions.iter().for_each(|s| s.cancel_all());
-    for state in sessions {
+    for state in &sessions {
         let tx = tx.clone();
-        if state.close_async(Box::new(move || _ = tx.send(()))) {
-            waiting += 1;
-        }
+        Session::new(state.clone()).close_async(Box::new(move |_| _ = tx.send(())));
     }
     let deadline = self::wake::Deadline::after(timeout);
-    (0..waiting).all(|_| receive_within(&rx, deadline.remaining()).is_ok())
+    sessions.iter().all(|_| receive_within(&rx, deadline.remaining()).is_ok())
 }

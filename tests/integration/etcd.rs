@@ -210,7 +210,7 @@ fn automatic_grant_is_renewed_and_manual_grant_expires() {
     assert_eq!(two.try_acquire_token(b"kept", &options).unwrap_err().status(), Status::Busy);
     a.close(*LIMIT).unwrap();
     let freed = two.acquire_token(b"kept", &options, Some(*LIMIT)).unwrap();
-    assert!(freed > renewed, "closing the node releases the lock");
+    assert!(freed > renewed, "the lock of a closed node expires");
     b.close(*LIMIT).unwrap();
 }
 

@@ -359,6 +359,11 @@ impl Backend for LockServiceEngine {
         self.core.pools.wait(CLOSE_WAIT);
     }
 
+    fn abandon_session(&self, session: SessionId) {
+        // This fails only if the engine is closed, which also ends the renewals.
+        drop(self.core.step(|locks, _, _| locks.abandon_session(session)));
+    }
+
     fn lock_local(&self, _: &Key) -> Result<LocalRead<Option<LockView>>> {
         Err(unsupported("holder_local"))
     }

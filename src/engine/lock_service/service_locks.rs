@@ -368,6 +368,11 @@ impl ServiceLocks {
         );
     }
 
+    pub(super) fn abandon_session(&mut self, session: SessionId) {
+        let grants = self.entries.values_mut().filter_map(|entry| entry.held.as_mut());
+        grants.filter(|grant| grant.session == session).for_each(|grant| grant.auto_renew = false);
+    }
+
     fn close_session(
         &mut self,
         session: SessionId,

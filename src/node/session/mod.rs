@@ -5,6 +5,7 @@
 //! errors" are listed on `Node`.
 
 mod acquire;
+mod close;
 mod election;
 mod grant;
 mod grants;
@@ -40,7 +41,7 @@ use crate::base::clock::NS_PER_MS;
 use crate::base::clock::holder_ttl;
 use crate::base::interrupt::{self, receive, receive_within};
 use crate::base::{Error, Key, KeyRef, Result, SessionId, Status, Token};
-use crate::ledger::{self, Op, Outcome};
+use crate::ledger::{Op, Outcome};
 
 /// Delay between two checks of [`Session::wait_ready`].
 const READY_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -538,36 +539,9 @@ impl Session {
         Ok(Grant::new(self.clone(), Key::new(key)?, token))
     }
 
-    /// Like [`Session::close`], but does not block or report errors. For use in destructors.
-    pub fn close_later(&self) {
-        if self.context.check().is_ok() && !self.state.closed.load(SeqCst) {
-            self.state.close_async(Box::new(|| {}));
-        }
-    }
-
     /// Poisons the session's node, so that it rejects all further calls. See
     /// [`super::Node::poison`].
     pub fn poison_node(&self, reason: &str) {
         self.state.notify(|node| node.poison_node(reason));
-    }
-
-    /// Closes the session, releasing its locks and cancelling its pending requests. Idempotent.
-    ///
-    /// # Errors
-    /// The common errors. If the request to the ledger fails, the session is closed locally anyway,
-    /// and expires in the ledger after its TTL.
-    pub fn close(&self) -> Result<()> {
-        self.context.check()?;
-        if self.state.closed.swap(true, SeqCst) {
-            return Ok(());
-        }
-        let id = self.state.close_locally();
-        if id.0 == 0 {
-            return Ok(());
-        }
-        match self.context.engine.execute_op(id, Op::CloseSession)? {
-            Outcome::Closed | Outcome::Rejected(ledger::Rejection::NoSession) => Ok(()),
-            other => Err(unexpected(other)),
-        }
     }
 }

@@ -445,7 +445,7 @@ impl SessionState {
         match index {
             _ if reason == LossReason::Closed => {
                 let (session, token) = (self.name.as_str(), token.0);
-                tracing::debug!(session, %key, token, "a lock was released with its session");
+                tracing::debug!(session, %key, token, "a lock was lost with its session");
             }
             0..LOSSES_LOGGED_MAX => {
                 let renewal_error = lock(&self.renewal_error).as_ref().map(Error::to_string);
@@ -674,37 +674,6 @@ impl SessionState {
     /// even if the ledger has granted the lock meanwhile.
     pub(in crate::node) fn cancel_all(&self) {
         self.pending().values_mut().for_each(|p| p.cancelled = Some(Status::Closed));
-    }
-
-    /// Stops renewing a session that the host is closing, and reports its unreleased grants as
-    /// lost. Returns the ledger session ID (0 if none), which the caller must close.
-    pub(super) fn close_locally(self: &Arc<SessionState>) -> SessionId {
-        let id = self.id();
-        self.notify(|node| node.session_closed(self));
-        Session::new(self.clone()).end_waits();
-        for (index, (key, token)) in self.grants.take_all().into_iter().enumerate() {
-            // Closing the session frees the leases of its gates, so each gate must stop admitting
-            // writes first.
-            self.notify(|node| node.grant_lost(token));
-            self.log_loss(index, &key, token, LossReason::Closed);
-            self.record_loss(id, key, token, LossReason::Closed);
-        }
-        id
-    }
-
-    /// Closes the session without blocking, and calls `done` when the ledger responds. Returns
-    /// false, without calling `done`, if there is no ledger session.
-    pub(in crate::node) fn close_async(
-        self: &Arc<SessionState>,
-        done: Box<dyn FnOnce() + Send>,
-    ) -> bool {
-        self.closed.store(true, SeqCst);
-        let id = self.close_locally();
-        if id.0 == 0 {
-            return false;
-        }
-        self.context.engine.submit_op(id, Op::CloseSession, Box::new(move |_| done()));
-        true
     }
 
     /// Runs the session's part of a *round*, one iteration of the keeper's loop: reports grants

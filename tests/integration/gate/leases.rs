@@ -264,6 +264,8 @@ fn release_all_keeps_the_lease_of_an_open_gate() {
 
     session.close().unwrap();
     assert!(gate.check().is_err(), "another node may hold the lease");
+    assert!(!free(b"lease"), "a write may still be in flight");
+    v.advance(10_100);
     assert!(free(b"lease"));
 }
 

@@ -1,0 +1,99 @@
+//! Closes a session without releasing a lock that the host may still be using.
+//!
+//! Closing a ledger session frees its locks at once. That is safe only if the host has released
+//! them all: another thread may be in the middle of a step that relies on a grant's remaining time.
+//! A session with such a grant is *abandoned* instead. It leaves all queues and is no longer
+//! renewed, so its locks expire as they would after a crash.
+
+use std::sync::atomic::Ordering::SeqCst;
+
+use super::{AcquireId, Session};
+use crate::base::{Key, Result, SessionId, Token};
+use crate::engine::{Completion, LedgerReader};
+use crate::ledger::{Op, Outcome, Rejection};
+use crate::node::convert::unexpected;
+use crate::node::event::LossReason;
+
+impl Session {
+    /// Closes the session and cancels its pending requests. Locks that are still held are reported
+    /// as lost and left to expire; call [`Session::release_all`] first if their work has ended.
+    /// Idempotent.
+    ///
+    /// # Errors
+    /// The common errors. If the request to the ledger fails, the session is closed locally anyway,
+    /// and expires in the ledger after its TTL.
+    pub fn close(&self) -> Result<()> {
+        self.context.check()?;
+        let Some((id, op)) = self.close_locally() else { return Ok(()) };
+        match self.context.engine.execute_op(id, op)? {
+            Outcome::Closed | Outcome::Cancelled { .. } => Ok(()),
+            Outcome::Rejected(Rejection::NoSession) => Ok(()),
+            other => Err(unexpected(other)),
+        }
+    }
+
+    /// Like [`Session::close`], but does not block or report errors. For use in destructors.
+    pub fn close_later(&self) {
+        if self.context.check().is_ok() {
+            self.close_async(Box::new(drop));
+        }
+    }
+
+    /// Closes the session without blocking, and calls `done` when the ledger responds.
+    pub(in crate::node) fn close_async(&self, done: Completion) {
+        match self.close_locally() {
+            Some((id, op)) => self.context.engine.submit_op(id, op, done),
+            None => done(Ok(Outcome::Closed)),
+        }
+    }
+
+    /// Stops renewing the session, and reports its grants as lost. Returns the session's last
+    /// request, or `None` if there is no ledger session to close.
+    fn close_locally(&self) -> Option<(SessionId, Op)> {
+        let state = &self.state;
+        if state.closed.swap(true, SeqCst) {
+            return None;
+        }
+        let id = self.id();
+        state.notify(|node| node.session_closed(state));
+        state.cancel_all();
+        self.end_waits();
+        let grants = self.take_grants(id);
+        for (key, token) in &grants {
+            state.notify(|node| node.grant_lost(*token));
+            state.report_loss(id, key.clone(), *token, LossReason::Closed);
+        }
+        if id.0 == 0 {
+            return None;
+        }
+        let Some((key, _)) = grants.into_iter().find(|(key, _)| !key.is_reserved()) else {
+            return Some((id, Op::CloseSession));
+        };
+        tracing::info!(session = self.name(), %key, "a lock is still held; leaving it to expire");
+        self.context.engine.abandon_session(id);
+        let mut pending: Vec<u64> = state.pending().keys().copied().collect();
+        pending.sort_unstable();
+        for request in pending {
+            self.cancel(AcquireId(request));
+        }
+        // This request has no effect. Waiting for it lets the earlier releases and cancellations
+        // reach the ledger before the node stops.
+        Some((id, Op::Cancel { keys: vec![key], req: self.next_request_id().0 }))
+    }
+
+    fn take_grants(&self, id: SessionId) -> Vec<(Key, Token)> {
+        let tracked = self.state.grants.take_all();
+        // An in-memory node does not track manually renewed grants.
+        if self.context.engine.as_memory().is_some()
+            && let Ok(held) = self.context.engine.held_by(id)
+        {
+            let mut all: Vec<_> = held.into_iter().map(|grant| (grant.key, grant.token)).collect();
+            all.retain(|(_, token)| !self.state.is_inherited(*token));
+            all.extend(tracked);
+            all.sort_unstable_by_key(|(_, token)| *token);
+            all.dedup();
+            return all;
+        }
+        tracked
+    }
+}
