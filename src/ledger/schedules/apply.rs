@@ -390,6 +390,7 @@ impl OrchestratorState {
             AttemptOutcome::WindowClosed => {
                 self.requeue(run, "the window closed".to_owned(), 0, cx)
             }
+            AttemptOutcome::Interrupted => self.lose_attempt(run, "worker stopped", now_ms, cx),
             end => self.finish_run(run, RunState::from_outcome(end), message, now_ms, cx),
         }
         OrchOutcome::Done
@@ -556,6 +557,22 @@ impl OrchestratorState {
         id
     }
 
+    /// Ends an attempt whose worker is gone, and retries the run if its schedule allows that.
+    fn lose_attempt(&mut self, run: u64, cause: &str, now_ms: i64, cx: &mut ComponentContext<'_>) {
+        self.counts.lost += 1;
+        let Some(r) = self.runs.get_mut(&run) else { return };
+        cx.wake(r.worker);
+        r.lost += 1;
+        if r.state == RunState::Cancelling {
+            let message = format!("{cause} during cancellation");
+            self.finish_run(run, RunState::Cancelled, &message, now_ms, cx);
+        } else if r.lost <= r.definition.lost_retries() {
+            self.requeue(run, cause.to_owned(), 0, cx);
+        } else {
+            self.finish_run(run, RunState::Lost, cause, now_ms, cx);
+        }
+    }
+
     /// Expires up to `limit` overdue run leases.
     pub(super) fn expire_leases(&mut self, limit: u32, cx: &mut ComponentContext<'_>) {
         let before = self.version;
@@ -570,25 +587,7 @@ impl OrchestratorState {
                 break;
             }
             self.leases.pop_first();
-            self.counts.lost += 1;
-            let Some(r) = self.runs.get_mut(&run) else { continue };
-            cx.wake(r.worker);
-            r.lost += 1;
-            let (retry, cancelled) =
-                (r.lost <= r.definition.lost_retries(), r.state == RunState::Cancelling);
-            if cancelled {
-                self.finish_run(
-                    run,
-                    RunState::Cancelled,
-                    "worker lost during cancellation",
-                    now_ms,
-                    cx,
-                );
-            } else if retry {
-                self.requeue(run, "worker lost".to_owned(), 0, cx);
-            } else {
-                self.finish_run(run, RunState::Lost, "worker lost", now_ms, cx);
-            }
+            self.lose_attempt(run, "worker lost", now_ms, cx);
         }
         if self.version != before {
             cx.wake(SessionId(0));

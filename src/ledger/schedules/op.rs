@@ -129,6 +129,8 @@ pub enum AttemptOutcome {
     WindowClosed,
     /// The attempt could not acquire the lock that the host requires around each run.
     Skipped,
+    /// The attempt stopped because its worker shut down. It counts as a lost attempt.
+    Interrupted,
 }
 
 /// An orchestrator operation. Every `now_ms` is the proposer's wall clock, in Unix ms.

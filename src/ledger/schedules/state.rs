@@ -90,6 +90,7 @@ impl RunState {
             AttemptOutcome::Cancelled => RunState::Cancelled,
             AttemptOutcome::TimedOut => RunState::TimedOut,
             AttemptOutcome::Stuck => RunState::Stuck,
+            AttemptOutcome::Interrupted => RunState::Lost,
             AttemptOutcome::Skipped => RunState::Skipped,
             AttemptOutcome::Postponed { .. } | AttemptOutcome::WindowClosed => RunState::Due,
         }

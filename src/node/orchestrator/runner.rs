@@ -128,7 +128,8 @@ impl AttemptState {
             Stop::Closing if self.tasks.iter().all(|task| task.tries == 0) => {
                 AttemptOutcome::Postponed { retry_ms: 0 }
             }
-            Stop::Cancelled | Stop::Closing => AttemptOutcome::Cancelled,
+            Stop::Closing => AttemptOutcome::Interrupted,
+            Stop::Cancelled => AttemptOutcome::Cancelled,
             Stop::TimedOut => AttemptOutcome::TimedOut,
             Stop::WindowClosed
                 if self.attempt.schedule.on_window_close == WindowClosePolicy::Checkpoint =>
