@@ -428,7 +428,7 @@ pub unsafe extern "C" fn tenure_orchestrator_cancel(
 /// Runs in progress keep the lock that they acquired before this call.
 ///
 /// @param orchestrator Orchestrator handle.
-/// @param service The callbacks, of which `try_acquire`, `release` and `holder` are used; or NULL
+/// @param service The callbacks, of which all but `acquire` are used; or NULL
 ///   for no lock. On success the library owns `service->user` until it calls `service->free`.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use super::OrchestratorCore;
+use super::run_lock::RunLockGuard;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::Condvar;
 use crate::base::{Error, Moment, Result, Status, Token};
@@ -101,6 +102,8 @@ pub(super) struct RunAttempt {
     pub(super) renewing: AtomicBool,
     /// Notified when the attempt must stop.
     stop_signal: (Mutex<()>, Condvar),
+    /// A run lock that is no longer renewed. It is released when the last handler is gone.
+    pub(super) abandoned_lock: OnceLock<RunLockGuard>,
 }
 
 impl RunAttempt {
@@ -127,6 +130,7 @@ impl RunAttempt {
             sent_ns: AtomicU64::new(0),
             renewing: AtomicBool::new(false),
             stop_signal: Default::default(),
+            abandoned_lock: OnceLock::new(),
         }
     }
 

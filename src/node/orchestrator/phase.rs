@@ -122,6 +122,8 @@ pub(super) enum RunAction {
     CheckPreconditions,
     AcquireLock(Arc<RunLockService>),
     ReleaseLock(RunLockGuard),
+    /// Leave the lock to handlers that are still running.
+    AbandonLock(RunLockGuard),
     StartTasks {
         tasks: Vec<usize>,
         /// Time until the next transition is due, in ns.
@@ -282,7 +284,15 @@ fn stopping(
         "a handler did not stop within the grace period; its token will be fenced"
     );
     let message = format!("did not stop within the grace period ({reason})");
-    finish_attempt(RunOutcome { end: AttemptOutcome::Stuck, message }, lock, inputs.stop)
+    let phase = match inputs.stop {
+        // A stuck run is not retried. At a shutdown, let the lease expire instead, as in a crash.
+        Stop::Lost | Stop::Closing => RunPhase::Finished,
+        _ => {
+            let end = RunOutcome { end: AttemptOutcome::Stuck, message };
+            RunPhase::Reporting { end, sent_ns: None }
+        }
+    };
+    (phase, lock.map_or(RunAction::Continue, RunAction::AbandonLock))
 }
 
 /// Transition for a finished attempt. The run lock is released before the outcome is reported. A
@@ -380,7 +390,7 @@ mod tests {
         }
 
         fn lock(&self) -> RunLockGuard {
-            match self.locks.acquire("run", Duration::from_secs(60), self.now_ns) {
+            match self.locks.acquire("run", Duration::from_secs(60), Duration::MAX, self.now_ns) {
                 RunLockOutcome::Acquired(held) => held,
                 _ => panic!("the lock is not free"),
             }
@@ -554,9 +564,9 @@ mod tests {
         harness.now_ns += 2 * S - 1;
         assert!(matches!(harness.poll(), RunAction::Wait(1)) && !harness.phase.is_finished());
         harness.now_ns += 1;
-        assert!(matches!(harness.poll(), RunAction::ReleaseLock(_)));
-        let RunPhase::ReleasingLock { end } = &harness.phase else {
-            panic!("the lock was not released")
+        assert!(matches!(harness.poll(), RunAction::AbandonLock(_)));
+        let RunPhase::Reporting { end, .. } = &harness.phase else {
+            panic!("the outcome is not reported")
         };
         assert_eq!(end.end, AttemptOutcome::Stuck);
         assert_eq!(end.message, "did not stop within the grace period (timed_out)");

@@ -4,15 +4,18 @@
 //! A lock prevents concurrent runs, not repeated ones. Once a node has finished the run for a
 //! *tick* (a scheduled fire time) and released the lock, another node can acquire the lock for the
 //! same tick. If the lock is the only coordination (`lock_only`), a tick can run on several nodes
-//! in turn; docs/guides/orchestrator.md shows how often.
+//! in turn; docs/reference/orchestrator.md shows how often.
 
 use std::collections::{HashMap, HashSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use super::context::RunAttempt;
 use super::phase::{HostResult, RunOutcome};
 use super::{Orchestrator, OrchestratorCore};
+use crate::base::clock::holder_ttl;
 use crate::base::sync::lock;
 use crate::base::worker_pool::WorkerPool;
 use crate::base::{Error, Result, Status, Token};
@@ -39,10 +42,13 @@ pub(super) struct RunLockService {
 
 pub(super) enum RunLockOutcome {
     Acquired(RunLockGuard),
-    /// The named node holds the lock. The name is `<unknown>` if the service does not report the
-    /// holder.
-    HeldBy(String),
+    /// The lock is held. The service may not report the holder.
+    HeldBy(Option<ReportedHolder>),
     Unknown(Error),
+}
+
+fn ns(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 impl RunLockService {
@@ -65,22 +71,19 @@ impl RunLockService {
         lock(&self.keys).entry(key.to_owned()).or_default().clone()
     }
 
-    /// Returns the service's maximum TTL, in ns.
-    fn max_ttl_ns(&self) -> u64 {
-        u64::try_from(self.caps.ttl_max.as_nanos()).unwrap_or(u64::MAX)
-    }
-
-    /// Acquires a lock for `duration`, starting at `now_ns`. If `duration` exceeds the service's
-    /// maximum TTL, `RunLockGuard::renew_if_due` renews the lock during the run.
+    /// Acquires a lock for `duration`, starting at `now_ns`. If the service can renew locks, the
+    /// TTL is at most `lease`, so that the lock of a crashed worker expires with its run.
     pub(super) fn acquire(
         self: &Arc<Self>,
         key: &str,
         duration: Duration,
+        lease: Duration,
         now_ns: u64,
     ) -> RunLockOutcome {
         let key_mutex = self.key_mutex(key);
         let _guard = lock(&key_mutex);
-        let ttl = self.caps.round_ttl(duration).min(self.caps.ttl_max);
+        let ttl = if self.caps.renew { duration.min(lease) } else { duration };
+        let ttl = self.caps.round_ttl(ttl).min(self.caps.ttl_max);
         let is_held_locally = lock(&self.held).contains(key);
         let result = if is_held_locally {
             Ok(AcquireOutcome::Held { token: 0 })
@@ -90,37 +93,51 @@ impl RunLockService {
         match result {
             Ok(AcquireOutcome::Acquired { token }) => {
                 lock(&self.held).insert(key.to_owned());
-                let needed_until_ns =
-                    now_ns.saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX));
                 RunLockOutcome::Acquired(RunLockGuard {
                     locks: self.clone(),
                     key: key.to_owned(),
                     token,
-                    is_released: false,
-                    needed_until_ns,
+                    state: GuardState::Held,
+                    ttl_ns: ns(ttl),
+                    needed_until_ns: now_ns.saturating_add(ns(duration)),
+                    confirmed_ns: Arc::new(AtomicU64::new(now_ns)),
                     renewed_ns: now_ns,
                 })
             }
             Ok(AcquireOutcome::Held { .. }) => {
                 let holder = self.service.holder(key.as_bytes(), CALL_TIMEOUT).ok().flatten();
-                RunLockOutcome::HeldBy(holder.map_or_else(|| "<unknown>".to_owned(), |h| h.node))
+                RunLockOutcome::HeldBy(holder)
             }
             Err(error) => RunLockOutcome::Unknown(error),
         }
     }
 
-    fn release(&self, key: &str, token: u64) {
+    fn release(&self, key: &str, token: u64, state: GuardState) {
         let key_mutex = self.key_mutex(key);
         let _guard = lock(&key_mutex);
-        lock(&self.held).remove(key);
-        match self.service.release(key.as_bytes(), token, CALL_TIMEOUT) {
-            Ok(true) => {}
-            Ok(false) => tracing::debug!(key, "the run lock expired before the run finished"),
-            Err(error) => {
+        if state == GuardState::Held {
+            lock(&self.held).remove(key);
+        } else if lock(&self.held).contains(key) {
+            // A later run holds the lock. A service without tokens would release that run's lock.
+            return;
+        }
+        let release = || self.service.release(key.as_bytes(), token, CALL_TIMEOUT);
+        match catch_unwind(AssertUnwindSafe(release)) {
+            Ok(Ok(true)) => {}
+            Ok(Ok(false)) => tracing::debug!(key, "the run lock expired before the run finished"),
+            Ok(Err(error)) => {
                 tracing::warn!(key, %error, "cannot release the run lock; it will expire")
             }
+            Err(_) => tracing::error!(key, "the lock service panicked"),
         }
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum GuardState {
+    Held,
+    Abandoned,
+    Released,
 }
 
 /// A held run lock. Dropping the guard releases the lock in the background.
@@ -128,38 +145,47 @@ pub(super) struct RunLockGuard {
     locks: Arc<RunLockService>,
     key: String,
     token: u64,
-    is_released: bool,
+    state: GuardState,
+    ttl_ns: u64,
     /// Time until which the lock is needed, in BOOTTIME ns.
     needed_until_ns: u64,
-    /// When the lock was acquired or last renewed, in BOOTTIME ns.
+    /// When the last request that extends the lock was sent, in BOOTTIME ns.
     renewed_ns: u64,
+    /// When the last such request that succeeded was sent, in BOOTTIME ns.
+    confirmed_ns: Arc<AtomicU64>,
 }
 
 impl RunLockGuard {
-    /// Renews the lock once half its TTL has elapsed, if the run needs the lock beyond its current
-    /// expiry. Renews in the background, or inline if `manual` is set.
-    pub(super) fn renew_if_due(&mut self, now_ns: u64, manual: bool) {
-        let max_ttl_ns = self.locks.max_ttl_ns();
-        let expiry_ns = self.renewed_ns.saturating_add(max_ttl_ns);
-        if !self.locks.caps.renew
-            || self.needed_until_ns <= expiry_ns
-            || now_ns < self.renewed_ns.saturating_add(max_ttl_ns / 2)
-        {
-            return;
+    /// Renews the lock after each third of its TTL, while the run needs the lock beyond its current
+    /// expiry. Renews in the background, or inline if `manual` is set. Returns the time until the
+    /// next call is due, in ns, or `None` if the renewals have failed and the lock may be free.
+    pub(super) fn renew_if_due(&mut self, now_ns: u64, manual: bool) -> Option<u64> {
+        let confirmed_ns = self.confirmed_ns.load(SeqCst);
+        if !self.locks.caps.renew || self.needed_until_ns <= confirmed_ns + self.ttl_ns {
+            return Some(u64::MAX);
         }
+        let deadline_ns = confirmed_ns + holder_ttl(self.ttl_ns);
+        if now_ns >= deadline_ns {
+            return None;
+        }
+        let period_ns = self.ttl_ns / 3;
+        if now_ns >= self.renewed_ns + period_ns {
+            self.renew(now_ns, manual);
+        }
+        Some(deadline_ns.min(self.renewed_ns + period_ns) - now_ns)
+    }
+
+    fn renew(&mut self, now_ns: u64, manual: bool) {
         self.renewed_ns = now_ns;
-        let ttl = Duration::from_nanos(self.needed_until_ns.saturating_sub(now_ns).min(max_ttl_ns));
+        let ttl_ns = self.needed_until_ns.saturating_sub(now_ns).min(self.ttl_ns);
+        let ttl = self.locks.caps.round_ttl(Duration::from_nanos(ttl_ns));
         let (locks, key, token) = (self.locks.clone(), self.key.clone(), self.token);
+        let confirmed_ns = self.confirmed_ns.clone();
         let renew = move || {
             let key_mutex = locks.key_mutex(&key);
             let _guard = lock(&key_mutex);
-            match locks.service.renew(
-                key.as_bytes(),
-                token,
-                locks.caps.round_ttl(ttl),
-                CALL_TIMEOUT,
-            ) {
-                Ok(true) => {}
+            match locks.service.renew(key.as_bytes(), token, ttl, CALL_TIMEOUT) {
+                Ok(true) => _ = confirmed_ns.fetch_max(now_ns, SeqCst),
                 Ok(false) => tracing::warn!(key, "the run lock expired during the run"),
                 Err(error) => tracing::warn!(key, %error, "cannot renew the run lock"),
             }
@@ -171,32 +197,28 @@ impl RunLockGuard {
         }
     }
 
+    /// Stops renewing the lock. It expires, or is released once the attempt's handlers are gone.
+    pub(super) fn abandon(mut self, attempt: &RunAttempt) {
+        self.state = GuardState::Abandoned;
+        lock(&self.locks.held).remove(&self.key);
+        attempt.abandoned_lock.get_or_init(|| self);
+    }
+
     fn release(mut self) {
-        self.is_released = true;
-        let release = || self.locks.release(&self.key, self.token);
-        if catch_unwind(AssertUnwindSafe(release)).is_err() {
-            tracing::error!(key = self.key, "the lock service panicked");
-        }
+        self.locks.release(&self.key, self.token, self.state);
+        self.state = GuardState::Released;
     }
 }
 
 impl Drop for RunLockGuard {
     fn drop(&mut self) {
-        if self.is_released {
+        if self.state == GuardState::Released {
             return;
         }
-        let (locks, key, token) = (self.locks.clone(), self.key.clone(), self.token);
-        // Build the new guard inside the job. If the job captured a guard instead, a failed
-        // `submit` would drop that guard and re-enter this destructor.
-        let held = move || RunLockGuard {
-            locks,
-            key,
-            token,
-            is_released: false,
-            needed_until_ns: 0,
-            renewed_ns: 0,
-        };
-        if let Err(error) = self.locks.workers.submit(Box::new(move || held().release())) {
+        let (locks, key, token, state) =
+            (self.locks.clone(), self.key.clone(), self.token, self.state);
+        let release = move || locks.release(&key, token, state);
+        if let Err(error) = self.locks.workers.submit(Box::new(release)) {
             tracing::warn!(key = self.key, %error, "cannot release the run lock; it will expire");
         }
     }
@@ -248,17 +270,30 @@ impl OrchestratorCore {
         self: &Arc<Self>,
         key: (u64, u64),
         locks: Arc<RunLockService>,
-        schedule: &Arc<Schedule>,
-        target: &str,
+        attempt: &RunAttempt,
     ) {
-        let (schedule, target, now_ns) =
-            (schedule.clone(), target.to_owned(), self.now().boottime_ns);
+        let (schedule, target) = (attempt.schedule.clone(), attempt.target.clone());
+        let lease = Duration::from_millis(schedule.lease_ms.into());
+        let (is_retry, now_ns) = (attempt.number > 1, self.now().boottime_ns);
         self.run_blocking(key, move || {
             let id = schedule.id.as_str();
             let name = if target.is_empty() { id.to_owned() } else { format!("{id}/{target}") };
-            match locks.acquire(&name, ttl_of(&schedule), now_ns) {
+            match locks.acquire(&name, ttl_of(&schedule), lease, now_ns) {
                 RunLockOutcome::Acquired(held) => HostResult::LockAcquired(held),
-                RunLockOutcome::HeldBy(node) => {
+                // The lock was freed just after the request.
+                RunLockOutcome::HeldBy(None) if is_retry && locks.caps.linearizable_reads => {
+                    let end = AttemptOutcome::Postponed { retry_ms: RETRY_MS };
+                    rejected(end, "waiting for the run lock".to_owned())
+                }
+                // The lock of a lost attempt can outlast that attempt's lease by a few seconds.
+                RunLockOutcome::HeldBy(Some(ReportedHolder { remaining: Some(left), .. }))
+                    if is_retry && left <= lease =>
+                {
+                    let end = AttemptOutcome::Postponed { retry_ms: left.as_millis() as u32 };
+                    rejected(end, "waiting for the run lock to expire".to_owned())
+                }
+                RunLockOutcome::HeldBy(holder) => {
+                    let node = holder.map_or_else(|| "<unknown>".to_owned(), |holder| holder.node);
                     tracing::debug!("schedule {id} skipped — lock held by peer {node}");
                     rejected(
                         AttemptOutcome::Skipped,
@@ -327,8 +362,7 @@ impl Orchestrator {
     }
 }
 
-/// Adapts a session's locks to `LockService`. The locks are renewed only when a run needs them for
-/// longer than the maximum TTL.
+/// Adapts a session's locks to `LockService`.
 struct SessionLockService(Session);
 
 impl Session {

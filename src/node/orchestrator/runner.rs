@@ -59,6 +59,16 @@ pub(super) struct AttemptState {
     closes_ms: i64,
 }
 
+impl Drop for AttemptState {
+    fn drop(&mut self) {
+        if let RunPhase::Running { lock: Some(held) }
+        | RunPhase::Stopping { lock: Some(held), .. } = std::mem::take(&mut self.phase)
+        {
+            held.abandon(&self.attempt);
+        }
+    }
+}
+
 impl AttemptState {
     /// Signals the attempt to stop if a time limit has expired, its window has closed, or a task
     /// has failed under `halt_on_failure`. Returns the time until the next check, in ns.
@@ -175,6 +185,20 @@ impl OrchestratorCore {
         let mut next = u64::MAX;
         for key in keys {
             next = next.min(self.advance_attempt(key, host_results.remove(&key), now));
+        }
+        next.min(self.renew_run_locks(now))
+    }
+
+    /// Renews the run locks, and stops the attempts that have lost theirs. Returns the time until
+    /// the next call is due, in ns.
+    fn renew_run_locks(&self, now: Moment) -> u64 {
+        let mut next = u64::MAX;
+        for running in lock(&self.runs).values_mut() {
+            let Some(held) = running.phase.lock_mut() else { continue };
+            match held.renew_if_due(now.boottime_ns, self.manual) {
+                Some(due_ns) => next = next.min(due_ns),
+                None => running.attempt.signal_stop(Stop::Lost),
+            }
         }
         next
     }
@@ -336,13 +360,14 @@ impl OrchestratorCore {
                     return CALLBACK_TIMEOUT_NS.min(lease_remaining_ns);
                 }
                 RunAction::AcquireLock(locks) => {
-                    self.acquire_lock(key, locks, &attempt.schedule, &attempt.target);
+                    self.acquire_lock(key, locks, &attempt);
                     return lease_remaining_ns;
                 }
                 RunAction::ReleaseLock(held) => {
                     self.release_lock(key, held);
                     return u64::MAX;
                 }
+                RunAction::AbandonLock(held) => held.abandon(&attempt),
                 RunAction::StartTasks { tasks, next_ns } => {
                     self.start_tasks(key, &tasks);
                     return next_ns;
@@ -376,9 +401,6 @@ impl OrchestratorCore {
         let confirmed = attempt.is_confirmed();
         if confirmed && attempt.remaining_ns(now) == 0 {
             attempt.signal_stop(Stop::Lost);
-        }
-        if let Some(held) = running.phase.lock_mut() {
-            held.renew_if_due(now.boottime_ns, self.manual);
         }
         let limit_ns = if running.phase.runs_tasks() {
             running.check_limits(now, self.cluster_time_ms())
