@@ -11,7 +11,7 @@ from tenure import _core
 T = TypeVar("T")
 
 LOCK_OPTIONS = """\
-- ``ttl``: time to live after the last renewal, 0.1 s to 24 h. Default 10 s.
+- ``ttl``: time to live after the last renewal, 0.1 s to 48 h. Default 10 s.
 - ``mode``: a :class:`tenure.LockMode`: ``exclusive`` (default), ``shared`` or
   ``semaphore``.
 - ``limit``: total units of a semaphore. All users of a key must pass the same value.

@@ -379,7 +379,7 @@ def one_concurrent_attempt_succeeds(p: Parties, key: str) -> None:
 @_behaviour()
 def invalid_ttl_is_rejected(p: Parties, key: str) -> None:
     """An out-of-range TTL is rejected, and the lock stays free."""
-    for ttl in (0.01, 25 * 3600.0):
+    for ttl in (0.01, 49 * 3600.0):
         with _expect_error(InvalidArgumentError, f"acquiring with a TTL of {ttl} s"):
             p.a.try_acquire(key, ttl=ttl)
     p.b.acquire(key, timeout=TIMEOUT_S).release()

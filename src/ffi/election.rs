@@ -24,7 +24,7 @@ use crate::node::{LockOptions, METADATA_MAX};
 /// @param session Session handle.
 /// @param name Election name, 1 to 1024 bytes.
 /// @param value Value to proclaim, at most 1024 bytes.
-/// @param ttl_ms TTL in ms, 100 to 86400000.
+/// @param ttl_ms TTL in ms, 100 to 172800000.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param out_token Receives the leader's token, which is higher than those of all earlier leaders.
 /// @param err Receives error details. May be NULL.

@@ -63,7 +63,7 @@ pub struct tenure_lock_opts {
     pub limit: u32,
     /// Must be 0.
     pub reserved0: u32,
-    /// TTL in ms, 100 to 86400000. A grant also expires with its session. Default: 10000.
+    /// TTL in ms, 100 to 172800000. A grant also expires with its session. Default: 10000.
     pub ttl_ms: u64,
     /// The lock delay: time for which the lock stays unavailable after this grant is lost, in ms;
     /// at most 3600000. It does not apply after a release.
@@ -406,7 +406,7 @@ pub unsafe extern "C" fn tenure_session_release_all(
 /// @param session Session handle.
 /// @param key Lock key, 1 to 1024 bytes.
 /// @param token Fencing token of the grant.
-/// @param ttl_ms TTL in ms, 100 to 86400000.
+/// @param ttl_ms TTL in ms, 100 to 172800000.
 /// @param out_remaining_ms Receives the time for which the holder can rely on the grant. May be
 ///   NULL.
 /// @param err Receives error details. May be NULL.
@@ -560,8 +560,8 @@ pub unsafe extern "C" fn tenure_session_annotate(
 /// @param token The grant to revoke, or 0 for all holders.
 /// @param reason Reason that is sent to the holders, at most 256 bytes of UTF-8.
 /// @param force_after_ms Time in ms on the ledger clock until the lock is released by force: at
-///   most 86400000, or TENURE_FOREVER. The lock delay starts at the forced release. A later request
-///   can only bring this deadline forward.
+///   most 172800000, or TENURE_FOREVER. The lock delay starts at the forced release. A later
+///   request can only bring this deadline forward.
 /// @param out_notified Receives the number of holders notified. May be NULL.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.

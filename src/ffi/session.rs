@@ -77,7 +77,7 @@ pub unsafe extern "C" fn tenure_node_session(
 ///
 /// @param node Node handle.
 /// @param name Holder name that other nodes see: 1 to 64 printable ASCII characters.
-/// @param ttl_ms TTL in ms, 100 to 86400000.
+/// @param ttl_ms TTL in ms, 100 to 172800000.
 /// @param out_session Receives the handle. Free it with tenure_session_free().
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_OK or a common error.
@@ -177,7 +177,7 @@ pub unsafe extern "C" fn tenure_session_secret(
 ///
 /// @param node Node handle.
 /// @param name Holder name, as for tenure_session_open().
-/// @param ttl_ms TTL in ms, 100 to 86400000.
+/// @param ttl_ms TTL in ms, 100 to 172800000.
 /// @param secret The old session's secret.
 /// @param keep If true, the new session inherits the locks, each under a higher fencing token; see
 ///   tenure_session_inherited(). Otherwise the locks are lost, and become free after their lock

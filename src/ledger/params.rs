@@ -46,7 +46,7 @@ impl Default for Params {
             max_metadata: METADATA_MAX as u32,
             max_keys: KEYS_MAX as u32,
             min_ttl_ms: 100,
-            max_ttl_ms: 86_400_000,
+            max_ttl_ms: 172_800_000,
         }
     }
 }

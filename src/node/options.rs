@@ -9,7 +9,7 @@ use crate::ledger::{self, LockMode};
 /// Minimum TTL of a grant.
 pub const TTL_MIN: Duration = Duration::from_millis(100);
 /// Maximum TTL of a grant.
-pub const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
+pub const TTL_MAX: Duration = Duration::from_secs(48 * 3600);
 /// Maximum lock-delay: the time for which a lock remains unavailable after its grant is lost.
 pub const LOCK_DELAY_MAX: Duration = Duration::from_secs(3600);
 /// Maximum size of a grant's metadata, in bytes.

@@ -98,7 +98,8 @@ const GOLDEN: &str = "0102030c06010001016e02060201060302060403016b00fb1027000001
 /// The snapshot contains every kind of lock state.
 #[test]
 fn golden_digest_of_a_snapshot() {
-    let mut b = Harness::new(Params { expiry_batch_size: 4_096, ..Params::default() });
+    let params = Params { expiry_batch_size: 4_096, max_ttl_ms: 86_400_000, ..Params::default() };
+    let mut b = Harness::new(params);
     let (a, c, d) = (b.open(1, 10_000), b.open(2, 10_000), b.open(3, 10_000));
     b.request_with_seq(a, 1, acquire("k", &Spec { metadata: vec![1, 2], ..manual(500) }, None, 1));
     b.hold(

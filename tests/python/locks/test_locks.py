@@ -352,7 +352,7 @@ BAD_ARGUMENTS = [
     ({"ttl": float("-inf")}, tenure.InvalidArgumentError, "ttl"),
     ({"ttl": 2**64 - 1}, tenure.InvalidArgumentError, "ttl"),
     ({"ttl": 10**400}, tenure.InvalidArgumentError, "ttl"),
-    ({"ttl": 24 * 3600 + 1}, tenure.InvalidArgumentError, "ttl"),
+    ({"ttl": 48 * 3600 + 1}, tenure.InvalidArgumentError, "ttl"),
     ({"ttl": "5"}, TypeError, "ttl"),
     ({"ttl": True}, TypeError, "ttl"),
     ({"mode": "exclusiv"}, tenure.InvalidArgumentError, "mode"),

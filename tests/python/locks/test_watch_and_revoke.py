@@ -194,7 +194,7 @@ def test_revocation_without_a_deadline_only_notifies_the_holder(node):
     with pytest.raises(tenure.InvalidArgumentError, match="reason"):
         other.revoke("k", "x" * 257)
     with pytest.raises(tenure.InvalidArgumentError, match="force_after"):
-        other.revoke("k", force_after=100_000)
+        other.revoke("k", force_after=200_000)
     other.close()
 
 
