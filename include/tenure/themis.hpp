@@ -58,9 +58,10 @@ class DatabaseMaintenanceOrchestrator {
   }
   bool isRunning() const noexcept { return running() != nullptr; }
 
-  /// Creates a schedule and returns the stored entry. Fails with Conflict if the ID is taken.
+  /// Creates a schedule and returns the stored entry. Fails with Conflict if the ID is taken. An
+  /// ID in `entry` is ignored.
   Result<std::string> createSchedule(std::string_view id, std::string_view entry) {
-    return write(id, tenure_themis_put, entry, uint64_t{0});
+    return write(id, tenure_themis_create, id, entry);
   }
   Result<std::string> getSchedule(std::string_view id) const {
     return read(tenure_themis_schedule, id);

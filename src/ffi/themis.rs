@@ -46,6 +46,36 @@ pub unsafe extern "C" fn tenure_themis_put(
     })
 }
 
+/// Creates a schedule. An ID in `entry` is ignored.
+///
+/// @param orchestrator Orchestrator handle.
+/// @param schedule Schedule ID.
+/// @param entry The new schedule as JSON, at most 1 MiB.
+/// @param out_revision Receives the new revision. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_CONFLICT if the ID is taken. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_themis_create(
+    orchestrator: tenure_orchestrator,
+    schedule: tenure_bytes,
+    entry: tenure_bytes,
+    out_revision: *mut u64,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_clone(orchestrator.id, err, |o: OrchestratorObject| {
+        let out = OutParameter::optional(out_revision, "out_revision")?;
+        check_may_block()?;
+        // SAFETY: guaranteed by the caller.
+        let (schedule, entry) =
+            unsafe { (schedule_id(schedule)?, text(entry, "entry", JSON_MAX)?) };
+        let revision = o.0.create_themis(schedule, entry)?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.set(revision) };
+        Ok(())
+    })
+}
+
 /// Replaces a schedule, keeping its ID and creator.
 ///
 /// @param orchestrator Orchestrator handle.

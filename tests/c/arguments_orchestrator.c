@@ -23,6 +23,7 @@ static uint64_t live_task;
 #define PUT_THEMIS(x, s) tenure_themis_put(x, s, TENURE_ANY_REVISION, &o.number, err)
 #define PATCH_THEMIS(x, id, s) tenure_themis_patch(x, id, s, &o.number, err)
 #define REPLACE_THEMIS(x, id, s) tenure_themis_replace(x, id, s, &o.number, err)
+#define CREATE_THEMIS(x, id, s) tenure_themis_create(x, id, s, &o.number, err)
 #define REMOVE(x, id) tenure_orchestrator_remove(x, id, TENURE_ANY_REVISION, err)
 #define RUN_NOW(x, id, opts) tenure_orchestrator_run_now(x, id, opts, &o.number, err)
 #define BACKFILL(x, id, target) tenure_orchestrator_backfill(x, id, target, 0, 1, &o.number, err)
@@ -99,6 +100,7 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, PUT_THEMIS(g, empty));
     REJECTED(TENURE_ERR_BAD_HANDLE, PATCH_THEMIS(g, text("s"), text("{}")));
     REJECTED(TENURE_ERR_BAD_HANDLE, REPLACE_THEMIS(g, text("s"), text("{}")));
+    REJECTED(TENURE_ERR_BAD_HANDLE, CREATE_THEMIS(g, text("s"), text("{}")));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_set_distributed_lock(g, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE,
              tenure_orchestrator_add_precondition(g, precondition, NULL, never_freed, err));
@@ -149,7 +151,9 @@ int main(void) {
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, PATCH_THEMIS(x, bad[i], text("{}")));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, PATCH_THEMIS(x, text("s"), bad[i]));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, REPLACE_THEMIS(x, bad[i], text("{}")));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, CREATE_THEMIS(x, bad[i], text("{}")));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, REPLACE_THEMIS(x, text("s"), bad[i]));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, CREATE_THEMIS(x, text("s"), bad[i]));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, REMOVE(x, bad[i]));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_enable(x, bad[i], true, err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_pause(x, bad[i], empty, 0, err));

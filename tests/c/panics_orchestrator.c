@@ -142,6 +142,7 @@ int main(void) {
   POISONS(tenure_orchestrator_schedule(x, schedule, 0, &number, err));
   POISONS(tenure_themis_put(x, empty, 0, &number, err));
   POISONS(tenure_themis_patch(x, s, text("{}"), &number, err));
+  POISONS(tenure_themis_create(x, s, text("{}"), &number, err));
   POISONS(tenure_themis_replace(x, s, text("{}"), &number, err));
   POISONS(tenure_orchestrator_set_distributed_lock(x, NULL, err));
   POISONS(tenure_orchestrator_add_precondition(x, precondition, NULL, NULL, err));

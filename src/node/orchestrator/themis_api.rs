@@ -62,6 +62,19 @@ impl Orchestrator {
         self.put(&schedule, expected)
     }
 
+    /// Creates schedule `id` from a definition in ThemisDB's JSON format and returns its revision.
+    /// An ID in `text` is ignored.
+    ///
+    /// # Errors
+    /// As [`Orchestrator::put_themis`]; [`Status::Conflict`] if the ID is taken.
+    pub fn create_themis(&self, id: &str, text: &str) -> Result<u64> {
+        let mut fields = json::parse_object("schedule", text)?;
+        fields.insert("id".to_owned(), id.into());
+        let schedule = themis::from_json(&fields)?;
+        self.count_change(id, &schedule)?;
+        self.put(&schedule, Some(0))
+    }
+
     /// Replaces schedule `id` with a definition in ThemisDB's JSON format and returns its revision.
     /// The ID and creator are preserved, even if `text` specifies different values.
     ///
