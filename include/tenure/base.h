@@ -346,17 +346,6 @@ typedef struct tenure_bytes {
 } tenure_bytes;
 
 /**
- * Receives log lines one at a time, on a library thread that holds no lock. `target` names the
- * module, and `message` has no newline. Both are valid until the callback returns. If more than
- * 1024 lines are queued, further lines are dropped and their number is logged. In all other
- * respects, the rules of #tenure_done_fn apply.
- */
-typedef void (*tenure_log_fn)(void *user,
-                              int32_t level,
-                              struct tenure_bytes target,
-                              struct tenure_bytes message);
-
-/**
  * Error details, in memory that the caller provides. It needs no initialization and no cleanup.
  * After a successful call, `status` is #TENURE_OK and `message` is empty.
  */
@@ -397,6 +386,17 @@ typedef struct tenure_error {
    */
   char message[216];
 } tenure_error;
+
+/**
+ * Receives log lines one at a time, on a library thread that holds no lock. `target` names the
+ * module, and `message` has no newline. Both are valid until the callback returns. If more than
+ * 1024 lines are queued, further lines are dropped and their number is logged. In all other
+ * respects, the rules of #tenure_done_fn apply.
+ */
+typedef void (*tenure_log_fn)(void *user,
+                              int32_t level,
+                              struct tenure_bytes target,
+                              struct tenure_bytes message);
 
 /**
  * A name and a value, such as a setting or a label.
@@ -477,6 +477,17 @@ bool tenure_status_is(int32_t status, uint32_t predicate);
  * @note Thread-safe. May be called from a callback.
  */
 void tenure_free(void *result);
+
+/**
+ * Writes a warning to the library's log. The C++ wrappers use this function for errors that their
+ * interface cannot return.
+ *
+ * @param message UTF-8 text of at most 4096 bytes.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe. May be called from a callback.
+ */
+int32_t tenure_log_warn(struct tenure_bytes message, struct tenure_error *err);
 
 /**
  * Sets the process-wide log callback. Nothing is logged until a callback is set. A forked child

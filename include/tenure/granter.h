@@ -75,7 +75,7 @@ extern "C" {
  *
  * @param node Node handle.
  * @param lock Key of the granter's lock, 1 to 1024 bytes.
- * @param ttl_ms TTL in ms, 100 to 86400000.
+ * @param ttl_ms TTL in ms, 100 to 172800000.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param out_granter Receives the handle. Free it with tenure_granter_free().
  * @param err Receives error details. May be NULL.
@@ -135,7 +135,8 @@ int32_t tenure_granter_promote(struct tenure_granter granter,
  *
  * @param granter Granter handle.
  * @param key Lease key.
- * @param ttl_ms Lease TTL in ms, 100 to 86400000. The TTL counts from the time at which the holder
+ * @param ttl_ms Lease TTL in ms, 100 to 172800000. The TTL counts from the time at which the
+ * holder
  *   issued the nonce.
  * @param nonce A value that the holder's gate issued and that the heartbeat echoes. The holder
  *   gets it from tenure_gate_next_nonce(), or from the gate's reply to the previous heartbeat.

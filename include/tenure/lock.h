@@ -75,7 +75,7 @@ typedef struct tenure_lock_opts {
    */
   uint32_t reserved0;
   /**
-   * TTL in ms, 100 to 86400000. A grant also expires with its session. Default: 10000.
+   * TTL in ms, 100 to 172800000. A grant also expires with its session. Default: 10000.
    */
   uint64_t ttl_ms;
   /**
@@ -211,7 +211,7 @@ int32_t tenure_session_try_acquire(tenure_session session,
 
 /**
  * Acquires a lock, waiting in FIFO order. Closing the session ends the wait, but freeing the
- * session's handle does not.
+ * session's handle does not. Neither does an outage of the cluster; see docs/reference/locks.md.
  *
  * @param session Session handle.
  * @param key Lock key, 1 to 1024 bytes.
@@ -219,8 +219,9 @@ int32_t tenure_session_try_acquire(tenure_session session,
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param out_token Receives the fencing token.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_TIMEOUT; #TENURE_ERR_BUSY if the lock is held and `timeout_ms` is 0;
- *   #TENURE_ERR_EXPIRED or #TENURE_ERR_CLOSED if the session ends. Otherwise #TENURE_OK or a
+ * @return #TENURE_ERR_TIMEOUT if the lock is still busy at the timeout; #TENURE_ERR_UNAVAILABLE if
+ *   the cluster does not respond then; #TENURE_ERR_BUSY if the lock is held and `timeout_ms` is 0;
+ *   #TENURE_ERR_CLOSED if the session is closed. Otherwise #TENURE_OK or a
  *   common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
@@ -361,7 +362,7 @@ int32_t tenure_session_release_all(tenure_session session, uint64_t *out_count, 
  * @param session Session handle.
  * @param key Lock key, 1 to 1024 bytes.
  * @param token Fencing token of the grant.
- * @param ttl_ms TTL in ms, 100 to 86400000.
+ * @param ttl_ms TTL in ms, 100 to 172800000.
  * @param out_remaining_ms Receives the time for which the holder can rely on the grant. May be
  *   NULL.
  * @param err Receives error details. May be NULL.
@@ -464,8 +465,8 @@ int32_t tenure_session_annotate(tenure_session session,
  * @param token The grant to revoke, or 0 for all holders.
  * @param reason Reason that is sent to the holders, at most 256 bytes of UTF-8.
  * @param force_after_ms Time in ms on the ledger clock until the lock is released by force: at
- *   most 86400000, or TENURE_FOREVER. The lock delay starts at the forced release. A later request
- *   can only bring this deadline forward.
+ *   most 172800000, or TENURE_FOREVER. The lock delay starts at the forced release. A later
+ *   request can only bring this deadline forward.
  * @param out_notified Receives the number of holders notified. May be NULL.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
@@ -589,7 +590,7 @@ int32_t tenure_node_locks(tenure_node node,
  * @param session Session handle.
  * @param name Election name, 1 to 1024 bytes.
  * @param value Value to proclaim, at most 1024 bytes.
- * @param ttl_ms TTL in ms, 100 to 86400000.
+ * @param ttl_ms TTL in ms, 100 to 172800000.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param out_token Receives the leader's token, which is higher than those of all earlier leaders.
  * @param err Receives error details. May be NULL.

@@ -60,9 +60,14 @@ class DistributedLockService final : public LockService {
  public:
   explicit DistributedLockService(std::shared_ptr<DistributedLock> lock) : lock_(std::move(lock)) {}
   std::string node_id() const override { return lock_->nodeId(); }
+  Capabilities capabilities() const override {
+    Capabilities caps;
+    caps.ttl_max = std::chrono::hours(48);  // ThemisDB's all-day window needs 24 h and 30 s.
+    return caps;
+  }
   Result<uint64_t> try_acquire(std::string_view key, milliseconds ttl, milliseconds) override {
-    if (!lock_->tryAcquire(std::string(key), ttl.count())) return Error(Status::Busy);
-    return uint64_t{0};
+    if (lock_->tryAcquire(std::string(key), ttl.count())) return uint64_t{0};
+    return lock_->lastError().value_or(Error(Status::Busy));
   }
   Result<void> release(std::string_view key, uint64_t, milliseconds) override {
     const std::string name(key);
@@ -71,7 +76,9 @@ class DistributedLockService final : public LockService {
     return was_holder ? Result<void>() : Error(Status::NotHolder);
   }
   Result<LockHolder> holder(std::string_view key, milliseconds) override {
-    return LockHolder{lock_->getHolderNodeId(std::string(key)), 0, {}};
+    std::string node = lock_->getHolderNodeId(std::string(key));
+    if (const auto error = lock_->lastError()) return *error;
+    return LockHolder{std::move(node), 0, {}};
   }
 
  private:

@@ -345,7 +345,8 @@ int32_t tenure_connect_abi(uint32_t abi_version,
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_TIMEOUT; #TENURE_ERR_FORBIDDEN for a client without permissions;
  *   #TENURE_ERR_LIMIT if the client's session quota is exhausted; #TENURE_ERR_POISONED if the
- *   cluster rejected the node. Otherwise #TENURE_OK or a common error.
+ *   cluster rejected the member; #TENURE_ERR_REFUSED if it rejects the client. Otherwise
+ *   #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_node_wait_ready(struct tenure_node node, uint64_t timeout_ms, tenure_error *err);
@@ -354,9 +355,9 @@ int32_t tenure_node_wait_ready(struct tenure_node node, uint64_t timeout_ms, ten
  * Closes a node. Idempotent, and allowed on a poisoned node.
  *
  * Orchestrators close first, within half of `timeout_ms` or 30 s, whichever is shorter. Next the
- * gates are shut down, and then the sessions close and release their locks. Finally the threads
- * exit and pending callbacks run. No callback runs after this call returns. With `delivery = fd`,
- * callbacks run inside this call.
+ * gates are shut down, and then the sessions close as in tenure_session_close(). Finally the
+ * threads exit and pending callbacks run. No callback runs after this call returns. With `delivery
+ * = fd`, callbacks run inside this call.
  *
  * @param node Node handle.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
@@ -369,7 +370,7 @@ int32_t tenure_node_close(struct tenure_node node, uint64_t timeout_ms, tenure_e
 
 /**
  * Frees the handles of the node and its default session, without blocking. If the node is still
- * open, a library thread closes it, and its locks are released or expire.
+ * open, a library thread closes it, and its locks expire.
  *
  * @param node Handle to free. May be zero or already freed.
  * @note Thread-safe, even during other calls on the handle. May be called from a callback. Does

@@ -1060,7 +1060,7 @@ int32_t tenure_orchestrator_cancel(struct tenure_orchestrator orchestrator,
  * Runs in progress keep the lock that they acquired before this call.
  *
  * @param orchestrator Orchestrator handle.
- * @param service The callbacks, of which `try_acquire`, `release` and `holder` are used; or NULL
+ * @param service The callbacks, of which all but `acquire` are used; or NULL
  *   for no lock. On success the library owns `service->user` until it calls `service->free`.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.

@@ -60,7 +60,7 @@ int32_t tenure_node_session(tenure_node node,
  *
  * @param node Node handle.
  * @param name Holder name that other nodes see: 1 to 64 printable ASCII characters.
- * @param ttl_ms TTL in ms, 100 to 86400000.
+ * @param ttl_ms TTL in ms, 100 to 172800000.
  * @param out_session Receives the handle. Free it with tenure_session_free().
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
@@ -73,8 +73,9 @@ int32_t tenure_session_open(tenure_node node,
                             tenure_error *err);
 
 /**
- * Closes a session: its locks are released, and its pending calls fail with #TENURE_ERR_CLOSED.
- * Idempotent.
+ * Closes a session: its pending calls fail with #TENURE_ERR_CLOSED. Locks that are still held are
+ * reported as lost and left to expire, because another thread may be using them. If their work has
+ * ended, call tenure_session_release_all() first. Idempotent.
  *
  * @param session Session handle.
  * @param err Receives error details. May be NULL.
@@ -114,7 +115,7 @@ int32_t tenure_session_secret(struct tenure_session session,
  *
  * @param node Node handle.
  * @param name Holder name, as for tenure_session_open().
- * @param ttl_ms TTL in ms, 100 to 86400000.
+ * @param ttl_ms TTL in ms, 100 to 172800000.
  * @param secret The old session's secret.
  * @param keep If true, the new session inherits the locks, each under a higher fencing token; see
  *   tenure_session_inherited(). Otherwise the locks are lost, and become free after their lock

@@ -35,6 +35,23 @@ int32_t tenure_themis_put(tenure_orchestrator orchestrator,
                           tenure_error *err);
 
 /**
+ * Creates a schedule. An ID in `entry` is ignored.
+ *
+ * @param orchestrator Orchestrator handle.
+ * @param schedule Schedule ID.
+ * @param entry The new schedule as JSON, at most 1 MiB.
+ * @param out_revision Receives the new revision. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_CONFLICT if the ID is taken. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_themis_create(tenure_orchestrator orchestrator,
+                             tenure_bytes schedule,
+                             tenure_bytes entry,
+                             uint64_t *out_revision,
+                             tenure_error *err);
+
+/**
  * Replaces a schedule, keeping its ID and creator.
  *
  * @param orchestrator Orchestrator handle.

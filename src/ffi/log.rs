@@ -17,7 +17,7 @@ use tracing::level_filters::LevelFilter;
 use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
-use super::args::{UserPointer, borrow};
+use super::args::{UserPointer, borrow, text};
 use super::base::{tenure_bytes, tenure_error};
 use super::guard::guard;
 use super::{foreign, inject};
@@ -100,6 +100,23 @@ pub type tenure_log_fn = Option<
         message: tenure_bytes,
     ),
 >;
+
+/// Writes a warning to the library's log. The C++ wrappers use this function for errors that their
+/// interface cannot return.
+///
+/// @param message UTF-8 text of at most 4096 bytes.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_log_warn(message: tenure_bytes, err: *mut tenure_error) -> i32 {
+    guard(err, || {
+        // SAFETY: guaranteed by the caller.
+        let message = unsafe { text(message, "message", 4_096)? };
+        tracing::warn!("{message}");
+        Ok(())
+    })
+}
 
 /// Sets the process-wide log callback. Nothing is logged until a callback is set. A forked child
 /// must set its own callback.

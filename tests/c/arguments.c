@@ -814,6 +814,7 @@ static void gates(void) {
 }
 
 static void miscellaneous(void) {
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_log_warn(text("\xff"), err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_log_set(6, NULL, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_log_set(-1, NULL, NULL, err));
   CHECK(strcmp(tenure_status_name(TENURE_ERR_BUSY), "TENURE_ERR_BUSY") == 0);

@@ -102,6 +102,7 @@ int main(void) {
   const tenure_bytes key = text("k"), empty = {NULL, 0};
 
   OK(tenure_log_set(TENURE_LOG_LEVEL_ERROR, on_line, NULL, err));
+  PANICS(tenure_log_warn(text("w"), err));
   PANICS(tenure_log_set(TENURE_LOG_LEVEL_OFF, NULL, NULL, err));
   PANICS(tenure_node_open(NULL, &n, err));
   PANICS(tenure_node_open_with_service(NULL, NULL, &n, err));

@@ -112,6 +112,7 @@ unsupported!(tenure_task_pace(Handle, u64, Address));
 unsupported!(tenure_task_finish(Handle, i32, Bytes));
 free_nothing!(tenure_task_free);
 unsupported!(tenure_themis_put(Handle, Bytes, u64, Address));
+unsupported!(tenure_themis_create(Handle, Bytes, Bytes, Address));
 unsupported!(tenure_themis_replace(Handle, Bytes, Bytes, Address));
 unsupported!(tenure_themis_patch(Handle, Bytes, Bytes, Address));
 unsupported!(tenure_themis_schedule(Handle, Bytes, Address, Address));
