@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 from tenure import _core
-from tenure._aio_threads import to_thread, wait_for_event
+from tenure._aio_threads import current_task_owner, to_thread, wait_for_event
 from tenure._grant import BaseGrant, release_grant
 from tenure._grant import Lost as _Lost
 from tenure._inbox import inbox
@@ -141,6 +141,9 @@ class Grant(BaseGrant):
     """
 
     __slots__ = ()
+
+    def _caller(self) -> int:
+        return current_task_owner()
 
     @property
     def lost(self) -> Lost:  # type: ignore[override]

@@ -10,18 +10,17 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
-import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Any, ParamSpec, TypeVar
 
 from tenure import _locks
 from tenure._aio_grant import Grant, Grants, Request, release
-from tenure._aio_threads import to_thread
+from tenure._aio_threads import current_task_owner, to_thread
 from tenure._aio_watch import Watch
 from tenure._help import LOCK_OPTIONS, with_options
 from tenure._noncopyable import NonCopyable
 from tenure._settings import milliseconds
-from tenure._threads import current_owner, owner_ids, seconds
+from tenure._threads import seconds
 from tenure._typing import Unpack
 from tenure.errors import BusyError, CancelledError, LockDelayError, LockTimeout, OperationTimeout
 from tenure.types import DEFAULT_TTL, Contenders, Duration, Holder, Key, LocalHolder, LockOptions
@@ -29,20 +28,9 @@ from tenure.types import DEFAULT_TTL, Contenders, Duration, Holder, Key, LocalHo
 P = ParamSpec("P")
 T = TypeVar("T")
 
-_task_owners: weakref.WeakKeyDictionary[asyncio.Task[Any], int] = weakref.WeakKeyDictionary()
-
-
-def _current_owner() -> int:
-    """Returns the ID under which the calling task owns re-entrant locks."""
-    try:
-        task = asyncio.current_task()
-    except RuntimeError:
-        task = None
-    return current_owner() if task is None else _task_owners.setdefault(task, next(owner_ids))
-
 
 def _owner_id(options: LockOptions) -> int:
-    return _current_owner() if options.get("reentrant") else 0
+    return current_task_owner() if options.get("reentrant") else 0
 
 
 class Locks(NonCopyable):
@@ -178,8 +166,8 @@ class Locks(NonCopyable):
         return Lock(self, key, ttl, timeout, options)
 
     async def release(self, key: Key) -> None:
-        """Releases this session's most recent grant of ``key``. See :meth:`tenure.Node.release`."""
-        await release(self._sync._releasable(key, _current_owner()))
+        """Releases the caller's most recent grant of ``key``. See :meth:`tenure.Node.release`."""
+        await release(self._sync._releasable(key, current_task_owner()))
 
     async def holder(self, key: Key) -> Holder | None:
         """Returns the holder of the lock, or ``None`` if the lock is free.
@@ -271,7 +259,7 @@ class Lock(_locks.BaseLock[Grant]):
         self._owner = owner
 
     def _caller(self) -> int:
-        return _current_owner()
+        return current_task_owner()
 
     async def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> bool:
         """Acquires the lock. Returns ``False`` if it was not available in time.
@@ -295,7 +283,7 @@ class Lock(_locks.BaseLock[Grant]):
             raise
         finally:
             del self._pending[grant]
-        self._held[grant] = _current_owner()
+        self._held[grant] = current_task_owner()
         return grant
 
     async def release(self, n: int = 1) -> None:

@@ -12,11 +12,13 @@ import contextvars
 import functools
 import os
 import threading
+import weakref
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, ParamSpec, TypeVar
 
+from tenure._threads import current_owner, owner_ids
 from tenure.errors import Error
 
 P = ParamSpec("P")
@@ -106,3 +108,15 @@ async def wait_for_event(event: asyncio.Event, limit: float | None) -> bool:
     with contextlib.suppress(asyncio.TimeoutError):
         await asyncio.wait_for(event.wait(), limit)
     return event.is_set()
+
+
+_task_owners: weakref.WeakKeyDictionary[asyncio.Task[Any], int] = weakref.WeakKeyDictionary()
+
+
+def current_task_owner() -> int:
+    """Returns the ID under which the calling task owns re-entrant locks."""
+    try:
+        task = asyncio.current_task()
+    except RuntimeError:
+        task = None
+    return current_owner() if task is None else _task_owners.setdefault(task, next(owner_ids))

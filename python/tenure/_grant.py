@@ -16,6 +16,7 @@ import os
 import sys
 import warnings
 import weakref
+from collections import deque
 from collections.abc import Callable, Iterator
 from types import TracebackType
 
@@ -25,7 +26,7 @@ from tenure._deferred import check_function
 from tenure._inbox import inbox
 from tenure._log import log
 from tenure._noncopyable import NonCopyable, public_name
-from tenure._threads import Flag, seconds
+from tenure._threads import Flag, current_owner, seconds
 from tenure.enums import LossReason
 from tenure.errors import (
     ClosedError,
@@ -89,6 +90,13 @@ class GrantOwner(NonCopyable):
     becomes the grant itself. That reference keeps the grant alive for ``release(key)``.
     """
 
+    _dropped_losses: deque[tuple[bytes, int]]
+    """Key and user of recently lost grants whose objects are gone, for ``release(key)``."""
+
+    def _init_grants(self) -> None:
+        self._grants = {}
+        self._dropped_losses = deque(maxlen=_MAX_RECENT_LOSSES)
+
     def _unreleased(self, key: Key | None = None) -> list[BaseGrant]:
         """Returns the unreleased grants, oldest first: all of them, or those of ``key``."""
         encoded_key = None if key is None else _encoded(key)
@@ -102,9 +110,20 @@ class GrantOwner(NonCopyable):
         ]
 
     def _releasable(self, key: Key, owner_id: int) -> BaseGrant:
-        """Returns the newest grant of ``key`` that the thread or task ``owner_id`` may release."""
-        for grant in reversed(self._unreleased(key)):
-            if grant._owner_id in (0, owner_id):
+        """Returns the grant of ``key`` that the thread or task ``owner_id`` means to release.
+
+        The caller's own grant comes first even if it is lost. Otherwise a late release would free
+        the lock of the next holder.
+        """
+        grants = self._unreleased(key)[::-1]
+        for grant in grants:
+            if (grant._owner_id or grant._user) == owner_id:
+                return grant
+        with contextlib.suppress(ValueError):
+            self._dropped_losses.remove((_encoded(key), owner_id))
+            raise NotHolderError(f"cannot release lock {key!r}: it was lost", key=key)
+        for grant in grants:
+            if not grant._owner_id:
                 return grant
         raise NotHolderError(f"cannot release lock {key!r}: the caller does not hold it", key=key)
 
@@ -315,6 +334,7 @@ class BaseGrant(NonCopyable):
         "_request",
         "_token",
         "_ttl",
+        "_user",
     )
 
     def __init__(
@@ -326,6 +346,8 @@ class BaseGrant(NonCopyable):
         self._ttl = ttl
         # The thread or task that owns a re-entrant grant, otherwise 0.
         self._owner_id = owner_id
+        # The thread or task that acquired the grant, or that last entered its `with` block.
+        self._user = self._caller()
         # While the grant is being acquired, `Lock.cancel` sets `_cancelled` and cancels the core
         # request whose ID is `_request` (0 if none has been submitted).
         self._request = 0
@@ -335,6 +357,9 @@ class BaseGrant(NonCopyable):
         self._released = False
         owner._grants[ref] = None
         _roots[ref] = owner
+
+    def _caller(self) -> int:
+        return current_owner()
 
     @property
     def key(self) -> Key:
@@ -465,6 +490,11 @@ class BaseGrant(NonCopyable):
         self._owner._grants.pop(self._ref, None)
         _roots.pop(self._ref, None)
 
+    def _forget_lost(self) -> None:
+        if not self._released:
+            self._owner._dropped_losses.append((_encoded(self._key), self._user))
+        self._unpin()
+
     def _release_later(self) -> None:
         """Releases the lock, if it was granted, without waiting for the result."""
         if self._token and not self._released:
@@ -486,6 +516,7 @@ class BaseGrant(NonCopyable):
         # A lost grant needs no warning. In a forked child every inherited grant counts as lost,
         # because it belongs to the parent.
         if self._loss_reason() is not None:
+            self._forget_lost()
             return
         # Resurrect the grant, so that its session stays open and `release(key)` finds it. The
         # collector has already cleared the old weak reference.
@@ -493,7 +524,7 @@ class BaseGrant(NonCopyable):
         owner._grants[ref] = self
         _roots[ref] = owner
         lost = self._lost_event()
-        lost._callbacks.append(lambda _: self._unpin())
+        lost._callbacks.append(lambda _: self._forget_lost())
         if not lost._watching:
             lost._watching = lost._watched = True
             owner._node._losses.watch(self._token, lost)

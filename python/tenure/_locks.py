@@ -161,9 +161,10 @@ class Locks(GrantOwner):
         return Lock(self, key, ttl, timeout, options)
 
     def release(self, key: Key) -> None:
-        """Releases this session's most recent grant of ``key``, without needing the grant object.
+        """Releases the caller's most recent grant of ``key``, without needing the grant object.
 
-        Use it, for example, if that object was garbage-collected.
+        Use it, for example, if that object was garbage-collected. A thread that has not acquired
+        the lock releases the session's most recent grant.
 
         A re-entrant grant can be released this way only by the thread that acquired it. Raises
         ``NotHolderError`` if there is no such grant, and the exceptions of ``Grant.release``.

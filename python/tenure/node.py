@@ -97,7 +97,7 @@ class Session(LocksAndElections):
     def __init__(self, node: Node, core: _core.Session) -> None:
         self._node = node
         self._core = core
-        self._grants = {}
+        self._init_grants()
         self._closed = False
 
     @property
@@ -204,7 +204,7 @@ class Node(LocksAndElections, BaseNode):
         self._core = self._open.session()
         self._node = self
         self._losses = LossTracker()
-        self._grants = {}
+        self._init_grants()
         self._services = set()
         self._listeners: list[Callable[[Event], object]] = []
         self._peer_subscriptions: list[PeerSubscription] = []
