@@ -3,7 +3,6 @@
 TENURE_CONNECT=db1:7001,db2:7001,db3:7001 uvicorn --workers 4 fastapi_app:app
 """
 
-import asyncio
 import contextlib
 import os
 from collections.abc import AsyncIterator
@@ -21,8 +20,7 @@ async def clean_up(token: int) -> None:
 
 async def lead(leadership: tenure.aio.Leadership) -> None:
     """Runs while this worker is the leader. If it raises, another worker takes over."""
-    while True:
-        await asyncio.sleep(1)
+    while not await leadership.stop.wait(1):
         await clean_up(leadership.token)
 
 

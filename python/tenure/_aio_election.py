@@ -27,6 +27,7 @@ from tenure._election import (
 )
 from tenure._log import log
 from tenure._noncopyable import NonCopyable
+from tenure._shutdown import CLOSE_TIMEOUT_S
 from tenure._sigterm import at_sigterm
 from tenure._threads import now, seconds
 from tenure._typing import Self
@@ -94,7 +95,7 @@ class Leadership(NonCopyable):
         await self.grant.release()
 
     async def __aenter__(self) -> Self:
-        self.grant._check_unreleased()
+        self.grant._enter_block()
         return self
 
     async def __aexit__(self, *exc_info: Any) -> None:
@@ -133,9 +134,12 @@ class Election(NonCopyable):
     ) -> None:
         """Campaigns until elected, awaits ``work(leadership)``, and then resigns.
 
-        ``work`` is cancelled on loss of leadership and on shutdown. ``run`` handles SIGTERM only if
-        it is called on the main thread and the application has no SIGTERM handler. Otherwise use
-        ``stop``. Cancelling ``run`` also resigns. See :meth:`tenure.Election.run`.
+        ``work`` is cancelled on loss of leadership. On shutdown, or if ``run`` is cancelled,
+        ``leadership.stop`` is set and ``work`` has 5 s to return. After that it is cancelled, and
+        the leadership is left to expire, because cancellation does not stop threads or requests.
+
+        ``run`` handles SIGTERM only if it is called on the main thread and the application has no
+        SIGTERM handler. Otherwise use ``stop``. See :meth:`tenure.Election.run`.
         """
         if stop is not None and not inspect.iscoroutinefunction(stop.wait):
             # Waiting for a `threading.Event` would block the event loop.
@@ -164,36 +168,42 @@ class Election(NonCopyable):
     async def _campaign_loop(
         self, work: Callable[[Leadership], Awaitable[object]], is_stopping: Callable[[], bool]
     ) -> None:
-        while not is_stopping():
+        while not is_stopping() and not self._owner._sync._is_closing():
             try:
-                leadership = Leadership((await self.campaign()).grant, is_stopping)
+                grant = (await self.campaign()).grant
             except RETRYABLE_CAMPAIGN_ERRORS as error:
                 log(logging.WARNING, "cannot campaign for %r: %s", self._name, error)
                 await asyncio.sleep(CAMPAIGN_BACKOFF_S)
                 continue
             except ClosedError:
                 return
-            if await self._lead(leadership, work):
+            if await self._lead(grant, work, is_stopping):
                 return
 
     async def _lead(
-        self, leadership: Leadership, work: Callable[[Leadership], Awaitable[object]]
+        self,
+        grant: Grant,
+        work: Callable[[Leadership], Awaitable[object]],
+        is_stopping: Callable[[], bool],
     ) -> bool:
         """Runs ``work`` and resigns. Returns whether ``work`` ended without losing leadership."""
-        grant = leadership.grant
+        stop = asyncio.Event()
 
         async def run_work() -> None:
-            await work(leadership)
+            grant._enter_block()
+            await work(Leadership(grant, lambda: stop.is_set() or is_stopping()))
 
+        task, loss = asyncio.ensure_future(run_work()), asyncio.ensure_future(grant.lost.wait())
         try:
-            await _run_until(run_work(), grant.lost.wait())
-        except LEADERSHIP_LOST_ERRORS:
-            if not grant.lost.is_set():
-                raise
+            await asyncio.wait({task, loss}, return_when=asyncio.FIRST_COMPLETED)
+            if task.cancelled():
+                raise CancelledError(
+                    "cannot finish the leader's work: it was cancelled unexpectedly"
+                )
         finally:
-            lost = grant.lost.is_set()
-            with contextlib.suppress(Error):
-                await grant.__aexit__(None, None, None)
+            loss.cancel()
+            stop.set()
+            lost = await _resign_after(task, grant)
         return not lost
 
     async def leader(self) -> Leader | None:
@@ -246,7 +256,7 @@ class Candidate(NonCopyable):
                 return
 
     async def stop(self, *, timeout: Duration | None = None) -> None:
-        """Cancels ``work``, and waits until it has finished and the leader has resigned.
+        """Stops ``work`` as :meth:`Election.run` does, and waits until it has finished.
 
         Raises ``OperationTimeout`` if that takes longer than ``timeout``.
         """
@@ -268,6 +278,29 @@ class LocksAndElections(Locks):
     def election(self, name: Key, *, ttl: Duration = DEFAULT_TTL, value: Key = b"") -> Election:
         """Returns the election with this name. See :meth:`tenure.Node.election`."""
         return Election(self, name, ttl, value)
+
+
+async def _resign_after(work: asyncio.Future[None], grant: Grant) -> bool:
+    """Waits for ``work`` to stop, and gives up the leadership. Returns whether it was lost."""
+    deadline = now() + CLOSE_TIMEOUT_S
+    try:
+        while not work.done() and grant.held and now() < deadline:
+            await asyncio.wait({work}, timeout=POLL_INTERVAL_S)
+    finally:
+        has_ended = work.done() and not work.cancelled()
+        work.cancel()
+        try:
+            await asyncio.wait({work})
+        finally:
+            lost = grant.lost.is_set()
+            if not has_ended:
+                grant._let_expire()
+            with contextlib.suppress(Error):
+                await grant.__aexit__(None, None, None)
+    error = None if work.cancelled() else work.exception()
+    if error is not None and not (lost and isinstance(error, LEADERSHIP_LOST_ERRORS)):
+        raise error
+    return lost
 
 
 async def _poll_signals() -> None:

@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
+import traceback
 from collections.abc import Awaitable, Callable, Coroutine
 from types import TracebackType
 from typing import Any, TypeVar
@@ -20,7 +22,7 @@ from tenure._grant import BaseGrant, release_grant
 from tenure._grant import Lost as _Lost
 from tenure._inbox import inbox
 from tenure._noncopyable import NonCopyable
-from tenure._threads import seconds
+from tenure._threads import seconds, start
 from tenure._typing import Self
 from tenure.enums import LossReason
 from tenure.errors import Error
@@ -182,7 +184,7 @@ class Grant(BaseGrant):
                 core.annotate(self._key, self._token, metadata)
 
     async def __aenter__(self) -> Self:
-        self._check_unreleased()
+        self._enter_block()
         return self
 
     async def __aexit__(
@@ -194,9 +196,13 @@ class Grant(BaseGrant):
         """Releases the lock.
 
         Raises ``NotHolderError`` if the lock was lost during the block, unless the block raised an
-        exception of its own.
+        exception of its own. If the block is cancelled in ``asyncio.to_thread``, that thread keeps
+        running, so the lock is left to expire instead.
         """
         if self._released:
+            return
+        if isinstance(error, asyncio.CancelledError) and _interrupted_a_thread(trace):
+            self._let_expire()
             return
         try:
             await self.release()
@@ -204,6 +210,26 @@ class Grant(BaseGrant):
             self._mark_released()
             if error is None:
                 raise
+
+    def _let_expire(self) -> None:
+        """Gives up a grant whose work may still be running, and frees it after its remaining time."""
+        if self._released:
+            return
+        owner, key, token, remaining = self._owner, self._key, self._token, self.remaining
+        self._lost_event()._set_locally(self._loss_reason() or LossReason.CLOSED)
+        self._mark_released()
+
+        # The session keeps renewing the lock, and the event loop may be about to close.
+        def release_afterwards() -> None:
+            time.sleep(remaining)
+            owner._core.release_later(key, token)
+
+        start(release_afterwards, "tenure-expiry")
+
+
+def _interrupted_a_thread(trace: TracebackType | None) -> bool:
+    frames = traceback.walk_tb(trace)
+    return any(frame.f_code is asyncio.to_thread.__code__ for frame, _ in frames)
 
 
 async def release(grant: BaseGrant) -> None:
@@ -242,7 +268,7 @@ class Grants(tuple[Grant, ...]):
 
     async def __aenter__(self) -> Self:
         for grant in self:
-            grant._check_unreleased()
+            grant._enter_block()
         return self
 
     async def __aexit__(self, *exc_info: Any) -> None:

@@ -299,7 +299,9 @@ class Lock(_locks.BaseLock[Grant]):
         return await self._owner.holder(self._key) is not None
 
     async def __aenter__(self) -> Grant:
-        return await self._acquire(self._timeout)
+        grant = await self._acquire(self._timeout)
+        grant._enter_block()
+        return grant
 
     async def __aexit__(self, *exc_info: Any) -> None:
         await self._pop().__aexit__(*exc_info)

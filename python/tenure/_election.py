@@ -122,7 +122,7 @@ class Leadership(NonCopyable):
 
     @releasing
     def __enter__(self) -> Self:
-        self.grant._check_unreleased()
+        self.grant._enter_block()
         return self
 
     @releasing
@@ -178,11 +178,14 @@ class Election(NonCopyable):
         terminated = Flag()
 
         def stopping() -> bool:
-            return terminated.is_set() or (stop is not None and stop.is_set())
+            if terminated.is_set() or self._owner._is_closing():
+                return True
+            return stop is not None and stop.is_set()
 
         with at_sigterm(terminated.set):
             while not stopping():
                 grant = Grant(self._owner, self._name, 0, self._ttl)
+                grant._in_block = True
                 options: LockOptions = {"metadata": self._value}
                 try:
                     try:
@@ -194,6 +197,9 @@ class Election(NonCopyable):
                         _back_off(stopping)
                         continue
                     except ClosedError:
+                        return
+                    if stopping():
+                        grant._release_later()
                         return
                     if not elected or self._lead(Leadership(grant, stopping), work):
                         return
@@ -253,8 +259,8 @@ class Election(NonCopyable):
 class Candidate(NonCopyable):
     """A campaign that runs on a daemon thread, returned by :meth:`Election.start`.
 
-    Leaving a ``with`` block calls :meth:`stop`. If the process exits without :meth:`stop`, the node
-    is closed. Another candidate can then be elected even if ``work`` has not returned.
+    Leaving a ``with`` block calls :meth:`stop`. Closing the node also stops the candidate. If
+    ``work`` does not return in time, the leadership is then left to expire.
     """
 
     def __init__(self, election: Election, work: Callable[[Leadership], object]) -> None:

@@ -49,6 +49,7 @@ class BaseNode(NonCopyable):
     _open: _core.Node
     _losses: LossTracker
     _closed: bool
+    _closing: bool
     _pid: int
     """ID of the process that opened the node."""
     _may_block: bool
@@ -60,7 +61,7 @@ class BaseNode(NonCopyable):
 _roots: dict[object, object] = {}
 """Keeps nodes and sessions reachable while they hold locks or run services.
 
-Finalizing a node or session closes it, which would release its locks. Finalizers in a reference
+Finalizing a node or session closes it, which would end its grants. Finalizers in a reference
 cycle run in any order, so a reference from the grant alone would not keep the node or session open.
 """
 
@@ -83,6 +84,7 @@ class GrantOwner(NonCopyable):
     _core: _core.Session
     _node: BaseNode
     _closed: bool
+    _closing: bool = False
     _grants: dict[weakref.ref[BaseGrant], BaseGrant | None]
     """Unreleased grants, oldest first, keyed by weak reference.
 
@@ -96,6 +98,9 @@ class GrantOwner(NonCopyable):
     def _init_grants(self) -> None:
         self._grants = {}
         self._dropped_losses = deque(maxlen=_MAX_RECENT_LOSSES)
+
+    def _is_closing(self) -> bool:
+        return self._closing or self._node._closing
 
     def _unreleased(self, key: Key | None = None) -> list[BaseGrant]:
         """Returns the unreleased grants, oldest first: all of them, or those of ``key``."""
@@ -293,8 +298,8 @@ class Lost(NonCopyable):
         self._flag.set()
         self._run_callbacks()
 
-    def _set_at_release(self, reason: LossReason) -> None:
-        """Records a loss that a release discovered. Callbacks still run on the inbox thread."""
+    def _set_locally(self, reason: LossReason) -> None:
+        """Records a loss that no event reports. Callbacks still run on the inbox thread."""
         if not self._flag.is_set():
             self._reason = reason
             self._flag.set()
@@ -325,6 +330,7 @@ class BaseGrant(NonCopyable):
     __slots__ = (
         "__weakref__",
         "_cancelled",
+        "_in_block",
         "_key",
         "_lost",
         "_owner",
@@ -348,6 +354,7 @@ class BaseGrant(NonCopyable):
         self._owner_id = owner_id
         # The thread or task that acquired the grant, or that last entered its `with` block.
         self._user = self._caller()
+        self._in_block = False
         # While the grant is being acquired, `Lock.cancel` sets `_cancelled` and cancels the core
         # request whose ID is `_request` (0 if none has been submitted).
         self._request = 0
@@ -421,8 +428,7 @@ class BaseGrant(NonCopyable):
         if reason is not None:
             return LossReason(reason)
         if self._lost is not None and self._lost._seen:
-            is_closed = self._owner._closed or self._owner._node._closed
-            return LossReason.CLOSED if is_closed else LossReason.EXPIRED
+            return LossReason.CLOSED if self._owner._is_closing() else LossReason.EXPIRED
         return None
 
     def _not_held(
@@ -435,10 +441,12 @@ class BaseGrant(NonCopyable):
     def _already_released(self, verb: str, kind: type[Error] = NotHolderError) -> Error:
         return self._not_held(verb, None if self._lost is None else self._lost._reason, kind)
 
-    def _check_unreleased(self) -> None:
-        """Prevents a ``with`` block on a released grant, which would run without the lock."""
+    def _enter_block(self) -> None:
+        """Starts a ``with`` block. On a released grant, it would run without the lock."""
         if self._released:
             raise self._already_released("use")
+        self._user = self._caller()
+        self._in_block = True
 
     @contextlib.contextmanager
     def _operation(self, verb: str, kind: type[Error] = NotHolderError) -> Iterator[None]:
@@ -470,7 +478,7 @@ class BaseGrant(NonCopyable):
             loss = loss or self._loss_reason() or LossReason.EXPIRED
         if loss is not None:
             lost = self._lost_event()
-            lost._set_at_release(loss)
+            lost._set_locally(loss)
             self._mark_released()
             if error is None or isinstance(error, (LeaseError, UnavailableError)):
                 raise self._not_held("release", loss) from None
@@ -577,7 +585,7 @@ class Grant(BaseGrant):
 
     @releasing
     def __enter__(self) -> Grant:
-        self._check_unreleased()
+        self._enter_block()
         return self
 
     @releasing
@@ -642,7 +650,7 @@ class Grants(tuple[Grant, ...]):
     @releasing
     def __enter__(self) -> Grants:
         for grant in self:
-            grant._check_unreleased()
+            grant._enter_block()
         return self
 
     @releasing

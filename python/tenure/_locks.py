@@ -392,10 +392,11 @@ class Lock(BaseLock[Grant]):
             return False
         return True
 
-    def _acquire(self, timeout: Duration | None) -> Grant:
+    def _acquire(self, timeout: Duration | None, *, in_block: bool = False) -> Grant:
         caller = current_owner()
         owner_id = caller if self._options.get("reentrant") else 0
         grant = Grant(self._owner, self._key, 0, self._ttl, owner_id)
+        grant._in_block = in_block
         try:
             self._pending[grant] = None
             self._owner._acquire(grant, timeout, self._options)
@@ -425,7 +426,7 @@ class Lock(BaseLock[Grant]):
         return self._owner.holder(self._key) is not None
 
     def __enter__(self) -> Grant:
-        return self._acquire(self._timeout)
+        return self._acquire(self._timeout, in_block=True)
 
     __exit__ = exit_method(BaseLock._pop)
 

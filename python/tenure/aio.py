@@ -25,13 +25,14 @@ from tenure._aio_locks import Lock
 from tenure._aio_orchestrator import Orchestrator, Task
 from tenure._aio_replica import CopyPermit, Host, Replica, WritePermit
 from tenure._aio_shards import Shards
-from tenure._aio_threads import open_in_thread, to_thread
+from tenure._aio_threads import current_task_owner, open_in_thread, to_thread
 from tenure._aio_watch import LeaderWatch, PeerWatch, Watch
 from tenure._help import GATE_SETTINGS, NODE_SETTINGS, REPLICA_OPTIONS, SHARD_OPTIONS, with_options
 from tenure._noncopyable import NonCopyable
 from tenure._options import GateOptions, NodeOptions
 from tenure._paging import iterate_async
 from tenure._settings import members
+from tenure._shutdown import is_only_thread
 from tenure._typing import Self, Unpack
 from tenure.catalog import CatalogBatch, CatalogStep
 from tenure.enums import GateMode
@@ -98,6 +99,10 @@ __all__ = [
 ]
 
 
+def _is_only_task() -> bool:
+    return len(asyncio.all_tasks()) == 1 and is_only_thread()
+
+
 class Session(LocksAndElections):
     """An additional session on a node. Leaving an ``async with`` block closes the session.
 
@@ -119,8 +124,8 @@ class Session(LocksAndElections):
         return self._sync.id
 
     async def close(self) -> None:
-        """Releases the session's locks and closes it."""
-        await self._run(self._sync.close)
+        """Closes the session. See :meth:`tenure.Session.close`."""
+        await to_thread(self._sync._close, current_task_owner(), _is_only_task())
 
     async def __aenter__(self) -> Self:
         return self
@@ -399,7 +404,7 @@ class Node(LocksAndElections):
         See :meth:`tenure.Node.close`.
         """
         if self._opened is not None:
-            await to_thread(self._opened.close, timeout=timeout)
+            await to_thread(self._opened._close, timeout, current_task_owner(), _is_only_task())
 
 
 class Admin(NonCopyable):

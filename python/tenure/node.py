@@ -33,6 +33,8 @@ from tenure._once import tick_ms, to_datetime
 from tenure._options import GateOptions, NodeOptions
 from tenure._paging import PAGE_SIZE, Listing
 from tenure._settings import members, milliseconds, settings
+from tenure._shutdown import CLOSE_TIMEOUT_S, is_only_thread, stop_work
+from tenure._threads import current_owner
 from tenure._typing import Self, Unpack
 from tenure.enums import EventKind, GateMode
 from tenure.errors import ClosedError, Error, ForkedError, LockTimeout, OperationTimeout
@@ -112,10 +114,14 @@ class Session(LocksAndElections):
 
     @releasing
     def close(self) -> None:
-        """Releases the session's locks and closes it.
+        """Closes the session. Its locks are released or expire, as in :meth:`Node.close`.
 
         Does nothing if the session or its node is already closed.
         """
+        self._close(current_owner(), is_only_thread())
+
+    def _close(self, caller: int, is_alone: bool) -> None:
+        stop_work(self, CLOSE_TIMEOUT_S, caller, is_alone)
         with contextlib.suppress(ClosedError):
             self._core.close()
         self._closed = True
@@ -161,8 +167,8 @@ class Node(LocksAndElections, BaseNode):
     service as its backend; see ``docs/guides/plug-ins.md``.
 
     A node is thread-safe. In a forked child its methods raise ``ForkedError``; the child can open
-    its own nodes. A node that is still open at interpreter exit is closed, which releases its
-    locks. Garbage collection does not close a node that holds locks, or whose sessions, gates or
+    its own nodes. A node that is still open at interpreter exit is closed with
+    :meth:`close`. Garbage collection does not close a node that holds locks, or whose sessions, gates or
     other objects are still in use.
 
     Raises ``UnknownOptionError`` or ``InvalidArgumentError`` for a bad setting, and ``IoError`` for
@@ -526,15 +532,21 @@ class Node(LocksAndElections, BaseNode):
     def close(self, *, timeout: Duration = 5.0) -> None:
         """Closes the node: first its orchestrator, then its gates and sessions.
 
-        This releases the node's locks and stops its threads. No callback runs after it returns.
-        Closing a closed node does nothing.
+        Leaders and ``with`` blocks on other threads see their grants as lost, and get up to
+        ``timeout`` to finish and release them. A lock that is still held afterwards is left to
+        expire, unless the application has no other thread or task that could be using it. No
+        callback runs after this method returns. Closing a closed node does nothing.
 
         Raises ``OperationTimeout`` if the ledger does not confirm within ``timeout`` that the
         sessions are closed. The sessions then expire on their own. The same error is raised if a
         callback of a replica host or a shard host is still running after a further ``timeout``.
         """
+        self._close(timeout, current_owner(), is_only_thread())
+
+    def _close(self, timeout: Duration, caller: int, is_alone: bool) -> None:
         if self._closed:
             return
+        stop_work(self, milliseconds("timeout", timeout) / 1000, caller, is_alone)
         services = self._services.copy()
         try:
             self._close_core(timeout)

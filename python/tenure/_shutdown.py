@@ -1,0 +1,62 @@
+"""Stops the work that runs under locks before their session closes.
+
+The native extension leaves a lock that is still held to expire. This module releases as many locks
+as it safely can before that: those whose work it has seen end.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+
+from tenure._grant import BaseGrant, GrantOwner, _roots
+from tenure._threads import greenlets, now
+from tenure.enums import LossReason
+
+CLOSE_TIMEOUT_S = 5.0
+"""Default time for which a shutdown waits, in seconds."""
+
+_POLL_INTERVAL_S = 0.005
+
+_HELPER_THREADS = {f"tenure-{name}" for name in ("aio", "expiry", "inbox", "log", "plug", "proxy")}
+"""Threads of the library that exist whether or not the application has any work."""
+
+
+def is_only_thread() -> bool:
+    """Returns whether no other thread of the application can be using a lock."""
+    if greenlets():
+        return False
+    caller = threading.current_thread()
+    ignored = {caller, threading.main_thread()} if caller.name == "tenure-exit" else {caller}
+    return all(t in ignored or t.name in _HELPER_THREADS for t in threading.enumerate())
+
+
+def stop_work(owner: GrantOwner, timeout: float, caller: int, is_alone: bool) -> None:
+    """Signals the ``with`` blocks and leaders of a node or session to stop, and waits for them.
+
+    ``caller`` is the thread or task that is closing ``owner``. If it ``is_alone`` in the
+    application, the work under the grants outside blocks has ended too, so they are released.
+    """
+    owner._closing = True
+    grants = _held_grants(owner)
+    blocks = [grant for grant in grants if grant._in_block and grant._user != caller]
+    for grant in blocks:
+        grant._lost_event()._set_locally(LossReason.CLOSED)
+    deadline = now() + timeout
+    while any(grant._ref in _roots for grant in blocks) and now() < deadline:
+        time.sleep(_POLL_INTERVAL_S)
+    for grant in grants:
+        if is_alone and not grant._in_block and not grant._released:
+            grant._lost_event()._set_locally(LossReason.CLOSED)
+            grant._owner._core.release_later(grant._key, grant._token)
+
+
+def _held_grants(owner: GrantOwner) -> list[BaseGrant]:
+    """Returns the grants of a session, or those of a node and all its sessions."""
+    sessions = {
+        session
+        for session in _roots.copy().values()
+        if isinstance(session, GrantOwner) and owner in (session, session._node)
+    }
+    grants = [grant for session in sessions for grant in session._unreleased()]
+    return [grant for grant in grants if grant._loss_reason() is None]
