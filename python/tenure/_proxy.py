@@ -4,19 +4,24 @@ Each member advertises the address of a TCP proxy that forwards to its real port
 partition, the proxy must know which member is calling, but all callers connect to the same address.
 The proxy therefore searches ``/proc`` for the process that owns the connection's socket.
 Partitions are thus available only on Linux.
+
+The proxies use native threads and sockets, which gevent and eventlet do not patch. A greenlet could
+not forward anything while the test waits for a response in the native extension.
 """
 
 from __future__ import annotations
 
+import _socket
 import contextlib
 import functools
 import os
 import socket
 import sys
-import threading
 from collections.abc import Callable, Iterable
 from pathlib import Path
+from typing import Any
 
+from tenure._threads import native, start
 from tenure.errors import UnsupportedError
 
 
@@ -37,12 +42,22 @@ def _require_linux() -> None:
         )
 
 
-def _free_port(host: str) -> socket.socket:
-    return socket.create_server((host, 0))
+def _free_port(host: str) -> _socket.socket:
+    listener = _socket.socket()
+    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    listener.bind((host, 0))
+    listener.listen()
+    return listener
+
+
+def _locked() -> Any:
+    lock = native("allocate_lock")()
+    lock.acquire()
+    return lock
 
 
 def _spawn(target: Callable[..., None], *args: object) -> None:
-    threading.Thread(target=target, args=args, name="tenure-proxy", daemon=True).start()
+    start(target, "tenure-proxy", *args)
 
 
 def _socket_links(source_port: int, target_port: int) -> set[str]:
@@ -78,12 +93,15 @@ class Network:
         self.pids: dict[str, int] = {}
         self.isolated: frozenset[str] = frozenset()
         self._stalled: frozenset[tuple[str, str]] = frozenset()
-        self._changed = threading.Condition()
+        # Released, and replaced, at each change of the partition.
+        self._changed = _locked()
         self._closed = False
-        self._sockets: set[socket.socket] = set()
+        self._sockets: set[_socket.socket] = set()
         with contextlib.ExitStack() as reserved:
             for name in names:
-                upstream = reserved.enter_context(_free_port(host)).getsockname()
+                upstream = reserved.enter_context(
+                    contextlib.closing(_free_port(host))
+                ).getsockname()
                 listener = _free_port(host)
                 self._sockets.add(listener)
                 self.private[name] = f"{host}:{upstream[1]}"
@@ -94,9 +112,8 @@ class Network:
         """Stalls all traffic between these members and everyone else."""
         if names:
             _require_linux()
-        with self._changed:
-            self.isolated = names
-            self._changed.notify_all()
+        self.isolated = names
+        self._notify()
 
     def stall(self, links: Iterable[tuple[str, str]]) -> None:
         """Stalls the connections of these (caller, callee) pairs.
@@ -104,26 +121,36 @@ class Network:
         The pairs of an earlier call are no longer stalled.
         """
         _require_linux()
-        with self._changed:
-            self._stalled = frozenset(links)
-            self._changed.notify_all()
+        self._stalled = frozenset(links)
+        self._notify()
 
     def close(self) -> None:
         """Closes all listeners and connections."""
-        with self._changed:
-            self._closed = True
-            self._changed.notify_all()
+        self._closed = True
+        self._notify()
         for open_socket in self._sockets.copy():
             with contextlib.suppress(OSError):
                 open_socket.shutdown(socket.SHUT_RDWR)
 
-    def _accept(self, name: str, listener: socket.socket, upstream: tuple[str, int]) -> None:
-        with listener, contextlib.suppress(OSError):
+    def _notify(self) -> None:
+        previous = self._changed
+        self._changed = _locked()
+        previous.release()
+
+    def _wait_until(self, condition: Callable[[], bool]) -> None:
+        # Read the lock first, so that a change during the check is not missed.
+        while (changed := self._changed) and not condition():
+            changed.acquire()
+            changed.release()
+
+    def _accept(self, name: str, listener: _socket.socket, upstream: tuple[str, int]) -> None:
+        with contextlib.closing(listener), contextlib.suppress(OSError):
             while True:
-                _spawn(self._serve, name, upstream, *listener.accept())
+                descriptor, source = listener._accept()  # type: ignore[attr-defined]
+                _spawn(self._serve, name, upstream, _socket.socket(fileno=descriptor), source)
 
     def _serve(
-        self, name: str, upstream: tuple[str, int], caller: socket.socket, source: tuple[str, int]
+        self, name: str, upstream: tuple[str, int], caller: _socket.socket, source: tuple[str, int]
     ) -> None:
         target_port = caller.getsockname()[1]
 
@@ -143,30 +170,30 @@ class Network:
             peer = calling_member()
             return (name in isolated) == (peer in isolated) and peer not in stalled
 
-        with caller, contextlib.suppress(OSError), socket.create_connection(upstream) as member:
+        member, responses_done = _socket.socket(), _locked()
+
+        def forward_responses() -> None:
+            self._forward(member, caller, is_connected)
+            responses_done.release()
+
+        with contextlib.closing(caller), contextlib.closing(member), contextlib.suppress(OSError):
+            member.connect(upstream)
             ends = {caller, member}
             for end in ends:
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._sockets |= ends
-            responses = threading.Thread(
-                target=self._forward, args=(member, caller, is_connected), daemon=True
-            )
-            responses.start()
+            _spawn(forward_responses)
             self._forward(caller, member, is_connected)
-            responses.join()
+            responses_done.acquire()
             self._sockets -= ends
 
     def _forward(
-        self, source: socket.socket, sink: socket.socket, is_connected: Callable[[], bool]
+        self, source: _socket.socket, sink: _socket.socket, is_connected: Callable[[], bool]
     ) -> None:
         with contextlib.suppress(OSError):
             while not self._closed:
                 data = source.recv(1 << 16)
-                # Call `is_connected` outside the lock first. Its first call may read /proc, and
-                # doing that under the lock would stall every connection.
-                if not is_connected():
-                    with self._changed:
-                        self._changed.wait_for(is_connected)
+                self._wait_until(is_connected)
                 if not data:
                     break
                 sink.sendall(data)

@@ -14,6 +14,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import posix
 import signal
 import subprocess
 import sys
@@ -212,7 +213,8 @@ class Cluster:
             process = self._running(name)
             if name not in self._paused:
                 process.send_signal(signal.SIGSTOP)
-                os.waitpid(process.pid, os.WUNTRACED)
+                # gevent replaces `os.waitpid` with a function that ignores `WUNTRACED`.
+                posix.waitpid(process.pid, os.WUNTRACED)
                 self._paused.add(name)
 
     def resume(self, *names: str) -> None:

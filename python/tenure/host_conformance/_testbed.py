@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import _socket
 import contextlib
+import functools
 import json
 import shutil
 import socket
 import subprocess
+import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -40,20 +43,20 @@ class ServerNetwork(Network):
         self.chunks = 0
         """Number of chunks of data that the proxies have received."""
         self._limit: int | None = None
+        self._counting = threading.Lock()
         super().__init__(names)
         self._listeners = frozenset(self._sockets)
 
     def hold(self, after: int | None = None) -> None:
         """Holds back every chunk whose number exceeds ``after``; by default, all future chunks."""
-        with self._changed:
+        with self._counting:
             self._limit = self.chunks if after is None else after
-            self._changed.notify_all()
+        self._notify()
 
     def release(self) -> None:
         """Delivers the traffic that was held back, and all later traffic."""
-        with self._changed:
-            self._limit = None
-            self._changed.notify_all()
+        self._limit = None
+        self._notify()
 
     def discard(self) -> None:
         """Drops the held-back traffic by closing all connections. Later traffic is delivered."""
@@ -62,16 +65,19 @@ class ServerNetwork(Network):
                 connection.shutdown(socket.SHUT_RDWR)
         self.release()
 
+    def _may_deliver(self, chunk: int) -> bool:
+        limit = self._limit
+        return self._closed or limit is None or chunk <= limit
+
     def _forward(
-        self, source: socket.socket, sink: socket.socket, is_connected: Callable[[], bool]
+        self, source: _socket.socket, sink: _socket.socket, is_connected: Callable[[], bool]
     ) -> None:
         with contextlib.suppress(OSError):
             while data := source.recv(1 << 20):
-                with self._changed:
+                with self._counting:
                     number = self.chunks = self.chunks + 1
-                    while not self._closed and self._limit is not None and number > self._limit:
-                        self._changed.wait()
-                    self._changed.wait_for(is_connected)
+                self._wait_until(functools.partial(self._may_deliver, number))
+                self._wait_until(is_connected)
                 sink.sendall(data)
         with contextlib.suppress(OSError):
             sink.shutdown(socket.SHUT_RDWR)
