@@ -24,6 +24,14 @@ def tenure_node() -> Iterator[tenure.Node]:
 
 
 @pytest.fixture
+def tenure_aio_node(tenure_node: tenure.Node) -> tenure.aio.Node:
+    """``tenure_node`` with the asyncio API. It is already open, and works on any event loop."""
+    node = tenure.aio.Node()
+    node._opened = tenure_node
+    return node
+
+
+@pytest.fixture
 def tenure_cluster(
     tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[tenure.testing.Cluster]:

@@ -1,7 +1,7 @@
 """Fault injection for application tests: lose a lease, or kill, pause and partition a cluster.
 
 Nothing here needs root or pytest. :mod:`tenure.pytest_plugin` provides the fixtures
-``tenure_node`` and ``tenure_cluster``::
+``tenure_node``, ``tenure_aio_node`` and ``tenure_cluster``::
 
     def test_export_stops_when_the_lock_is_lost(tenure_node):
         with pytest.raises(tenure.NotHolderError), tenure_node.lock("export") as grant:
