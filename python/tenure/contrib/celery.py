@@ -1,12 +1,12 @@
 """Celery integration: run ``celery beat`` on several machines; each periodic task is sent once.
 
 Run ``celery -A app beat -S tenure.contrib.celery:OnceScheduler``, with the cluster's addresses in
-``TENURE_CONNECT`` or in the app's ``tenure_connect`` setting.
+``TENURE_CONNECT`` or in the app's ``tenure_connect`` setting. Applications that share a cluster
+must have different names (``Celery("shop")``) or ``tenure_namespace`` settings.
 """
 
 from __future__ import annotations
 
-import platform
 from datetime import datetime, timezone
 from functools import cached_property
 from typing import Any
@@ -19,27 +19,54 @@ import tenure
 
 _logger = get_logger(__name__)
 
+_RETRY_DELAY_S = 0.5
+
 
 class OnceScheduler(PersistentScheduler):  # type: ignore[misc]  # The library has no types.
     """A ``celery beat`` scheduler that sends only the tasks that this process has claimed.
 
     Every process tries to *claim* each due task with ``Node.once``, and at most one succeeds.
-    Without a quorum, no task is sent and a warning is logged.
+    Without a quorum, the claim is repeated, and the task is sent when the cluster is back. An entry
+    that falls due several times during an outage is sent once, as after a restart of beat.
     """
+
+    @cached_property
+    def _in_doubt(self) -> dict[str, tuple[ScheduleEntry, datetime, Any]]:
+        """Arguments of the claims that got no response, by entry name."""
+        return {}
 
     @cached_property
     def node(self) -> tenure.Node:
         """The cluster client. Override it to pass other settings, such as TLS."""
-        name = platform.node()[:64]
-        return tenure.connect(self.app.conf.get("tenure_connect"), node_id=name)
+        return tenure.connect(self.app.conf.get("tenure_connect"))
 
     def apply_entry(self, entry: ScheduleEntry, producer: Any = None) -> None:
         """Sends a task that is due, unless another process has claimed it."""
-        tick = _tick(entry)
+        if entry.name not in self._in_doubt:
+            self._claim(entry, _tick(entry), producer)
+
+    def tick(self, *args: Any, **kwargs: Any) -> float:
+        """Repeats the claims that got no response, and then sends the next task that is due."""
+        for name, arguments in self._in_doubt.copy().items():
+            self._claim(*arguments)
+            if name in self._in_doubt:
+                return _RETRY_DELAY_S
+        delay: float = super().tick(*args, **kwargs)
+        return _RETRY_DELAY_S if self._in_doubt else delay
+
+    def _claim(self, entry: ScheduleEntry, tick: datetime, producer: Any) -> None:
+        namespace = self.app.conf.get("tenure_namespace") or self.app.main or "__main__"
+        is_retry = self._in_doubt.pop(entry.name, None) is not None
         try:
-            claimed = self.node.once(f"celery/{entry.name}", tick)
+            claimed = self.node.once(f"celery/{namespace}/{entry.name}", tick)
+        except (tenure.UnavailableError, tenure.ExpiredError) as error:
+            # The claim may have succeeded, and then no other process sends this task.
+            self._in_doubt[entry.name] = (entry, tick, producer)
+            if not is_retry:
+                _logger.warning("cannot send %s for %s yet: %s", entry.name, tick, error)
+            return
         except tenure.Error as error:
-            _logger.warning("cannot send %s for %s: %s", entry.name, tick, error)
+            _logger.error("cannot send %s for %s: %s", entry.name, tick, error)
             return
         if claimed:
             super().apply_entry(entry, producer=producer)
