@@ -9,31 +9,61 @@ Define the same jobs in every process, and give each job an explicit ID::
 
 from __future__ import annotations
 
+import math
 import re
+import threading
 from collections.abc import Sequence
 from datetime import datetime, timedelta, timezone
-from typing import Any
+from typing import Any, NamedTuple
 
-from apscheduler.events import EVENT_JOB_MISSED, JobExecutionEvent
+from apscheduler.events import (
+    EVENT_JOB_MISSED,
+    EVENT_JOB_MODIFIED,
+    EVENT_JOB_REMOVED,
+    JobExecutionEvent,
+)
 from apscheduler.executors.base import BaseExecutor
 from apscheduler.job import Job
+from apscheduler.triggers.cron import CronTrigger
 from apscheduler.triggers.interval import IntervalTrigger
 
 import tenure
+from tenure.types import JobTick
+
+_RETRY_DELAY_S = 0.5
+_OUTAGE_ERRORS = (tenure.UnavailableError, tenure.ExpiredError)
+
+
+class _Run(NamedTuple):
+    """A run time, and the job name and tick under which it is claimed."""
+
+    time: datetime
+    name: str
+    tick: datetime
 
 
 class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no types.
     """Executor that submits to ``inner`` only the runs that this process has claimed.
 
     Every process tries to *claim* each run with ``Node.once``, and at most one succeeds. Each claim
-    blocks the scheduler for one write to the cluster. Without a quorum, no run starts and a warning
-    is logged. ``misfire_grace_time`` applies only until the claim: a claimed run always starts.
+    blocks the scheduler for one write to the cluster. Without a quorum, the claim is repeated in
+    the background, and counts against ``max_instances``. ``misfire_grace_time`` applies only until
+    the claim: a claimed run always starts.
+
+    Applications that share a cluster and a job ID must pass different values of ``namespace``.
     """
 
-    def __init__(self, inner: BaseExecutor, node: tenure.Node) -> None:
+    def __init__(
+        self, inner: BaseExecutor, node: tenure.Node, *, namespace: str = "apscheduler"
+    ) -> None:
         super().__init__()
         self._inner = inner
         self._node = node
+        self._namespace = namespace
+        self._stopping = threading.Event()
+        self._retries: set[threading.Thread] = set()
+        self._last_run_times: dict[str, datetime] = {}
+        self._modified: set[str] = set()
         # APScheduler calls `_do_submit_job` after its `max_instances` check. Replace that method,
         # so that a run is claimed only after the check has passed.
         self._submit = inner._do_submit_job
@@ -43,9 +73,22 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
         """Starts this executor and the inner executor."""
         super().start(scheduler, alias)
         self._inner.start(scheduler, alias)
+        self._stopping.clear()
+        scheduler.add_listener(self._on_job_change, EVENT_JOB_MODIFIED | EVENT_JOB_REMOVED)
+
+    def _on_job_change(self, event: Any) -> None:
+        if event.code == EVENT_JOB_MODIFIED:
+            self._modified.add(event.job_id)
+        else:
+            self._modified.discard(event.job_id)
+            self._last_run_times.pop(event.job_id, None)
 
     def shutdown(self, wait: bool = True) -> None:
         """Shuts down the inner executor. The node stays open."""
+        self._stopping.set()
+        # A claim that is in flight may still succeed, and its run then has to start.
+        for thread in self._retries.copy():
+            thread.join()
         self._inner.shutdown(wait)
 
     def submit_job(self, job: Job, run_times: Sequence[datetime]) -> None:
@@ -62,17 +105,50 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
         self._inner.submit_job(job, run_times)
 
     def _do_submit_job(self, job: Job, run_times: Sequence[datetime]) -> None:
-        claimed = []
+        runs, claimed = [], []
         for run_time in run_times:
+            run = self._run_of(job, run_time)
             if _is_missed(job, run_time):
                 self._report_missed(job, run_time)
-            elif self._claims(job, run_time):
-                claimed.append(run_time)
+            else:
+                runs.append(run)
+        for index, run in enumerate(runs):
+            try:
+                if self._claims(job, run):
+                    claimed.append(run.time)
+            except _OUTAGE_ERRORS as error:
+                self._logger.warning("cannot start %s for %s yet: %s", job.id, run.time, error)
+                arguments = (job, runs[index:], claimed)
+                thread = threading.Thread(target=self._retry, args=arguments, daemon=True)
+                self._retries.add(thread)
+                thread.start()
+                return
+        self._start(job, claimed)
+
+    def _retry(self, job: Job, runs: list[_Run], claimed: list[datetime]) -> None:
+        """Repeats claims that may have succeeded, in which case no other process starts the run."""
+        for run in runs:
+            while True:
+                try:
+                    if self._claims(job, run, is_retry=True):
+                        claimed.append(run.time)
+                    break
+                except _OUTAGE_ERRORS:
+                    if self._stopping.wait(_RETRY_DELAY_S):
+                        self._report_missed(job, run.time)
+                        break
+        if loop := getattr(self._inner, "_eventloop", None):
+            loop.call_soon_threadsafe(self._start, job, claimed)
+        else:
+            self._start(job, claimed)
+        self._retries.discard(threading.current_thread())
+
+    def _start(self, job: Job, claimed: list[datetime]) -> None:
         if claimed:
             # No other process can start a claimed run, so it must start however late it now is.
             self._submit(_without_misfires(job), claimed)
         else:
-            # APScheduler increments the job's count of running instances after this call, even
+            # APScheduler increments the job's count of running instances for each submission, even
             # though nothing started. Report a completion, which decrements the count.
             self._inner._run_job_success(job.id, [])
 
@@ -81,17 +157,51 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
         event = JobExecutionEvent(EVENT_JOB_MISSED, job.id, job._jobstore_alias, run_time)
         self._scheduler._dispatch_event(event)
 
-    def _claims(self, job: Job, run_time: datetime) -> bool:
-        tick = run_time
+    def _run_of(self, job: Job, run_time: datetime) -> _Run:
+        name, previous = f"{self._namespace}/{job.id}", self._last_run_times.get(job.id)
+        self._last_run_times[job.id] = run_time
+        # The first run time may come from `add_job(next_run_time=...)`, which every process calls.
+        may_be_manual = previous is not None or job.id in self._modified
+        if may_be_manual and not _is_scheduled(job.trigger, run_time, previous):
+            return _Run(run_time, f"{name}/manual", run_time)
         if isinstance(job.trigger, IntervalTrigger):
             # Without a start_date, intervals start at a different time in each process. Round to a
             # multiple of the interval since the Unix epoch, so all processes claim the same time.
-            tick = tenure.due(job.trigger.interval, now=run_time)
+            return _Run(run_time, name, tenure.due(job.trigger.interval, now=run_time))
+        return _Run(run_time, name, run_time)
+
+    def _claims(self, job: Job, run: _Run, *, is_retry: bool = False) -> bool:
         try:
-            return self._node.once(f"apscheduler/{job.id}", tick) is not None
+            if is_retry and _is_missed(job, run.time):
+                # Too late for a new claim, but the earlier attempt may have succeeded.
+                last = self._last_claim(run)
+                if last is None or last.tick <= run.tick - timedelta(milliseconds=1):
+                    self._report_missed(job, run.time)
+                    return False
+            return self._node.once(run.name, run.tick) is not None
+        except _OUTAGE_ERRORS:
+            raise
         except tenure.Error as error:
-            self._logger.warning("cannot start %s for %s: %s", job.id, run_time, error)
+            self._logger.error("cannot start %s for %s: %s", job.id, run.time, error)
+            self._report_missed(job, run.time)
             return False
+
+    def _last_claim(self, run: _Run) -> JobTick | None:
+        claims = self._node.job_ticks(run.name)
+        return next((claim for claim in claims if claim.job == run.name.encode()), None)
+
+
+def _is_scheduled(trigger: Any, run_time: datetime, previous: datetime | None) -> bool:
+    """Returns whether the trigger produced ``run_time``, as opposed to a request to run now."""
+    if isinstance(trigger, CronTrigger):
+        scheduled = trigger.get_next_fire_time(None, run_time)
+        return scheduled is not None and scheduled.timestamp() == run_time.timestamp()
+    if not isinstance(trigger, IntervalTrigger):
+        return True
+    # After a manual run, the intervals count from that run.
+    starts = [start for start in (trigger.start_date, previous) if start and start <= run_time]
+    offsets = [run_time.timestamp() - start.timestamp() for start in starts]
+    return any(round(math.remainder(offset, trigger.interval_length), 3) == 0 for offset in offsets)
 
 
 def _is_missed(job: Job, run_time: datetime) -> bool:
