@@ -237,7 +237,7 @@ class NodeOptions(TypedDict, total=False):
     node_id: str | None
     """Name of this node, unique in the cluster: 1 to 64 printable ASCII characters, except space
     and backslash. Defaults to a random name, which is stored in the data directory if there
-    is one.
+    is one. A client's default name starts with its host name and PID.
     """
     ops_listen: str | None
     """HTTP address for health probes, load balancers and monitoring; see

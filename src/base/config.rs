@@ -436,7 +436,8 @@ pub const SETTINGS: &[Setting] = &[
         default: "",
         description: "Name of this node, unique in the cluster: 1 to 64 printable ASCII \
                       characters, except space and backslash. Defaults to a random name, which is \
-                      stored in the data directory if there is one.",
+                      stored in the data directory if there is one. A client's default name \
+                      starts with its host name and PID.",
     },
     Setting {
         name: "ops_listen",

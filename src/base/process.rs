@@ -34,6 +34,15 @@ pub fn id() -> u32 {
     std::process::id()
 }
 
+/// Returns the name of this machine, or an empty string if it is unknown.
+pub fn host_name() -> String {
+    let mut name = [0u8; 256];
+    // SAFETY: the buffer is valid for the given length.
+    unsafe { libc::gethostname(name.as_mut_ptr().cast(), name.len()) };
+    let length = name.iter().position(|byte| *byte == 0).unwrap_or(name.len());
+    String::from_utf8_lossy(&name[..length]).into_owned()
+}
+
 /// Returns whether this PID namespace certainly has no process `pid`.
 pub fn has_exited(pid: u32) -> bool {
     #[cfg(test)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Env;
-use crate::base::{Config, Error, NodeId, Result, SystemRng};
+use crate::base::{Config, Error, NodeId, Result, SystemRng, process};
 use crate::engine::{Engine, EventSink, LockServiceEngine, LockServiceEngineOptions, MemoryEngine};
 use crate::ledger::Params;
 use crate::plug::LockService;
@@ -20,6 +20,14 @@ fn ledger_params(config: &Config) -> Result<Params> {
         max_waiters_per_key: number_u32("max_waiters_per_key")?,
         ..Params::default()
     })
+}
+
+/// Returns a name that tells an operator where a holder runs. The random part distinguishes the
+/// clients of one process, and containers that share a host name and a PID.
+fn client_name(env: &mut Env) -> String {
+    let is_allowed = |c: &char| c.is_ascii_alphanumeric() || "-._".contains(*c);
+    let host: String = process::host_name().chars().filter(is_allowed).take(44).collect();
+    format!("{host}-{}-{:08x}", process::id(), env.rng.next_u64() as u32)
 }
 
 /// Opens the engine and returns it with the node ID. The ID is `configured_id` if that is set.
@@ -62,7 +70,7 @@ fn open_durable_or_cluster(
     if !config.get("connect")?.is_empty() {
         let id = match configured_id {
             Some(id) => id.clone(),
-            None => NodeId::new(&format!("client-{:016x}", env.rng.next_u64()))?,
+            None => NodeId::new(&client_name(env))?,
         };
         let options = cluster_settings::client(config, &id, env)?;
         return Ok(Some((Engine::boxed(ClientEngine::open(options, sink)?), id)));
@@ -150,7 +158,7 @@ pub(super) fn configured_service(
         return Ok(None);
     }
     let id = match config.get("node_id")? {
-        "" => format!("node-{:016x}", env.rng.next_u64()),
+        "" => client_name(env),
         id => id.to_owned(),
     };
     connect_etcd(config, &id).map(Some)

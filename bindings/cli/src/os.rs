@@ -37,8 +37,3 @@ pub fn fork() -> io::Result<Option<Pid>> {
         pid => Ok(Pid::from_raw(pid)),
     }
 }
-
-/// Returns the name of this machine.
-pub fn host_name() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
-}

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use tenure::base::Status;
 use tenure::base::escape::escape;
+use tenure::base::process::host_name;
 use tenure::node::{Grant, LockMode, LockOptions, LossReason, METADATA_MAX, Session};
 
 use crate::context::Context;
 use crate::error::{Error, Exit, Result};
 use crate::job::{self, OnLoss, StopPolicy, Supervisor};
 use crate::name::Name;
-use crate::{os, output, time};
+use crate::{output, time};
 
 const DETAILS: &str = "\
 COMMAND receives the lock key in TENURE_LOCK_KEY and the fencing token in TENURE_LOCK_TOKEN. It \
@@ -79,7 +80,7 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
 fn lock_options(args: &Args, program: &Command) -> LockOptions {
     let describe = || {
         let program = program.get_program().display();
-        format!("{} pid {}: {program}", os::host_name(), process::id()).into_bytes()
+        format!("{} pid {}: {program}", host_name(), process::id()).into_bytes()
     };
     let mut metadata = args.metadata.clone().map_or_else(describe, OsString::into_vec);
     metadata.truncate(METADATA_MAX);

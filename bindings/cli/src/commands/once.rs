@@ -13,8 +13,7 @@ use std::{env, io};
 use jiff::Timestamp;
 use rustix::fs::{Access, access};
 use serde_json::json;
-use tenure::base::ids::NODE_ID_MAX;
-use tenure::base::{NodeId, Status, Token};
+use tenure::base::{Status, Token};
 use tenure::ledger::schedules::Schedule;
 use tenure::ledger::schedules::calendar::Calendar;
 use tenure::node::JobTick;
@@ -23,7 +22,7 @@ use crate::context::{Client, Context};
 use crate::error::{Error, Exit, Result};
 use crate::job::{self, OnLoss, StopPolicy};
 use crate::name::Name;
-use crate::{os, output, settings, time};
+use crate::{output, settings, time};
 
 const DETAILS: &str = "\
 COMMAND receives the job name in TENURE_JOB, the tick in TENURE_TICK and the fencing token in \
@@ -186,11 +185,6 @@ fn check_executable(program: &OsStr) -> io::Result<()> {
 fn claim(args: &Args, tick_ms: i64, context: &Context) -> Result<Option<Token>> {
     let mut settings = context.client_settings()?;
     settings.set_default("request_timeout_ms", &args.timeout.as_millis().to_string())?;
-    let host: String = os::host_name().chars().take(NODE_ID_MAX).collect();
-    // With TLS, the node ID must match the certificate.
-    if settings.get("tls_cert").is_none() && NodeId::new(&host).is_ok() {
-        settings.set_default("node_id", &host)?;
-    }
     match Client::open(&settings)?.once(args.job.as_bytes(), tick_ms) {
         Ok(token) => Ok(Some(token)),
         Err(error) if error.status() == Status::Busy => Ok(None),
