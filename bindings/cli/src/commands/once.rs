@@ -138,15 +138,36 @@ fn due_tick(ticks: &Ticks, zone: Option<&str>) -> Result<i64> {
     if let Some(tick) = ticks.tick {
         return Ok(tick.as_millisecond());
     }
+    calendar(ticks, zone)?
+        .due(Timestamp::now().as_millisecond())
+        .ok_or_else(|| Error::usage("cannot determine the tick: the schedule has not fired yet"))
+}
+
+fn calendar(ticks: &Ticks, zone: Option<&str>) -> Result<Calendar> {
     let zone = match (&ticks.cron, zone) {
         (Some(_), Some(zone)) => zone.to_owned(),
         (Some(_), None) => host_zone()?,
         (None, _) => "UTC".to_owned(),
     };
     let (cron, every_ms) = (ticks.cron.clone().unwrap_or_default(), ticks.every.unwrap_or(0));
-    Calendar::new_strict(&Schedule { cron, zone, every_ms, ..Schedule::default() })?
-        .due(Timestamp::now().as_millisecond())
-        .ok_or_else(|| Error::usage("cannot determine the tick: the schedule has not fired yet"))
+    Ok(Calendar::new_strict(&Schedule { cron, zone, every_ms, ..Schedule::default() })?)
+}
+
+/// Fails if the job has run since this machine's previous tick, at a time that is not a tick here.
+/// The same crontab line has that effect on machines in different time zones.
+fn check_zone(args: &Args, tick_ms: i64, last: &JobTick) -> Result<()> {
+    let calendar = calendar(&args.ticks, None)?;
+    if last.tick_ms >= tick_ms || calendar.next(last.tick_ms - 1) != Some(tick_ms) {
+        return Ok(());
+    }
+    Err(Error::usage(format!(
+        "cannot start {}: {} ran it for {}, which is not a tick in this machine's time zone ({}); \
+         if the zones differ or the schedule has changed, pass the same --zone on every machine",
+        args.job,
+        last.node,
+        time::utc_time(last.tick_ms),
+        host_zone()?
+    )))
 }
 
 /// Returns the name of this machine's time zone, which is the zone that cron uses.
@@ -185,13 +206,25 @@ fn check_executable(program: &OsStr) -> io::Result<()> {
 fn claim(args: &Args, tick_ms: i64, context: &Context) -> Result<Option<Token>> {
     let mut settings = context.client_settings()?;
     settings.set_default("request_timeout_ms", &args.timeout.as_millis().to_string())?;
-    match Client::open(&settings)?.once(args.job.as_bytes(), tick_ms) {
+    let client = Client::open(&settings)?;
+    let failed = |error: tenure::base::Error| {
+        let (job, tick, cause) = (&args.job, time::utc_time(tick_ms), error.message());
+        let message = format!("cannot start {job} for tick {tick}: {cause}");
+        Error::from(tenure::base::Error::new(error.status(), message))
+    };
+    if args.ticks.cron.is_some() && args.zone.is_none() {
+        let claims = match client.job_ticks(args.job.as_bytes(), 1) {
+            // A client may be allowed to claim a job, but not to list the jobs.
+            Err(error) if error.status() == Status::Forbidden => Vec::new(),
+            result => result.map_err(failed)?,
+        };
+        if let Some(last) = claims.iter().find(|last| last.job.as_bytes() == args.job.as_bytes()) {
+            check_zone(args, tick_ms, last)?;
+        }
+    }
+    match client.once(args.job.as_bytes(), tick_ms) {
         Ok(token) => Ok(Some(token)),
         Err(error) if error.status() == Status::Busy => Ok(None),
-        Err(error) => {
-            let (job, tick, cause) = (&args.job, time::utc_time(tick_ms), error.message());
-            let message = format!("cannot start {job} for tick {tick}: {cause}");
-            Err(tenure::base::Error::new(error.status(), message).into())
-        }
+        Err(error) => Err(failed(error)),
     }
 }
