@@ -51,6 +51,17 @@ impl Context {
     pub fn connect(&self) -> Result<Client> {
         Client::open(&self.client_settings()?)
     }
+
+    /// Like [`Context::connect`], but ignores `ops_listen`. A command that waits for a member must
+    /// not take that member's port.
+    ///
+    /// # Errors
+    /// See [`Client::open`].
+    pub fn connect_without_endpoint(&self) -> Result<Client> {
+        let mut settings = self.client_settings()?;
+        settings.remove("ops_listen");
+        Client::open(&settings)
+    }
 }
 
 /// A client of the cluster, which closes its session when it is dropped.

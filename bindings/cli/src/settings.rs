@@ -139,7 +139,8 @@ impl Settings {
         Ok(config)
     }
 
-    fn remove(&mut self, name: &str) {
+    /// Restores the default of a setting.
+    pub fn remove(&mut self, name: &str) {
         self.0.remove(name);
     }
 

@@ -7,7 +7,7 @@ use tenure::base::{self, Status};
 
 use crate::error::Result;
 use crate::output::Output;
-use crate::signals;
+use crate::{signals, time};
 
 /// Interval between polls of the cluster.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -27,6 +27,29 @@ impl Deadline {
 
     fn remaining(self) -> Duration {
         self.0.map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()))
+    }
+}
+
+/// The option `--wait` of the status commands.
+#[derive(clap::Args)]
+pub struct WaitOption {
+    /// First wait until the exit status would be 0, for at most this time [default: 60]
+    #[arg(long, value_name = "SECONDS", value_parser = time::duration)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "60")]
+    wait: Option<Duration>,
+}
+
+impl WaitOption {
+    /// Repeats `query` until its result `is_final` or the time is up. Returns the last result.
+    pub fn poll<T>(&self, query: impl Fn() -> T, is_final: impl Fn(&T) -> bool) -> Result<T> {
+        let deadline = Deadline::after(self.wait.unwrap_or_default());
+        loop {
+            let result = query();
+            if is_final(&result) || deadline.remaining().is_zero() {
+                return Ok(result);
+            }
+            signals::sleep(POLL_INTERVAL)?;
+        }
     }
 }
 

@@ -131,9 +131,7 @@ pub fn report_problems(view: &StatusView, out: &Output) -> Exit {
         out.error("UNAVAILABLE", format_args!("{problem}: {}; {remedy}", summary(view)));
         return Exit::UNAVAILABLE;
     }
-    // A client without the read permission never learns the members' health, so for that client
-    // reachable members are a success.
-    if !view.reports_forbidden && view.members.iter().any(|member| member.state == "unknown") {
+    if is_health_unknown(view) {
         out.error(
             "unknown",
             "cannot determine the members' health: the leader has not reported it yet; \
@@ -141,7 +139,19 @@ pub fn report_problems(view: &StatusView, out: &Output) -> Exit {
         );
         return Exit::FAILURE;
     }
-    Exit::success_if(!view.members.iter().any(|m| m.is_unreachable() || m.is_lagging()))
+    Exit::success_if(are_all_healthy(view))
+}
+
+pub fn are_all_healthy(view: &StatusView) -> bool {
+    view.leader.is_some()
+        && !is_health_unknown(view)
+        && !view.members.iter().any(|m| m.is_unreachable() || m.is_lagging())
+}
+
+fn is_health_unknown(view: &StatusView) -> bool {
+    // A client without the read permission never learns the members' health, so for that client
+    // reachable members are a success.
+    !view.reports_forbidden && view.members.iter().any(|member| member.state == "unknown")
 }
 
 /// Returns the cause and a remedy when the cluster has no known leader.

@@ -22,6 +22,7 @@ use crate::error::{Exit, Result};
 use crate::name::Name;
 use crate::output::Output;
 use crate::time;
+use crate::wait::WaitOption;
 
 const GATE_COLUMNS: [&str; 6] = ["gate", "node", "state", "lease", "epoch", "reason"];
 
@@ -29,6 +30,8 @@ const GATE_COLUMNS: [&str; 6] = ["gate", "node", "state", "lease", "epoch", "rea
 pub struct Args {
     #[command(flatten)]
     query: Query,
+    #[command(flatten)]
+    wait: WaitOption,
     /// Also show session and lock counts per client, including the members themselves
     #[arg(long)]
     clients: bool,
@@ -92,8 +95,9 @@ struct Report<'a> {
 }
 
 pub fn run(args: &Args, context: &Context) -> Result<Exit> {
-    let client = context.connect()?;
-    let view = args.query.execute(&client);
+    let client = context.connect_without_endpoint()?;
+    let is_healthy = |view: &StatusView| member::are_all_healthy(view) && !is_critical(view);
+    let view = args.wait.poll(|| args.query.execute(&client), is_healthy)?;
     let quorum = view.leader.is_some();
     let releases = view.members.iter().filter_map(|m| Some((&*m.name, m.version.as_deref()?)));
     let clients = args.clients.then(|| quorum.then(|| client_rows(&client)).transpose());
@@ -111,11 +115,14 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
         print_tables(&report, out)?;
         print_health(&report, out)?;
     }
-    let is_critical = view.alerts.iter().any(|alert| alert.level == AlertLevel::Critical);
     Ok(match member::report_problems(&view, out) {
-        Exit::SUCCESS if is_critical => Exit::FAILURE,
+        Exit::SUCCESS if is_critical(&view) => Exit::FAILURE,
         exit => exit,
     })
+}
+
+fn is_critical(view: &StatusView) -> bool {
+    view.alerts.iter().any(|alert| alert.level == AlertLevel::Critical)
 }
 
 fn client_rows(node: &Node) -> Result<Vec<Value>> {

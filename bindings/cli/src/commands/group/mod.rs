@@ -27,6 +27,8 @@ pub enum Action {
     Status {
         /// Group name [default: all groups]
         group: Option<Id>,
+        #[command(flatten)]
+        wait: wait::WaitOption,
     },
     /// Create a group from servers that are running
     Create(Create),
@@ -164,16 +166,22 @@ fn toggle(on: bool, off: bool) -> Option<bool> {
 }
 
 pub fn run(action: Action, context: &Context) -> Result<Exit> {
-    let (client, out) = (context.connect()?, &context.out);
+    let (client, out) = (context.connect_without_endpoint()?, &context.out);
     let shards = &client.shards(None, &ShardOptions::default())?;
     let change_replica = |group: &Id, add: Option<&Id>, remove: Option<&Id>| {
         let (node, replaces) = (name_or_empty(add), name_or_empty(remove));
         shards.execute(RouteCommand::ChangeReplica { group: group.into(), node, replaces }.into())
     };
     match &action {
-        Action::Status { group: None } => status::print(shards.groups()?, out),
-        Action::Status { group: Some(name) } => {
-            status::print(vec![find(shards, name.as_str())?], out)
+        Action::Status { group, wait } => {
+            let query = || match group {
+                Some(name) => Ok(vec![find(shards, name.as_str())?]),
+                None => Ok(shards.groups()?),
+            };
+            let have_primaries = |groups: &Result<Vec<GroupStatus>>| {
+                groups.as_ref().is_ok_and(|groups| groups.iter().all(|g| g.primary.is_some()))
+            };
+            status::print(wait.poll(query, have_primaries)??, out)
         }
         Action::Create(args) => create(args, shards, out),
         Action::Alter { group, changes } => alter(group, changes, shards, out),
