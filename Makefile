@@ -66,6 +66,7 @@ test: ## `check`, plus C, C++, the simulator and real processes
 	@scripts/alongside.sh verify-sources $(MAKE) python
 	@scripts/alongside.sh "clippy rust-test-programs" $(MAKE) -o python test-python
 	@scripts/rust-tests.sh test
+	@cargo test -q --doc
 	@echo "make test: passed"
 
 test-python: server redis-module

@@ -6,8 +6,43 @@
 //! storage can reject the writes of an earlier holder. `docs/concepts/index.md` defines the other
 //! terms.
 //!
-//! Start with [`node::Node`]. `docs/internals/architecture.md` describes the crate's layers and
+//! Start with [`Node`]. `docs/internals/architecture.md` describes the crate's layers and
 //! their dependencies.
+//!
+//! # A lock
+//!
+//! ```
+//! use tenure::{Config, LockOptions, Node};
+//!
+//! // An in-memory node. Set `connect` to share the lock with other processes.
+//! let node = Node::open(&Config::new())?;
+//! let grant = node.session().acquire(b"orders/42", &LockOptions::default(), None)?;
+//! println!("writing with the fencing token {}", grant.token());
+//! assert!(node.session().try_acquire(b"orders/42", &LockOptions::default())?.is_none());
+//! grant.release()?;
+//! # Ok::<(), tenure::Error>(())
+//! ```
+//!
+//! # A gate
+//!
+//! ```
+//! use std::time::Duration;
+//! use tenure::{Config, Node, Verdict};
+//!
+//! let node = Node::open(&Config::new())?;
+//! let gate = node.gate("writes", &Config::new())?;
+//! assert!(gate.enter().is_err());
+//! gate.hold(b"orders/primary", Duration::from_secs(10))?;
+//! gate.wait(Duration::from_secs(30))?;
+//!
+//! let permit = gate.enter()?;
+//! println!("writing under epoch {}", permit.epoch());
+//! match permit.finish() {
+//!     Verdict::Held => println!("acknowledged"),
+//!     Verdict::Uncertain => println!("outcome unknown"),
+//! }
+//! # Ok::<(), tenure::Error>(())
+//! ```
 #![deny(unsafe_code)]
 #![cfg_attr(any(test, tenure_fuzz), allow(clippy::disallowed_methods, clippy::disallowed_types))]
 // Without the `cluster` feature, many shared items are unused because their callers are not
@@ -15,7 +50,9 @@
 #![cfg_attr(not(feature = "cluster"), allow(dead_code, unused_imports))]
 
 #[cfg(feature = "cluster")]
+#[doc(hidden)]
 pub mod admin;
+#[doc(hidden)]
 pub mod base;
 #[cfg(feature = "cluster")]
 pub(crate) mod client;
@@ -23,28 +60,51 @@ pub(crate) mod client;
 mod compat_test;
 #[cfg(feature = "cluster")]
 pub(crate) mod consensus;
+#[doc(hidden)]
 pub mod engine;
 pub mod fence;
 #[cfg(feature = "capi")]
+#[doc(hidden)]
 pub mod ffi;
 #[cfg(any(test, tenure_fuzz))]
+#[doc(hidden)]
 pub mod fuzz;
+#[doc(hidden)]
 pub mod gate;
+#[doc(hidden)]
 pub mod ledger;
 #[cfg(feature = "cluster")]
+#[doc(hidden)]
 pub mod membership;
 #[cfg(feature = "cluster")]
 pub(crate) mod net;
 pub mod node;
 #[cfg(feature = "cluster")]
+#[doc(hidden)]
 pub mod ops;
 #[cfg(feature = "cluster")]
+#[doc(hidden)]
 pub mod orchestrator;
 pub mod plug;
 #[cfg(feature = "cluster")]
+#[doc(hidden)]
 pub mod shards;
 #[cfg(test)]
 mod sim;
+#[doc(hidden)]
 pub mod store;
 #[cfg(test)]
 mod waiting;
+
+#[doc(inline)]
+pub use self::{
+    base::{Config, Error, Key, NodeId, Result, SessionId, Status, Token},
+    gate::{
+        DenialReason, GateMode, GatePhase, GateRef, GateStatus, Heartbeat, HeartbeatRejection,
+        HeartbeatReply, Permit, SharedGate, Verdict, WriteClass,
+    },
+    node::{
+        Election, Event, Gate, Grant, Granter, Holder, Leadership, LockMode, LockOptions,
+        LossReason, Node, Renew, Session, Watch,
+    },
+};

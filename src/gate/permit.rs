@@ -123,6 +123,7 @@ impl GateRef {
 
 /// Whether a completed write may be acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use = "a write may be acknowledged only if the verdict is `Held`"]
 pub enum Verdict {
     /// The write completed while the lease was provably valid. Acknowledge it.
     Held,

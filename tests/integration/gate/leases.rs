@@ -451,7 +451,7 @@ fn grace_waits_for_earlier_writes_and_admits_new_ones() {
                 while !stop.load(SeqCst) {
                     last = gate.enter().unwrap();
                 }
-                last.finish();
+                let _ = last.finish();
             });
         }
         let callers = [0, 1].map(|_| {
@@ -496,7 +496,7 @@ fn gates_are_closed_in_a_forked_child() {
         let node = Node::open(&stall_tolerant()).unwrap();
         let gate = node.gate("master", &Config::new()).unwrap();
         assert!(heartbeat(&gate, 1, 60_000));
-        gate.enter().unwrap().finish();
+        let _ = gate.enter().unwrap().finish();
         // SAFETY: the child only calls `enter`, and exits without running exit handlers.
         let child = unsafe { libc::fork() };
         if child == 0 {
@@ -534,7 +534,7 @@ fn drain_under_load_and_lease_expiry_work_in_real_time() {
                     if let Ok(permit) = gate.enter() {
                         assert!(!drained.load(SeqCst), "a permit after the drain");
                         std::hint::black_box(0);
-                        permit.finish();
+                        let _ = permit.finish();
                     }
                 }
             });
