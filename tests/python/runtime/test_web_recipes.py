@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import signal
@@ -145,3 +146,29 @@ def test_request_fails_with_503_while_the_lock_is_unavailable(serve, service, cl
     assert server.get() == 503
     service.cluster.resume(0)
     wait_until(lambda: server.get() == 200)
+
+
+def test_shared_gate_admits_writes_after_a_reload(start, service, client):
+    pytest.importorskip("gunicorn")
+    host, port = free_address().split(":")
+    command = f"{GUNICORN} -c python:shared_gate shared_gate:application".format(
+        host=host, port=port
+    )
+    server = start(
+        command=["env", "-C", str(ROOT / "examples/web"), sys.executable, "-m", *command.split()],
+        env={"TENURE_CONNECT": service.address},
+    )
+    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    writers = set()
+
+    def write():
+        with contextlib.suppress(OSError), direct.open(f"http://{host}:{port}") as response:
+            writers.add(response.read().split()[1])
+        return len(writers)
+
+    # There are two workers at a time, so the third writer was forked after a reload.
+    for count in (1, 2, 3):
+        wait_until(lambda count=count: write() >= count)
+        server.signal(signal.SIGHUP)
+    server.signal(signal.SIGTERM)
+    wait_until(lambda: client.holder("orders/primary") is None)
