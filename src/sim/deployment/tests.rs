@@ -4,15 +4,17 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::super::counts::Counts;
 use super::super::runs::seeds;
 use super::oracle::Service;
-use super::{SECOND, VARIANTS, faults, run};
+use super::{Deployment, SECOND, VARIANTS, faults, run};
 use crate::base::sync::lock;
-use crate::base::thread;
+use crate::base::{Status, thread};
 use crate::ledger::schedules::{OrchestratorState, RunScope, Schedule, Task};
+use crate::node::LockOptions;
 use crate::node::orchestrator::Handler;
 
 // I-01, I-02, I-24, I-35, I-36, I-39, I-40.
@@ -149,7 +151,7 @@ fn orchestrator_that_closes_in_an_outage_is_deregistered() {
 #[test]
 fn close_does_not_wait_for_a_stuck_job() {
     run(0, async |deployment| {
-        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         deployment.machine("t1").process().unwrap().spawn(|process| {
             let node = process.node.get().unwrap();
             let session = node.open_session("extra", 10 * SECOND).unwrap();
@@ -173,5 +175,46 @@ fn close_does_not_wait_for_a_stuck_job() {
         });
         let elapsed = receiver.await.unwrap();
         assert!((29 * SECOND..31 * SECOND).contains(&elapsed), "{elapsed:?}");
+    });
+}
+
+/// Starts an acquisition on a machine. Returns its result and duration.
+fn timed_acquire(
+    deployment: &Deployment,
+    machine: &str,
+    timeout: Option<Duration>,
+) -> oneshot::Receiver<(Result<(), Status>, Duration)> {
+    let (sender, receiver) = oneshot::channel();
+    deployment.machine(machine).process().unwrap().spawn(move |process| {
+        let (session, start) = (process.node.get().unwrap().session(), thread::now());
+        let result = session.acquire(b"free", &LockOptions::default(), timeout);
+        sender.send((result.map(drop).map_err(|e| e.status()), thread::now() - start)).unwrap();
+    });
+    receiver
+}
+
+#[test]
+fn callers_timeout_ends_a_wait_in_an_outage() {
+    run(0, async |deployment| {
+        let mut waiters = Vec::new();
+        for machine in ["web", "t1"] {
+            deployment.inject(faults::ISOLATION, machine);
+            waiters.push(timed_acquire(&deployment, machine, None));
+            for timeout in [SECOND / 5, 8 * SECOND] {
+                let (result, elapsed) =
+                    timed_acquire(&deployment, machine, Some(timeout)).await.unwrap();
+                assert_eq!(result, Err(Status::Unavailable));
+                assert!(
+                    (timeout * 49 / 50..timeout + SECOND * 6 / 5).contains(&elapsed),
+                    "{elapsed:?}"
+                );
+            }
+        }
+        sleep(5 * SECOND).await;
+        deployment.heal(&deployment.names());
+        sleep(8 * SECOND).await;
+        for mut waiter in waiters {
+            assert_eq!(waiter.try_recv().unwrap().0, Ok(()));
+        }
     });
 }

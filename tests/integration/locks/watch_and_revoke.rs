@@ -298,3 +298,20 @@ fn election_has_one_leader_and_increasing_terms() {
     let value = |v: &[u8]| Some(v.to_vec());
     assert_eq!(values, [None, value(b"one"), value(b"more"), None, value(b"two")]);
 }
+
+#[test]
+fn closing_a_session_leaves_its_locks_to_expire_and_ends_its_waits() {
+    for renew in [Renew::Auto, Renew::Manual] {
+        let v = VirtualNode::new();
+        let (other, options) = (v.node.session(), LockOptions { renew, ..LockOptions::default() });
+        let session = v.node.open_session("closing", ms(10_000)).unwrap();
+        let grant = session.try_acquire(b"k", &options).unwrap().unwrap();
+        session.submit_acquire(b"k", &options, None, Box::new(drop)).unwrap();
+        session.close().unwrap();
+        assert_eq!(grant.loss_reason(), Some(LossReason::Closed));
+        v.advance(9_900);
+        assert_eq!(other.holder(b"k").unwrap().unwrap().waiters, 0);
+        v.advance(200);
+        assert!(other.holder(b"k").unwrap().is_none());
+    }
+}

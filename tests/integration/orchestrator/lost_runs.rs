@@ -10,7 +10,7 @@ use tenure::node::orchestrator::{Handler, OrchestratorOptions, Stop, TaskContext
 use tenure::plug::{AcquireOutcome, Capabilities, LockService, ReportedHolder};
 
 use super::workers::{MINUTE, SECOND, START, Workers, no_ramp_up};
-use crate::waiting::wait_until;
+use crate::waiting::{LIMIT, wait_until};
 
 /// Worker 0 only dispatches. Workers 1 and 2 have the label that `put` requires.
 fn dispatcher_and_two_workers() -> Workers {
@@ -333,4 +333,53 @@ fn close_from_a_handler_fails_with_would_deadlock() {
     workers.run(SECOND);
     assert_eq!(*close_status.lock().unwrap(), Some(Status::WouldDeadlock));
     assert_eq!(workers.run_status(run)["state"], "succeeded");
+}
+
+#[test]
+fn run_that_a_shutdown_interrupts_is_retried_like_a_lost_one() {
+    for (lost_retries, state) in [(1, "running"), (0, "lost")] {
+        let workers = dispatcher_and_two_workers();
+        put(&workers, "s", json!({"lost_retries": lost_retries}));
+        let run = workers.trigger("s");
+        workers.run(SECOND);
+        let (holder, context) = workers.take_long_tasks().pop().unwrap();
+        context.finish(Err("interrupted".to_owned()));
+        workers.all[holder].close(*LIMIT).unwrap();
+        workers.run_without(holder, SECOND);
+        assert_eq!(workers.all[0].query_json("run", "", run).unwrap()["state"], state);
+    }
+}
+
+#[test]
+fn lost_run_frees_its_lock_for_the_retry() {
+    for crash_after in [SECOND, 6 * SECOND, 64 * SECOND] {
+        let workers = dispatcher_and_two_workers();
+        for worker in &workers.all {
+            worker.set_distributed_lock(Some(workers.node.session().lock_service())).unwrap();
+        }
+        put(&workers, "s", json!({"lost_retries": 1}));
+        workers.trigger("s");
+        workers.run(crash_after);
+        let (holder, context) = workers.take_long_tasks().pop().unwrap();
+        assert_eq!(context.stop(), Stop::No);
+        workers.run_without(holder, 20 * SECOND);
+        assert_eq!(workers.take_long_tasks().len(), 1);
+    }
+}
+
+#[test]
+fn run_stops_if_its_lock_cannot_be_renewed() {
+    let workers = Workers::new(vec![no_ramp_up()]);
+    let session = workers.node.open_session("locks", Duration::from_secs(60)).unwrap();
+    workers.all[0].set_distributed_lock(Some(session.lock_service())).unwrap();
+    workers.put_long("s", json!({"scope": "singleton"}));
+    workers.trigger("s");
+    workers.run(SECOND);
+    let (_, context) = workers.take_long_tasks().pop().unwrap();
+    session.close().unwrap();
+    while context.stop() == Stop::No {
+        assert!(workers.node.session().holder(b"s").unwrap().is_some());
+        workers.run(100);
+    }
+    assert_eq!(context.stop(), Stop::Lost);
 }

@@ -14,7 +14,7 @@ import pytest
 
 import tenure
 from cluster import Cluster, free_address
-from waiting import LIMIT
+from waiting import LIMIT, wait_until
 
 TICK = datetime(2026, 3, 1, 3, tzinfo=timezone.utc)
 TICKS = int(os.environ.get("TENURE_TICKS", "30"))
@@ -116,18 +116,18 @@ def submit_job(node):
             self._run_job_success(job.id, [])
 
     started: list[datetime] = []
-    executors: dict[tenure.Node, OnceExecutor] = {}
     scheduler = BackgroundScheduler(timezone=timezone.utc)
     scheduler.start(paused=True)
 
     def submit(trigger, run_times, via_node=node, **options):
         started.clear()
-        if via_node not in executors:
-            executors[via_node] = OnceExecutor(Inner(), via_node)
-            executors[via_node].start(scheduler, "test")
+        # Each executor stands for another process.
+        executor = OnceExecutor(Inner(), via_node)
+        executor.start(scheduler, "test")
         options = {"id": "job", "misfire_grace_time": None, **options}
         job = scheduler.add_job(print, trigger, replace_existing=True, **options)
-        executors[via_node].submit_job(job, run_times)
+        executor.submit_job(job, run_times)
+        executor.shutdown()
         return list(started)
 
     yield submit
@@ -245,3 +245,121 @@ def test_celery_sends_only_claimed_ticks(node, tmp_path, caplog):
     second.close()
     first.close()
     assert node.closed
+
+
+@pytest.fixture
+def apscheduler():
+    """Yields a function that starts a scheduler on a node."""
+    pytest.importorskip("apscheduler", reason="APScheduler is not installed")
+    from apscheduler.executors.pool import ThreadPoolExecutor
+    from apscheduler.schedulers.background import BackgroundScheduler
+
+    from tenure.contrib.apscheduler import OnceExecutor
+
+    started = []
+
+    def start(node, **options):
+        executor = OnceExecutor(ThreadPoolExecutor(), node, **options)
+        defaults = {"misfire_grace_time": 3600}
+        started.append(
+            BackgroundScheduler(
+                executors={"default": executor}, job_defaults=defaults, timezone="UTC"
+            )
+        )
+        started[-1].start()
+        return started[-1]
+
+    yield start
+    for scheduler in started:
+        if scheduler.running:
+            scheduler.shutdown()
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    with tenure.testing.Cluster(tmp_path / "cluster") as cluster:
+        yield cluster
+
+
+@pytest.fixture(params=["pause", "kill"])
+def outage(request, cluster):
+    """Two clients of a cluster that has lost its quorum, and the function that restores it."""
+    nodes, leader = [cluster.connect() for _ in range(2)], cluster.leader()
+    followers = [name for name in cluster.names if name != leader]
+    getattr(cluster, request.param)(*followers)
+    repair = cluster.resume if request.param == "pause" else cluster.restart
+    return nodes, lambda: repair(*followers)
+
+
+@pytest.mark.suite("integration")
+def test_apscheduler_runs_a_tick_once_after_an_outage(apscheduler, outage, caplog):
+    (nodes, repair), ran, now = outage, [], datetime.now(timezone.utc)
+    schedulers = [apscheduler(node) for node in nodes]
+    for scheduler in schedulers:
+        scheduler.add_job(lambda: ran.append(1), "date", run_date=now, id="bill")
+    wait_until(lambda: caplog.text.count("cannot start bill") == 2)
+    repair()
+    wait_until(lambda: ran)
+    for scheduler in schedulers:
+        scheduler.shutdown()
+    assert ran == [1]
+
+
+@pytest.mark.suite("slow")
+def test_apscheduler_reports_a_missed_run_if_it_stops_in_an_outage(apscheduler, outage, caplog):
+    scheduler = apscheduler(outage[0][0])
+    scheduler.add_job(print, id="bill")
+    wait_until(lambda: "cannot start bill" in caplog.text)
+    scheduler.shutdown()
+    assert "missed the run of bill" in caplog.text
+
+
+def test_apscheduler_runs_a_job_now_and_keeps_namespaces_apart(apscheduler, node):
+    for namespace in ("shop", "billing"):
+        ran, now = queue.SimpleQueue(), datetime.now(timezone.utc)
+        job = apscheduler(node, namespace=namespace).add_job(
+            ran.put,
+            "interval",
+            [1],
+            days=1,
+            id="sync",
+            next_run_time=now - timedelta(seconds=1),
+            max_instances=2,
+        )
+        ran.get(timeout=LIMIT)
+        job.modify(next_run_time=now)
+        ran.get(timeout=LIMIT)
+
+
+def start_beat(name, node, path, sent):
+    """Returns a Celery scheduler that has just tried to send its task."""
+    celery = pytest.importorskip("celery", reason="Celery is not installed")
+    from tenure.contrib.celery import OnceScheduler
+
+    app = celery.Celery(name, broker="memory://", set_as_current=False)
+    app.conf.result_expires = None
+    scheduler = OnceScheduler(app, schedule_filename=str(path))
+    scheduler.node, scheduler.apply_async = node, lambda *_, **__: sent.append(name)
+    scheduler.add(name="cleanup", task="t", schedule=3600, last_run_at=TICK)
+    scheduler.tick()
+    return scheduler
+
+
+@pytest.mark.suite("slow")
+def test_celery_keeps_applications_apart(node, tmp_path):
+    sent = []
+    for beat in [start_beat(name, node, tmp_path / name, sent) for name in ("shop", "billing")]:
+        beat.close()
+    assert sent == ["shop", "billing"]
+
+
+@pytest.mark.suite("slow")
+def test_celery_sends_a_task_once_after_an_outage(outage, tmp_path):
+    (nodes, repair), sent = outage, []
+    beats = [start_beat("shop", node, tmp_path / node.node_id, sent) for node in nodes]
+    assert sent == []
+    repair()
+    for beat in beats:
+        wait_until(lambda beat=beat: beat.tick() > 1)
+        beat.close()
+    assert sent == ["shop"]

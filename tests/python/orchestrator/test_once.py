@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import random
+import socket
 from datetime import datetime, timedelta, timezone
 
 import pytest
@@ -163,3 +164,19 @@ async def test_cancelled_call_loses_no_tick():
         assert claimed is not None
         assert await node.once("job", TICK) is None
         assert [tick.token for tick in await node.job_ticks()] == [claimed.token]
+
+
+def test_cron_line_in_two_zones_runs_once_and_names_the_mismatch(service):
+    def once(zone, *options):
+        arguments = ["once", "j", "--cron", "0 3 1 1 *", *options, "--", "echo", "ran"]
+        return tenure_command(*arguments, TENURE_CONNECT=service.address, TZ=zone)
+
+    first, second = sorted(
+        ["UTC", "Asia/Tokyo"], key=lambda z: tenure.due(cron="0 3 1 1 *", zone=z)
+    )
+    assert once(first).stdout == "ran\n"
+    rejected = once(second)
+    assert (rejected.returncode, rejected.stdout) == (64, "")
+    assert second in rejected.stderr
+    assert f"{socket.gethostname()[:20]}" in rejected.stderr, "a client's name shows its host"
+    assert once(second, "--zone", second).stdout == "ran\n"

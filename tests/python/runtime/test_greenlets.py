@@ -158,3 +158,28 @@ def test_write_that_waits_for_a_replica_yields(program, service, library):
     code = f"{PATCHED[library]}; import os, sys{WAIT_UNTIL}{REPLICATED_WRITE}"
     result = program(code, service.address)
     assert result.stdout == "end\n", result.stderr
+
+
+TEST_CLUSTER = """
+import sys, tenure.testing
+
+with tenure.testing.Cluster(sys.argv[1], size=1) as cluster:
+    node = cluster.connect()
+    for fault in (cluster.partition, cluster.pause):
+        fault("n1")
+        try:
+            node.lock("k").acquire(timeout=0.2)
+        except tenure.UnavailableError:
+            print("unavailable")
+        cluster.heal()
+        cluster.resume("n1")
+        node.acquire("k").release()
+"""
+
+
+@pytest.mark.parametrize("library", PATCHED)
+def test_test_cluster_works_with_greenlets(program, library, tmp_path):
+    if importlib.util.find_spec(library) is None:
+        pytest.skip(f"{library} is not installed")
+    result = program(PATCHED[library] + TEST_CLUSTER, str(tmp_path))
+    assert (result.returncode, result.stdout) == (0, "unavailable\n" * 2), result.stderr

@@ -140,3 +140,20 @@ def test_client_cut_off_from_a_healthy_cluster_loses_its_lock(tmp_path):
         cluster.partition(*cluster.names)
         assert grant.lost.wait(LIMIT)
         assert cluster.leader()
+
+
+@pytest.mark.suite("integration")
+def test_asyncio_fixture_is_open_on_any_loop(project):
+    project.makepyfile("""
+        import asyncio, pytest, tenure
+
+        def test_loss(tenure_aio_node):
+            async def lose():
+                async with tenure_aio_node.lock("k"):
+                    tenure.testing.lose_lock(tenure_aio_node, "k")
+
+            for _ in range(2):
+                with pytest.raises(tenure.NotHolderError):
+                    asyncio.run(lose())
+    """)
+    project.runpytest_subprocess().assert_outcomes(passed=1)

@@ -198,8 +198,9 @@ def test_revoked_certificate_is_rejected(tmp_path: Path) -> None:
             def is_rejected() -> bool:
                 try:
                     client.acquire("k", timeout=1).release()
-                except (tenure.UnavailableError, tenure.OperationTimeout):
-                    return cluster[0].view()["net"]["rejected"].get("Certificate", 0) > 0
+                except tenure.errors.RefusedError as error:
+                    rejections = cluster[0].view()["net"]["rejected"].get("Certificate", 0)
+                    return rejections > 0 and "revoked" in str(error)
                 return False
 
             wait_until(is_rejected, "the client is rejected")

@@ -1,0 +1,80 @@
+// The outage table of docs/reference/locks.md in C, in C++ and through ThemisDB's interface. Prints
+// a line and waits for one whenever test_outages.py has to change the cluster.
+//
+// Usage: outage ADDRESS
+#include <tenure.hpp>
+
+#include <atomic>
+#include <future>
+#include <iostream>
+
+#include "../c/check.h"
+
+using namespace std::chrono_literals;
+using tenure::Status;
+
+template <class T>
+static Status status(const tenure::Result<T>& result) {
+  return result.has_value() ? Status::Ok : result.error().status();
+}
+
+static void request(const char* change) {
+  std::cout << change << std::endl;
+  std::cin.get();
+}
+
+int main(int, char** argv) {
+  static std::atomic<bool> logged{false};
+  tenure::set_log(tenure::LogLevel::Warn, [](auto, auto, std::string_view line) {
+    if (line.find("tryAcquire(free) failed") != line.npos) logged = true;
+  }).value();
+  auto node = tenure::connect(argv[1]).value();
+  node.wait_ready(10min).value();
+  auto session = node.session().value();
+  const auto lock = tenure::ClusterLock::open(node, "themis").value();
+
+  CHECK(lock->tryAcquire("day", (24h + 30s) / 1ms));
+  CHECK(!lock->tryAcquire("day", 1000) && !lock->lastError());
+  CHECK(!lock->tryAcquire("k", -1) && lock->lastError()->status() == Status::InvalidArgument);
+  // A thread whose lock has expired does not release its successor's.
+  WAIT_UNTIL(lock->tryAcquire("stale", 1000));
+  std::thread([&] { WAIT_UNTIL(lock->tryAcquire("stale", 600'000)); }).join();
+  lock->release("stale");
+  CHECK(lock->getHolderNodeId("stale") == "themis");
+
+  auto released = session.acquire("released").value(), held = session.acquire("held").value();
+  request("stop");
+  auto waiter = std::async(std::launch::async, [&] { return session.acquire("awaited"); });
+  CHECK(status(held.renew(10s)) != Status::Ok);
+  CHECK(status(released.release()) == Status::Unavailable);
+  CHECK(status(session.try_acquire("free")) == Status::Unavailable);
+  CHECK(status(session.acquire("free", 200ms)) == Status::Unavailable);
+  CHECK(status(session.acquire_all({"a", "b"}, 200ms)) == Status::Unavailable);
+  CHECK(status(tenure::Election(session, "e").campaign("", 200ms)) == Status::Unavailable);
+  CHECK(status(session.holder("free")) == Status::Unavailable);
+  CHECK(status(node.once("job", std::chrono::system_clock::now())) == Status::Unavailable);
+  CHECK(status(node.wait_ready(200ms)) == Status::Timeout);
+  std::promise<Status> completed;
+  const auto done = [&](const auto& result) { completed.set_value(status(result)); };
+  session.acquire_async("free", 200ms, {}, done).value();
+  CHECK(completed.get_future().get() == Status::Unavailable);
+
+  uint64_t token = 0;
+  const auto start = std::chrono::steady_clock::now();
+  CHECK(tenure_session_acquire(session.get(), {"free", 4}, nullptr, 4000, &token, nullptr) ==
+        TENURE_ERR_UNAVAILABLE);
+  CHECK(std::chrono::steady_clock::now() - start >= 3900ms);
+
+  const auto is_outage = [&] { return lock->lastError()->status() == Status::Unavailable; };
+  CHECK(!lock->tryAcquire("free", 1000) && is_outage());
+  CHECK(lock->getHolderNodeId("day").empty() && is_outage());
+  lock->release("day");
+  CHECK(is_outage());
+  WAIT_UNTIL(logged && held.lost());
+
+  request("start");
+  CHECK(status(waiter.get()) == Status::Ok);
+  WAIT_UNTIL(lock->tryAcquire("day", 10'000));
+  WAIT_UNTIL(lock->tryAcquire("released", 10'000));
+  tenure::clear_log().value();
+}

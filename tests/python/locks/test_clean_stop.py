@@ -1,0 +1,253 @@
+"""A clean stop is never worse than a crash: every kind of holder, by every way to stop.
+
+A holder prints the time until which it may rely on its lease, and then starts a step. In the first
+table the step never ends, so no successor may get the lock before that time. In the second, the
+step ends when it is told to, so the lock is free once the stop has returned.
+"""
+
+from __future__ import annotations
+
+import signal
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import tenure
+from native import compile_program
+from shell import COMMAND
+from waiting import LIMIT, wait_until
+
+pytestmark = pytest.mark.suite("integration")
+
+PRELUDE = """
+import atexit, signal, sys, threading, time
+# The rest of the application's shutdown, which runs after Tenure has closed its nodes.
+atexit.register(lambda: (print("stopped"), sys.stdin.readline()))
+import tenure
+address, key, is_cooperative = sys.argv[1], sys.argv[2], sys.argv[3] == "cooperative"
+
+def step(grant, stop=None):
+    print(time.monotonic() + grant.remaining)
+    while not (is_cooperative and (grant.lost if stop is None else stop).is_set()):
+        time.sleep(0.05)
+"""
+
+BLOCKING = """
+def in_block(block):
+    def run():
+        with block as held:
+            step(held[0] if isinstance(held, tuple) else getattr(held, "grant", held))
+    background(run)
+
+def background(function, *arguments):
+    threading.Thread(target=function, args=arguments, daemon=True).start()
+
+def lead(leadership):
+    step(leadership.grant, leadership.stop)
+
+node = tenure.connect(address)
+node.wait_ready(timeout=600)
+owner = node.session(key) if "session" in key else node
+HOLD
+sys.stdin.readline()
+STOP
+"""
+BLOCKING_HOLDERS = {
+    "lock": "in_block(owner.lock(key))",
+    "locks": "in_block(owner.acquire_all([key, key + '/2']))",
+    "leadership": "in_block(owner.election(key))",
+    "candidate": "owner.election(key).start(lead)",
+    "run": "background(owner.election(key).run, lead)",
+    "grant": "background(step, owner.acquire(key))",
+    "manual": "background(step, owner.acquire(key, renew='manual'))",
+}
+BLOCKING_STOPS = {
+    "close": "node.close()",
+    "session": "owner.close()",
+    "exit": "",
+    "sigterm": "signal.signal(15, lambda *_: sys.exit()); signal.raise_signal(15)",
+    "sigint": "signal.raise_signal(signal.SIGINT)",
+}
+
+ASYNCIO = """
+import asyncio, tenure.aio
+
+async def lead(leadership):
+    await asyncio.to_thread(step, leadership.grant, leadership.stop)
+
+async def in_block(block):
+    async with block as held:
+        await asyncio.to_thread(step, getattr(held, "grant", held))
+
+async def serve(election):
+    async with election.start(lead):
+        await asyncio.Event().wait()
+
+async def main():
+    async with tenure.aio.connect(address) as node:
+        await node.wait_ready(timeout=600)
+        owner = await node.session(key) if "session" in key else node
+        task = asyncio.create_task(HOLD)
+        await asyncio.to_thread(sys.stdin.readline)
+        STOP
+
+asyncio.run(main())
+"""
+ASYNCIO_HOLDERS = {
+    "lock": "in_block(owner.lock(key))",
+    "leadership": "in_block(owner.election(key))",
+    "candidate": "serve(owner.election(key))",
+    "run": "owner.election(key).run(lead)",
+}
+ASYNCIO_STOPS = {
+    "close": "pass",
+    "session": "await owner.close()",
+    "cancel": "task.cancel(); await asyncio.wait([task]); await asyncio.sleep(0.5)",
+}
+
+
+def programs(template, holders, stops):
+    return {
+        f"{holder}-{stop}": PRELUDE + template.replace("HOLD", hold).replace("STOP", code)
+        for holder, hold in holders.items()
+        for stop, code in stops.items()
+    }
+
+
+TABLES = {
+    "blocking": programs(BLOCKING, BLOCKING_HOLDERS, BLOCKING_STOPS),
+    "asyncio": {
+        **programs(ASYNCIO, ASYNCIO_HOLDERS, ASYNCIO_STOPS),
+        **programs(
+            ASYNCIO,
+            {"run": ASYNCIO_HOLDERS["run"]},
+            {"sigterm": "signal.raise_signal(15); await task"},
+        ),
+    },
+}
+
+
+@pytest.fixture
+def successor(service):
+    with tenure.connect(service.address, request_timeout=LIMIT) as node:
+        yield node
+
+
+def overlaps(successor, holders):
+    """Stops the holders, and returns those whose successor started during their lease."""
+
+    def overlap(key):
+        holder = holders[key]
+        deadline = float(holder.line())
+        holder.send("stop")
+        with successor.acquire(key, timeout=LIMIT):
+            return time.monotonic() < deadline
+
+    with ThreadPoolExecutor(len(holders)) as pool:
+        return [
+            key
+            for key, is_early in zip(holders, pool.map(overlap, holders), strict=True)
+            if is_early
+        ]
+
+
+@pytest.mark.parametrize("api", TABLES)
+def test_lease_outlasts_a_step_that_does_not_end(start, service, successor, api):
+    holders = {key: start(code, service.address, key, "stuck") for key, code in TABLES[api].items()}
+    assert overlaps(successor, holders) == []
+
+
+@pytest.mark.suite("slow")
+def test_native_lease_outlasts_a_step_that_does_not_end(
+    start, service, successor, prefix, tmp_path
+):
+    sources, out = ["tests/cpp/clean_stop.cpp"], tmp_path / "holder"
+    program = str(compile_program(prefix, sources, out, "-std=c++17", compiler="c++"))
+    cells = [
+        (holder, stop)
+        for holder in ("c", "grant", "leadership")
+        for stop in ("close", "session", "destructor", "free")
+    ]
+    cells += [
+        (holder, stop) for holder in ("permit", "themis", "job") for stop in ("close", "free")
+    ]
+    cells += [("job", "orchestrator")]
+    holders = {"-".join(cell): start(command=[program, service.address, *cell]) for cell in cells}
+    assert overlaps(successor, holders) == []
+
+
+@pytest.mark.parametrize(
+    ("api", "key"),
+    [
+        ("blocking", "lock-close"),
+        ("blocking", "candidate-close"),
+        ("blocking", "run-session"),
+        ("asyncio", "lock-close"),
+        ("asyncio", "candidate-close"),
+        ("asyncio", "candidate-cancel"),
+        ("asyncio", "run-sigterm"),
+    ],
+)
+def test_lock_is_released_once_the_step_ends(start, service, successor, api, key):
+    holder = start(TABLES[api][key], service.address, key, "cooperative")
+    holder.line()
+    holder.send("stop")
+    holder.expect("stopped")
+    assert successor.holder(key) is None
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
+def test_command_keeps_the_lock_until_its_program_exits(start, service, successor, number):
+    code = f"import signal; signal.signal({number:d}, lambda *_: print('signal')); print('up'); input()"
+    arguments = ["lock", "--connect", service.address, "k", "--", sys.executable, "-c", code]
+    job = start(command=[*COMMAND, *arguments])
+    job.expect("up")
+    job.signal(number)
+    job.expect("signal")
+    assert successor.holder("k") is not None
+    job.send("")
+    wait_until(lambda: successor.holder("k") is None)
+
+
+@pytest.mark.parametrize(
+    ("code", "is_released"),
+    [
+        ("grant = node.acquire('k'); node.close()", True),
+        ("grant = node.acquire('k')", True),
+        # As a signal handler would do.
+        ("with node.lock('k'): node.close()", False),
+    ],
+)
+def test_only_thread_releases_its_locks_outside_blocks(
+    program, service, successor, code, is_released
+):
+    code = code.replace("'k'", "'k', ttl=3600")
+    program(
+        f"import tenure\nnode = tenure.connect({service.address!r}, session_ttl=3600)\nnode.wait_ready()\n{code}"
+    )
+    wait_until(lambda: (successor.holder("k") is None) == is_released)
+
+
+@pytest.mark.filterwarnings("ignore:.*garbage-collected")
+@pytest.mark.parametrize("keeps_grant", [True, False])
+def test_late_release_by_key_spares_the_next_holder(node, keeps_grant):
+    first = node.acquire("k", ttl=0.1, renew="manual")
+    if not keeps_grant:
+        del first
+    with ThreadPoolExecutor(1) as other, other.submit(node.acquire, "k").result() as second:
+        with pytest.raises(tenure.NotHolderError):
+            node.release("k")
+        assert second.held
+
+
+def test_loss_of_a_manual_grant_is_final(node):
+    grant = node.acquire("k", ttl=0.5, renew="manual")
+    while not grant.lost.is_set():
+        pass
+    assert all(grant.lost.is_set() for _ in range(20))
+    with pytest.raises(tenure.NotHolderError):
+        grant.renew()
+    with pytest.raises(tenure.NotHolderError), grant:
+        pass
