@@ -27,7 +27,7 @@ A mapping has the keys of the JSON form: ``from_min``, ``to_min`` and ``days``.
 
 
 class ScheduleFields(TypedDict, total=False):
-    """Fields of a schedule, see ``docs/guides/orchestrator.md``.
+    """Fields of a schedule, see ``docs/reference/orchestrator.md``.
 
     Durations are seconds or a ``timedelta``.
     """

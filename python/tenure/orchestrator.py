@@ -23,7 +23,7 @@ methods provide compatibility with the scheduler of the ThemisDB database.
 2026-01-01T03:00:00+00:00
 2026-01-02T03:00:00+00:00
 
-``docs/guides/orchestrator.md`` describes the guarantees and the fields of a schedule.
+``docs/reference/orchestrator.md`` describes the guarantees and the fields of a schedule.
 """
 
 from __future__ import annotations
@@ -384,7 +384,7 @@ class Orchestrator(NonCopyable):
         - ``tasks``: a task kind, or a list of kinds and dicts such as
           ``{"kind": "b", "after": [{"task": "a"}]}``.
         - ``expected``: the revision to replace, or 0 if the schedule must not exist yet.
-        - ``fields``: the options below; see ``docs/guides/orchestrator.md`` for details.
+        - ``fields``: the options below; see ``docs/reference/orchestrator.md`` for details.
 
         Raises ``InvalidArgumentError`` naming an invalid field, and ``ConflictError`` if
         ``expected`` is not the current revision.

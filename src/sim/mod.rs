@@ -1,7 +1,7 @@
 //! Deterministic simulator: runs a cluster of full nodes on one thread in virtual time, injects
 //! faults, and checks the invariants in `docs/internals/testing.md`. It is compiled only in test
 //! builds. IDs such as I-33 refer to those invariants, and G1 to G5 refer to the guarantees in
-//! `docs/guides/orchestrator.md`.
+//! `docs/reference/orchestrator.md`.
 //!
 //! The nodes run production code for consensus, the log, the state store, the ledger, sessions and
 //! gates. Machines, clocks, disks and the network are simulated. The seed determines everything, so

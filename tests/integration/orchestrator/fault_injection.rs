@@ -1,6 +1,6 @@
-//! Checks the orchestrator's guarantees (G1 to G5 in `docs/guides/orchestrator.md`) under crashes,
-//! pauses, partitions, wall clock jumps of up to an hour, leader changes, and concurrent proposers
-//! with stale state.
+//! Checks the orchestrator's guarantees (G1 to G5 in `docs/reference/orchestrator.md`) under
+//! crashes, pauses, partitions, wall clock jumps of up to an hour, leader changes, and concurrent
+//! proposers with stale state.
 //!
 //! `TENURE_SEEDS=10000` runs more seeds, and `TENURE_SEED=7` runs one.
 

@@ -15,6 +15,7 @@ import pytest
 import tenure
 from cluster import TIMING, free_address
 from docpages import examples
+from native import compile_program
 from paths import DEV_BUILD, ROOT
 from tutorial import follow_tutorial
 from waiting import LIMIT, scaled, scaled_ms, wait_until
@@ -132,16 +133,15 @@ def test_orchestrator_guide_servers_wait_for_bootstrap(tmp_path: Path) -> None:
     timing = "".join(
         f", {name}={value}" for name, value in {**TIMING, "request_timeout": scaled(30)}.items()
     )
-    text = text.replace("/var/lib/", f"{tmp_path}/").replace("peers=PEERS", f"peers=PEERS{timing}")
-    program = f"import sys\n{text}\nserve(sys.argv[1])"
-    servers = [subprocess.Popen([sys.executable, "-c", program, "a"])]
+    text = text.replace('f"data-', f'f"{tmp_path}/').replace("peers=PEERS", f"peers=PEERS{timing}")
+    servers = [subprocess.Popen([sys.executable, "-c", text, "a"])]
     try:
         wait_until(lambda: is_listening(addresses["a"]), "a is listening")
         with tenure.connect(addresses.values()) as client:
-            servers += [subprocess.Popen([sys.executable, "-c", program, name]) for name in "bc"]
+            servers += [subprocess.Popen([sys.executable, "-c", text, name]) for name in "bc"]
             client.wait_ready(timeout=LIMIT)
             schedules = client.orchestrator(drive=False)
-            wait_until(lambda: schedules.get("nightly"), "the schedule exists")
+            wait_until(lambda: schedules.get("compact") and schedules.history("compact"), "a run")
         # A server needs a quorum to close its session, so the last one cannot stop cleanly.
         for server in servers[:2]:
             server.send_signal(signal.SIGTERM)
@@ -150,3 +150,30 @@ def test_orchestrator_guide_servers_wait_for_bootstrap(tmp_path: Path) -> None:
         for server in servers:
             server.kill()
             server.wait()
+
+
+@pytest.mark.suite("slow")
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
+def test_themisdb_guide_resumes_after_a_server_stops_in_a_job(start, prefix, tmp_path, number):
+    (text,) = examples("themisdb-server")
+    assert text in (ROOT / "examples/cpp/themisdb.cpp").read_text()
+    for documented in re.findall(r"127\.0\.0\.1:\d+", text):
+        text = text.replace(documented, free_address())
+    source, log = tmp_path / "server.cpp", tmp_path / "log"
+    source.write_text(text)
+    log.touch()
+    compile_program(prefix, [str(source)], tmp_path / "server", "-std=c++17", compiler="c++")
+    servers = {
+        name: start(command=["sh", "-c", f"cd {tmp_path}; exec ./server {name} {address} >>log"])
+        for name, address in re.findall(r"(\w)=([\d.:]+)", text)
+    }
+
+    def jobs():
+        return re.findall(r"^(\w) runs (\S+)$", log.read_text(), re.MULTILINE)
+
+    victim = wait_until(jobs)[0][0]
+    servers[victim].signal(number)
+    wait_until(lambda: sum(name != victim for name, _ in jobs()) >= 2)
+    ticks = [tick for _, tick in jobs()]
+    assert len(ticks) == len(set(ticks))
+    assert "migrates the schema" in log.read_text()

@@ -1,4 +1,4 @@
-//! The cron dialect that `docs/guides/orchestrator.md` documents.
+//! The cron dialect that `docs/reference/orchestrator.md` documents.
 //!
 //! The `croner` crate's parser is lenient: it replaces names with numbers in every field, so that
 //! `0 3 * MON *` means "daily in January", and it ignores empty list items. This module parses an
