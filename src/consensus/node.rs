@@ -454,6 +454,19 @@ impl Consensus {
         })
     }
 
+    /// Like [`Consensus::read`], but passes the result to `done`, on the consensus thread.
+    pub fn read_later<T>(
+        &self,
+        body: impl FnOnce(&Ledger) -> T + Send + 'static,
+        done: impl FnOnce(Result<T>) + Send + 'static,
+    ) {
+        let core = self.core.clone();
+        drop(spawn_on(&self.runtime, async move {
+            let result = linearize(&core).await.map(|_| body(&core.shared.live().state.ledger));
+            done(result);
+        }));
+    }
+
     /// Returns the parts of a snapshot that contains every operation acknowledged before this call.
     /// Blocks.
     ///

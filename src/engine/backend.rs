@@ -114,6 +114,11 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
         done(self.query_local(&query).map(|read| read.value));
     }
 
+    /// Like [`Backend::query_async`], but in a cluster the result is never stale.
+    fn query_linearizable_async(&self, query: Query, done: QueryCompletion) {
+        self.query_async(query, done);
+    }
+
     /// Returns the numbers of sessions, keys and locks, without contacting another node. A client
     /// counts only its own sessions, keys and locks.
     fn local_counts(&self) -> Result<LedgerCounts> {

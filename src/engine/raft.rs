@@ -624,6 +624,10 @@ impl Backend for RaftEngine {
         );
     }
 
+    fn query_linearizable_async(&self, query: Query, done: super::QueryCompletion) {
+        self.consensus.read_later(move |ledger| ledger.query(&query), done);
+    }
+
     fn execute(&self, request: &Request) -> Result<Outcome> {
         let (sender, receiver) = mpsc::sync_channel(1);
         self.submit(request, Box::new(move |result| drop(sender.send(result))));

@@ -135,7 +135,8 @@ impl Session {
         if self.context.engine.link_error().is_some() {
             return false;
         }
-        if timeout.is_zero() {
+        // A readiness probe must not keep the locks of a hung host alive.
+        if timeout.is_zero() || self.state.is_watchdog_expired() {
             return self.state.is_responding();
         }
         let (sender, receiver) = mpsc::sync_channel(1);

@@ -715,10 +715,14 @@ impl SessionState {
         self.confirm_releases(now).min(self.renew_if_due(now)).min(next_wait_ns)
     }
 
+    pub(super) fn is_watchdog_expired(&self) -> bool {
+        self.observer.upgrade().is_some_and(|node| node.is_watchdog_expired(self.id()))
+    }
+
     /// Returns the time until the next renewal is due, in ns.
     fn renew_if_due(self: &Arc<SessionState>, now: Moment) -> u64 {
         let (id, period) = (self.id(), self.period_ns());
-        if id.0 != 0 && self.observer.upgrade().is_some_and(|node| node.is_watchdog_expired(id)) {
+        if id.0 != 0 && self.is_watchdog_expired() {
             // Stop renewing, so that a hung host's locks expire and others can proceed.
             return period;
         }

@@ -257,7 +257,7 @@ impl Session {
                     this.end_wait(id, timeout_error_for(&view, this.id()));
                 }
             };
-            self.context.engine.query_async(Query::Lock(key), Box::new(done));
+            self.context.engine.query_linearizable_async(Query::Lock(key), Box::new(done));
         }
     }
 

@@ -196,8 +196,15 @@ fn timed_acquire(
 #[test]
 fn callers_timeout_ends_a_wait_in_an_outage() {
     run(0, async |deployment| {
+        // An isolated member's copy of the ledger shows this holder for the whole outage.
+        deployment.machine("t2").process().unwrap().spawn(|process| {
+            let session = process.node.get().unwrap().session();
+            let _grant = session.acquire(b"free", &LockOptions::default(), None).unwrap();
+            thread::sleep(2 * SECOND);
+        });
+        sleep(SECOND).await;
         let mut waiters = Vec::new();
-        for machine in ["web", "t1"] {
+        for machine in ["t1", "web"] {
             deployment.inject(faults::ISOLATION, machine);
             waiters.push(timed_acquire(&deployment, machine, None));
             for timeout in [SECOND / 5, 8 * SECOND] {
