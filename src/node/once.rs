@@ -87,13 +87,15 @@ impl Node {
         check_tick(tick_ms, now_ms, "this node")?;
         let session = self.0.session.ready()?;
         let in_doubt = &self.0.in_doubt_claims;
-        let nonce = in_doubt.take(&job, tick_ms).unwrap_or_else(|| context.nonce());
+        let earlier = in_doubt.take(&job, tick_ms);
+        let nonce = earlier.unwrap_or_else(|| context.nonce());
         let op = ClaimOp::Claim { job: job.clone(), tick_ms, nonce };
         let outcome = match context.engine.execute_op(session, op) {
             Ok(Outcome::Component(ComponentOutcome::Claims(outcome))) => outcome,
-            Ok(other) => return Err(unexpected(other)),
-            Err(error) => {
-                if error.status() == Status::Unavailable {
+            failure => {
+                let error = failure.map_or_else(|error| error, unexpected);
+                // The failure of a retry says nothing about the earlier attempt.
+                if earlier.is_some() || error.status() == Status::Unavailable {
                     in_doubt.put(job, tick_ms, nonce);
                 }
                 return Err(error);

@@ -220,3 +220,13 @@ fn granter_survives_a_promotion_in_doubt_and_releases_its_lock_on_drop() {
     drop(granter);
     assert_eq!(rig.holder(b"granter"), None);
 }
+
+#[test]
+fn claim_stays_in_doubt_after_a_rejected_retry() {
+    let rig = LossyNode::open(Faults::default());
+    for status in [Status::Unavailable, Status::Expired] {
+        lock(&rig.faults).next_error = Some(status);
+        assert_eq!(rig.node.once(b"job", 1).unwrap_err().status(), status);
+    }
+    rig.node.once(b"job", 1).unwrap();
+}
