@@ -147,6 +147,7 @@ impl Session {
             return self.not_granted(key.to_key(), terms, rejection);
         };
         if tracked && !self.track(session, key.to_key(), token, terms, sent) {
+            self.check_not_closed()?;
             return Err(lost_before_delivery());
         }
         Ok(token)
@@ -211,6 +212,7 @@ impl Session {
                 return Ok(token);
             }
             self.state.cancel_in_doubt(vec![key], ledger_id);
+            self.check_not_closed()?;
             return Err(lost_before_delivery());
         }
         let pending = PendingAcquire { keys: vec![key.clone()], cancelled: None };
@@ -289,7 +291,7 @@ impl Session {
         }
         // Check the session ID after adding the grant. If the session has already ended, the grant
         // is removed here. If it ends later, its termination handler removes the grant.
-        if self.state.id() != session {
+        if self.state.id() != session || self.state.closed.load(SeqCst) {
             self.state.grants.remove(token);
             return false;
         }

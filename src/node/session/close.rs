@@ -66,7 +66,8 @@ impl Session {
         if id.0 == 0 {
             return None;
         }
-        let Some((key, _)) = grants.into_iter().find(|(key, _)| !key.is_reserved()) else {
+        let held = grants.into_iter().map(|(key, _)| key).find(|key| !key.is_reserved());
+        let Some(key) = held.or_else(|| state.untracked_lock()) else {
             return Some((id, Op::CloseSession));
         };
         tracing::info!(session = self.name(), %key, "a lock is still held; leaving it to expire");

@@ -171,6 +171,8 @@ struct SessionIdentity {
     inherited: Option<Token>,
     /// Set once the automatically renewed locks can no longer be collected (see `orphans`).
     is_reservation_over: bool,
+    /// A manually renewed lock that the host has collected. Such locks are not in `grants`.
+    untracked: Option<Key>,
 }
 
 /// Capacity of `SessionState::losses`.
@@ -385,6 +387,11 @@ impl SessionState {
             && self.grants.ttl_ns(token).is_none()
     }
 
+    /// Returns an inherited lock that the host may hold although it is not in `grants`.
+    pub(super) fn untracked_lock(&self) -> Option<Key> {
+        self.identity().untracked.clone()
+    }
+
     pub(super) fn end_reservation(&self) {
         self.identity().is_reservation_over = true;
     }
@@ -420,6 +427,8 @@ impl SessionState {
                 {
                     continue;
                 }
+            } else {
+                self.identity().untracked = Some(key.clone());
             }
             inherited.push((key, token));
         }
