@@ -125,6 +125,8 @@ pub(super) struct QueuedAcquisition {
     pub(super) queued_at: Moment,
     /// Error of the last attempt, if it failed.
     pub(super) last_error: Option<Error>,
+    /// Set if the deadline was extended to wait for a response.
+    pub(super) is_overdue: bool,
     pub(super) done: Completion,
 }
 
@@ -517,6 +519,7 @@ impl ServiceLocks {
             deadline_ns,
             queued_at: now,
             last_error: None,
+            is_overdue: false,
             done,
         });
         self.advance(key, now, effects);

@@ -24,6 +24,8 @@ use crate::plug::AcquireOutcome;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Minimum delay before retrying a failed renewal.
 const RETRY_MIN_NS: u64 = 10 * NS_PER_MS;
+/// How long a response is awaited after the deadline of a wait.
+const RESPONSE_WAIT_NS: u64 = 1_000 * NS_PER_MS;
 const TOKEN_MAX: u64 = (1 << 63) - 1;
 
 fn ns(time: Duration) -> u64 {
@@ -261,6 +263,23 @@ impl ServiceLocks {
         let is_expired = |queued: &QueuedAcquisition| {
             queued.deadline_ns.is_some_and(|until| now.boottime_ns >= until)
         };
+        // A timeout means that the lock is busy, which only the service can say.
+        let call = entry.in_flight_call.and_then(|id| self.calls.get(&id));
+        if let Some(&CallPurpose::Acquire { req, is_blocking, .. }) = call.map(|call| &call.purpose)
+        {
+            for request in entry.queue.iter_mut().filter(|request| is_expired(request)) {
+                if request.last_error.is_none()
+                    && !request.is_overdue
+                    && (!is_blocking || request.req == req)
+                {
+                    let error =
+                        Error::new(Status::Unavailable, "the lock service does not respond");
+                    request.last_error = Some(error);
+                    request.deadline_ns = Some(now.boottime_ns + RESPONSE_WAIT_NS);
+                    request.is_overdue = true;
+                }
+            }
+        }
         for request in self.take_requests(key, is_expired) {
             let result =
                 request.last_error.map_or(Ok(Outcome::WaitEnded(WaitAbortReason::Timeout)), Err);
@@ -350,7 +369,7 @@ impl ServiceLocks {
         );
         match entry.queue.get_mut(index) {
             Some(request) if request.deadline_ns.is_some() && is_transient => {
-                request.last_error = Some(error);
+                entry.queue.iter_mut().for_each(|queued| queued.last_error = Some(error.clone()));
                 entry.next_attempt_ns = next_attempt_ns;
             }
             _ => {
@@ -453,6 +472,15 @@ impl ServiceLocks {
     ) {
         let next_attempt_ns = self.next_attempt_ns(now);
         let Some(entry) = self.entries.get_mut(key) else { return };
+        if attempt.is_ok() {
+            // The service responds, so a timeout now means that the lock is busy.
+            for request in &mut entry.queue {
+                request.last_error = None;
+                if request.is_overdue && matches!(attempt, Ok(AcquireOutcome::Held { .. })) {
+                    request.deadline_ns = Some(now.boottime_ns);
+                }
+            }
+        }
         let index = requester.and_then(|(session, req)| {
             entry.queue.iter().position(|queued| queued.session == session && queued.req == req)
         });
@@ -468,8 +496,6 @@ impl ServiceLocks {
                 return;
             }
             (Ok(AcquireOutcome::Held { token }), Some(index)) => {
-                // The service has recovered, so a timeout now means that the lock is busy.
-                entry.queue[index].last_error = None;
                 if entry.queue.get(index).is_some_and(|queued| queued.deadline_ns.is_some()) {
                     entry.next_attempt_ns = next_attempt_ns;
                 } else if let Some(request) = entry.queue.remove(index) {

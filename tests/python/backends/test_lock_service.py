@@ -482,3 +482,12 @@ def test_four_method_lock_reports_its_unsafe_options(plugin):
         "lock_service: holder queries may be stale",
     ]
     service.close()
+
+
+def test_service_that_does_not_respond_is_not_reported_as_busy(stuck):
+    stuck.hang_at = ("try_acquire", b"k")
+    with open_node(stuck) as node:
+        for _ in range(2):
+            with pytest.raises(tenure.UnavailableError):
+                node.lock("k").acquire(timeout=0.1)
+        stuck.resume.set()
