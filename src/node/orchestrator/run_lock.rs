@@ -8,7 +8,6 @@
 
 use std::collections::{HashMap, HashSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -100,7 +99,10 @@ impl RunLockService {
                     state: GuardState::Held,
                     ttl_ns: ns(ttl),
                     needed_until_ns: now_ns.saturating_add(ns(duration)),
-                    confirmed_ns: Arc::new(AtomicU64::new(now_ns)),
+                    renewals: Arc::new(Mutex::new(Renewals {
+                        confirmed_ns: Some(now_ns),
+                        is_in_flight: false,
+                    })),
                     renewed_ns: now_ns,
                 })
             }
@@ -151,8 +153,14 @@ pub(super) struct RunLockGuard {
     needed_until_ns: u64,
     /// When the last request that extends the lock was sent, in BOOTTIME ns.
     renewed_ns: u64,
-    /// When the last such request that succeeded was sent, in BOOTTIME ns.
-    confirmed_ns: Arc<AtomicU64>,
+    renewals: Arc<Mutex<Renewals>>,
+}
+
+#[derive(Clone, Copy)]
+struct Renewals {
+    /// When the last successful request was sent, in BOOTTIME ns; `None` if the lock is lost.
+    confirmed_ns: Option<u64>,
+    is_in_flight: bool,
 }
 
 impl RunLockGuard {
@@ -160,7 +168,8 @@ impl RunLockGuard {
     /// expiry. Renews in the background, or inline if `manual` is set. Returns the time until the
     /// next call is due, in ns, or `None` if the renewals have failed and the lock may be free.
     pub(super) fn renew_if_due(&mut self, now_ns: u64, manual: bool) -> Option<u64> {
-        let confirmed_ns = self.confirmed_ns.load(SeqCst);
+        let renewals = *lock(&self.renewals);
+        let confirmed_ns = renewals.confirmed_ns?;
         if !self.locks.caps.renew || self.needed_until_ns <= confirmed_ns + self.ttl_ns {
             return Some(u64::MAX);
         }
@@ -168,11 +177,15 @@ impl RunLockGuard {
         if now_ns >= deadline_ns {
             return None;
         }
-        let period_ns = self.ttl_ns / 3;
-        if now_ns >= self.renewed_ns + period_ns {
+        let retry_ns = self.ttl_ns / 30;
+        let due_ns = (confirmed_ns + self.ttl_ns / 3).max(self.renewed_ns + retry_ns);
+        if now_ns < due_ns {
+            return Some(deadline_ns.min(due_ns) - now_ns);
+        }
+        if !renewals.is_in_flight {
             self.renew(now_ns, manual);
         }
-        Some(deadline_ns.min(self.renewed_ns + period_ns) - now_ns)
+        Some(retry_ns.min(deadline_ns - now_ns))
     }
 
     fn renew(&mut self, now_ns: u64, manual: bool) {
@@ -180,19 +193,25 @@ impl RunLockGuard {
         let ttl_ns = self.needed_until_ns.saturating_sub(now_ns).min(self.ttl_ns);
         let ttl = self.locks.caps.round_ttl(Duration::from_nanos(ttl_ns));
         let (locks, key, token) = (self.locks.clone(), self.key.clone(), self.token);
-        let confirmed_ns = self.confirmed_ns.clone();
+        let renewals = self.renewals.clone();
+        lock(&renewals).is_in_flight = true;
         let renew = move || {
             let key_mutex = locks.key_mutex(&key);
             let _guard = lock(&key_mutex);
             match locks.service.renew(key.as_bytes(), token, ttl, CALL_TIMEOUT) {
-                Ok(true) => _ = confirmed_ns.fetch_max(now_ns, SeqCst),
-                Ok(false) => tracing::warn!(key, "the run lock expired during the run"),
+                Ok(true) => lock(&renewals).confirmed_ns = Some(now_ns),
+                Ok(false) => {
+                    tracing::warn!(key, "the run lock expired during the run");
+                    lock(&renewals).confirmed_ns = None;
+                }
                 Err(error) => tracing::warn!(key, %error, "cannot renew the run lock"),
             }
+            lock(&renewals).is_in_flight = false;
         };
         if manual {
             renew();
         } else if let Err(error) = self.locks.workers.submit(Box::new(renew)) {
+            lock(&self.renewals).is_in_flight = false;
             tracing::warn!(key = self.key, %error, "cannot renew the run lock");
         }
     }
