@@ -11,19 +11,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-import traceback
 from collections.abc import Awaitable, Callable, Coroutine
 from types import TracebackType
 from typing import Any, TypeVar
 
 from tenure import _core
-from tenure._aio_threads import current_task_owner, to_thread, wait_for_event
+from tenure._aio_threads import current_task_owner, executor_jobs, to_thread, wait_for_event
 from tenure._grant import BaseGrant, release_grant
 from tenure._grant import Lost as _Lost
 from tenure._inbox import inbox
 from tenure._noncopyable import NonCopyable
-from tenure._threads import seconds, start
+from tenure._threads import now, seconds, start
 from tenure._typing import Self
+from tenure._waiting import POLL_INTERVAL_S
 from tenure.enums import LossReason
 from tenure.errors import Error
 from tenure.types import Duration, Key
@@ -196,13 +196,14 @@ class Grant(BaseGrant):
         """Releases the lock.
 
         Raises ``NotHolderError`` if the lock was lost during the block, unless the block raised an
-        exception of its own. If the block is cancelled in ``asyncio.to_thread``, that thread keeps
-        running, so the lock is left to expire instead.
+        exception of its own. A cancellation or timeout does not stop a job of ``asyncio.to_thread``,
+        so the lock is then kept until the running jobs end, but at most for its remaining time.
         """
         if self._released:
             return
-        if isinstance(error, asyncio.CancelledError) and _interrupted_a_thread(trace):
-            self._let_expire()
+        is_interrupted = isinstance(error, (asyncio.CancelledError, asyncio.TimeoutError))
+        if is_interrupted and not isinstance(error, Error) and (jobs := executor_jobs()):
+            self._let_expire(lambda: jobs.isdisjoint(executor_jobs()))
             return
         try:
             await self.release()
@@ -211,25 +212,21 @@ class Grant(BaseGrant):
             if error is None:
                 raise
 
-    def _let_expire(self) -> None:
-        """Gives up a grant whose work may still be running, and frees it after its remaining time."""
+    def _let_expire(self, has_ended: Callable[[], bool] = lambda: False) -> None:
+        """Gives up the grant, and frees it after its remaining time or when its work has ended."""
         if self._released:
             return
-        owner, key, token, remaining = self._owner, self._key, self._token, self.remaining
+        deadline = self.remaining + now()
         self._lost_event()._set_locally(self._loss_reason() or LossReason.CLOSED)
         self._mark_released()
 
         # The session keeps renewing the lock, and the event loop may be about to close.
         def release_afterwards() -> None:
-            time.sleep(remaining)
-            owner._core.release_later(key, token)
+            while now() < deadline and not has_ended():
+                time.sleep(POLL_INTERVAL_S)
+            self._owner._core.release_later(self._key, self._token)
 
         start(release_afterwards, "tenure-expiry")
-
-
-def _interrupted_a_thread(trace: TracebackType | None) -> bool:
-    frames = traceback.walk_tb(trace)
-    return any(frame.f_code is asyncio.to_thread.__code__ for frame, _ in frames)
 
 
 async def release(grant: BaseGrant) -> None:

@@ -265,7 +265,7 @@ class Lost(NonCopyable):
         return True
 
     def _watch(self) -> None:
-        if self._watched or self._released:
+        if self._watched or self._released or self._flag.is_set():
             return
         self._watching = True
         node = self._owner._node

@@ -6,8 +6,11 @@ as it safely can before that: those whose work it has seen end.
 
 from __future__ import annotations
 
+import signal
+import sys
 import threading
 import time
+import traceback
 
 from tenure._grant import BaseGrant, GrantOwner, _roots
 from tenure._threads import greenlets, now
@@ -22,31 +25,49 @@ _HELPER_THREADS = {f"tenure-{name}" for name in ("aio", "expiry", "inbox", "log"
 """Threads of the library that exist whether or not the application has any work."""
 
 
-def is_only_thread() -> bool:
-    """Returns whether no other thread of the application can be using a lock."""
-    if greenlets():
+def is_alone() -> bool:
+    """Returns whether the application has no other thread or task, and no interrupted code."""
+    if greenlets() or _has_other_tasks() or _in_signal_handler():
         return False
     caller = threading.current_thread()
     ignored = {caller, threading.main_thread()} if caller.name == "tenure-exit" else {caller}
     return all(t in ignored or t.name in _HELPER_THREADS for t in threading.enumerate())
 
 
-def stop_work(owner: GrantOwner, timeout: float, caller: int, is_alone: bool) -> None:
+def _has_other_tasks() -> bool:
+    asyncio = sys.modules.get("asyncio")
+    try:
+        return asyncio is not None and bool(asyncio.all_tasks() - {asyncio.current_task()})
+    except RuntimeError:
+        # No event loop is running.
+        return False
+
+
+def _in_signal_handler() -> bool:
+    handlers = {getattr(signal.getsignal(number), "__code__", None) for number in signal.Signals}
+    return any(frame.f_code in handlers for frame, _ in traceback.walk_stack(sys._getframe()))
+
+
+def stop_work(owner: GrantOwner, timeout: float, caller: int, alone: bool) -> None:
     """Signals the ``with`` blocks and leaders of a node or session to stop, and waits for them.
 
-    ``caller`` is the thread or task that is closing ``owner``. If it ``is_alone`` in the
+    ``caller`` is the thread or task that is closing ``owner``. If it is ``alone`` in the
     application, the work under the grants outside blocks has ended too, so they are released.
     """
     owner._closing = True
-    grants = _held_grants(owner)
-    blocks = [grant for grant in grants if grant._in_block and grant._user != caller]
-    for grant in blocks:
-        grant._lost_event()._set_locally(LossReason.CLOSED)
     deadline = now() + timeout
-    while any(grant._ref in _roots for grant in blocks) and now() < deadline:
+    blocks: list[BaseGrant] = []
+    while True:
+        # Repeated, because a waiter can enter its block when another block ends.
+        for grant in _held_grants(owner):
+            if grant._in_block and grant._user != caller:
+                grant._lost_event()._set_locally(LossReason.CLOSED)
+                blocks.append(grant)
+        if now() >= deadline or not any(grant._ref in _roots for grant in blocks):
+            break
         time.sleep(_POLL_INTERVAL_S)
-    for grant in grants:
-        if is_alone and not grant._in_block and not grant._released:
+    for grant in _held_grants(owner):
+        if alone and not grant._in_block and not grant._released:
             grant._lost_event()._set_locally(LossReason.CLOSED)
             grant._owner._core.release_later(grant._key, grant._token)
 

@@ -32,7 +32,7 @@ from tenure._noncopyable import NonCopyable
 from tenure._options import GateOptions, NodeOptions
 from tenure._paging import iterate_async
 from tenure._settings import members
-from tenure._shutdown import is_only_thread
+from tenure._shutdown import is_alone
 from tenure._typing import Self, Unpack
 from tenure.catalog import CatalogBatch, CatalogStep
 from tenure.enums import GateMode
@@ -99,10 +99,6 @@ __all__ = [
 ]
 
 
-def _is_only_task() -> bool:
-    return len(asyncio.all_tasks()) == 1 and is_only_thread()
-
-
 class Session(LocksAndElections):
     """An additional session on a node. Leaving an ``async with`` block closes the session.
 
@@ -125,7 +121,7 @@ class Session(LocksAndElections):
 
     async def close(self) -> None:
         """Closes the session. See :meth:`tenure.Session.close`."""
-        await to_thread(self._sync._close, current_task_owner(), _is_only_task())
+        await to_thread(self._sync._close, current_task_owner(), is_alone())
 
     async def __aenter__(self) -> Self:
         return self
@@ -404,7 +400,7 @@ class Node(LocksAndElections):
         See :meth:`tenure.Node.close`.
         """
         if self._opened is not None:
-            await to_thread(self._opened._close, timeout, current_task_owner(), _is_only_task())
+            await to_thread(self._opened._close, timeout, current_task_owner(), is_alone())
 
 
 class Admin(NonCopyable):

@@ -33,7 +33,7 @@ from tenure._once import tick_ms, to_datetime
 from tenure._options import GateOptions, NodeOptions
 from tenure._paging import PAGE_SIZE, Listing
 from tenure._settings import members, milliseconds, settings
-from tenure._shutdown import CLOSE_TIMEOUT_S, is_only_thread, stop_work
+from tenure._shutdown import CLOSE_TIMEOUT_S, is_alone, stop_work
 from tenure._threads import current_owner
 from tenure._typing import Self, Unpack
 from tenure.enums import EventKind, GateMode
@@ -67,6 +67,9 @@ else:
     tenure = sys.modules["tenure"]
 
 __all__ = ["Node", "Session", "connect"]
+
+_ORCHESTRATOR_TIMEOUT_S = 30.0
+"""Longest wait for task handlers, so that a stuck handler cannot keep the node open."""
 
 
 class PeerSubscription:
@@ -118,10 +121,10 @@ class Session(LocksAndElections):
 
         Does nothing if the session or its node is already closed.
         """
-        self._close(current_owner(), is_only_thread())
+        self._close(current_owner(), is_alone())
 
-    def _close(self, caller: int, is_alone: bool) -> None:
-        stop_work(self, CLOSE_TIMEOUT_S, caller, is_alone)
+    def _close(self, caller: int, alone: bool) -> None:
+        stop_work(self, CLOSE_TIMEOUT_S, caller, alone)
         with contextlib.suppress(ClosedError):
             self._core.close()
         self._closed = True
@@ -541,13 +544,18 @@ class Node(LocksAndElections, BaseNode):
         sessions are closed. The sessions then expire on their own. The same error is raised if a
         callback of a replica host or a shard host is still running after a further ``timeout``.
         """
-        self._close(timeout, current_owner(), is_only_thread())
+        self._close(timeout, current_owner(), is_alone())
 
-    def _close(self, timeout: Duration, caller: int, is_alone: bool) -> None:
+    def _close(self, timeout: Duration, caller: int, alone: bool) -> None:
         if self._closed:
             return
-        stop_work(self, milliseconds("timeout", timeout) / 1000, caller, is_alone)
+        limit = milliseconds("timeout", timeout) / 1000
         services = self._services.copy()
+        # Task handlers stop first, because they may need their locks to finish.
+        for service in services:
+            if stop_runs := getattr(service, "_stop_runs", None):
+                stop_runs(min(limit / 2, _ORCHESTRATOR_TIMEOUT_S))
+        stop_work(self, limit, caller, alone)
         try:
             self._close_core(timeout)
         except ForkedError:

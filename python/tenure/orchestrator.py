@@ -50,7 +50,7 @@ from tenure._schedule import fields as schedule_fields
 from tenure._threads import start
 from tenure._typing import Self, Unpack
 from tenure.enums import StopReason
-from tenure.errors import WouldDeadlockError
+from tenure.errors import Error, OperationTimeout, WouldDeadlockError
 from tenure.plug import LockService, Runner
 from tenure.status import OrchestratorStatus
 from tenure.types import Duration
@@ -603,6 +603,15 @@ class Orchestrator(NonCopyable):
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    def _stop_runs(self, timeout: float) -> None:
+        try:
+            self._core.close(timeout)
+        except OperationTimeout as error:
+            log(logging.WARNING, "cannot close the orchestrator: %s", error)
+        except Error:
+            # Closing the node reports the same error.
+            return
 
     def _query(self, kind: str, name: str, number: int) -> Any:
         return json.loads(self._core.query(kind, name, number))

@@ -32,6 +32,8 @@ def step(grant, stop=None):
     print(time.monotonic() + grant.remaining)
     while not (is_cooperative and (grant.lost if stop is None else stop).is_set()):
         time.sleep(0.05)
+        if grant.lost.is_set():
+            assert grant.lost.reason != "forced"
 """
 
 BLOCKING = """
@@ -79,7 +81,8 @@ async def lead(leadership):
 
 async def in_block(block):
     async with block as held:
-        await asyncio.to_thread(step, getattr(held, "grant", held))
+        job = asyncio.get_running_loop().run_in_executor(None, step, getattr(held, "grant", held))
+        await asyncio.gather(job)
 
 async def serve(election):
     async with election.start(lead):
@@ -216,7 +219,7 @@ def test_command_keeps_the_lock_until_its_program_exits(start, service, successo
     [
         ("grant = node.acquire('k'); node.close()", True),
         ("grant = node.acquire('k')", True),
-        # As a signal handler would do.
+        ("g = node.acquire('k'); signal(15, lambda *_: node.close()); raise_signal(15)", False),
         ("with node.lock('k'): node.close()", False),
     ],
 )
@@ -224,9 +227,8 @@ def test_only_thread_releases_its_locks_outside_blocks(
     program, service, successor, code, is_released
 ):
     code = code.replace("'k'", "'k', ttl=3600")
-    program(
-        f"import tenure\nnode = tenure.connect({service.address!r}, session_ttl=3600)\nnode.wait_ready()\n{code}"
-    )
+    connect = f"node = tenure.connect({service.address!r}, session_ttl=3600); node.wait_ready()"
+    program(f"import tenure; from signal import *; {connect}\n{code}")
     wait_until(lambda: (successor.holder("k") is None) == is_released)
 
 

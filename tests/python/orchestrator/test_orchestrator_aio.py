@@ -132,3 +132,27 @@ def test_handler_whose_loop_is_closed_fails_its_task():
             return await wait_for_state(tenure.aio.Orchestrator(plain, False), run, "failed")
 
         assert "Event loop is closed" in asyncio.run(failed())["reason"]
+
+
+def test_run_that_the_loop_cancels_at_shutdown_is_retried(tmp_path):
+    async def serve():
+        async with (
+            await tenure.aio.Node(data_dir=tmp_path) as node,
+            await node.orchestrator() as orch,
+        ):
+            started = asyncio.Queue()
+
+            @orch.task("work")
+            async def work(task):
+                started.put_nowait((asyncio.current_task(), task.attempt))
+                await asyncio.Event().wait()
+
+            await orch.schedule("s", "work", scope="singleton", lost_retries=1)
+            await orch.run_now("s", key="only")
+            handler, attempt = await asyncio.wait_for(started.get(), LIMIT)
+            handler.cancel()
+            await asyncio.wait([handler])
+            await orch.get("s")
+            return attempt
+
+    assert [asyncio.run(serve()) for _ in range(2)] == [1, 2]
