@@ -60,6 +60,7 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
         self._inner = inner
         self._node = node
         self._namespace = namespace
+        self._is_running = False
         self._stopping = threading.Event()
         self._retries: set[threading.Thread] = set()
         self._last_run_times: dict[str, datetime] = {}
@@ -74,6 +75,7 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
         super().start(scheduler, alias)
         self._inner.start(scheduler, alias)
         self._stopping.clear()
+        self._is_running = True
         scheduler.add_listener(self._on_job_change, EVENT_JOB_MODIFIED | EVENT_JOB_REMOVED)
 
     def _on_job_change(self, event: Any) -> None:
@@ -87,8 +89,10 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
         """Shuts down the inner executor. The node stays open."""
         self._stopping.set()
         # A claim that is in flight may still succeed, and its run then has to start.
-        for thread in self._retries.copy():
-            thread.join()
+        if wait:
+            for thread in self._retries.copy():
+                thread.join()
+        self._is_running = False
         self._inner.shutdown(wait)
 
     def submit_job(self, job: Job, run_times: Sequence[datetime]) -> None:
@@ -144,10 +148,12 @@ class OnceExecutor(BaseExecutor):  # type: ignore[misc]  # The library has no ty
         self._retries.discard(threading.current_thread())
 
     def _start(self, job: Job, claimed: list[datetime]) -> None:
-        if claimed:
+        if claimed and self._is_running:
             # No other process can start a claimed run, so it must start however late it now is.
             self._submit(_without_misfires(job), claimed)
         else:
+            for run_time in claimed:
+                self._report_missed(job, run_time)
             # APScheduler increments the job's count of running instances for each submission, even
             # though nothing started. Report a completion, which decrements the count.
             self._inner._run_job_success(job.id, [])
