@@ -196,7 +196,7 @@ class Grant(BaseGrant):
         """Releases the lock.
 
         Raises ``NotHolderError`` if the lock was lost during the block, unless the block raised an
-        exception of its own. A cancellation or timeout does not stop a job of ``asyncio.to_thread``,
+        exception of its own. A cancellation or timeout does not stop ``asyncio.to_thread``,
         so the lock is then kept until the running jobs end, but at most for its remaining time.
         """
         if self._released:

@@ -171,8 +171,8 @@ class Node(LocksAndElections, BaseNode):
 
     A node is thread-safe. In a forked child its methods raise ``ForkedError``; the child can open
     its own nodes. A node that is still open at interpreter exit is closed with
-    :meth:`close`. Garbage collection does not close a node that holds locks, or whose sessions, gates or
-    other objects are still in use.
+    :meth:`close`. Garbage collection does not close a node that holds locks, or whose sessions,
+    gates or other objects are still in use.
 
     Raises ``UnknownOptionError`` or ``InvalidArgumentError`` for a bad setting, and ``IoError`` for
     an I/O failure. An unusable data directory raises ``DataLostError``, ``DataCorruptError``,

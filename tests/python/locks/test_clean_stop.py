@@ -203,7 +203,8 @@ def test_lock_is_released_once_the_step_ends(start, service, successor, api, key
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
 def test_command_keeps_the_lock_until_its_program_exits(start, service, successor, number):
-    code = f"import signal; signal.signal({number:d}, lambda *_: print('signal')); print('up'); input()"
+    code = f"import signal; signal.signal({number:d}, lambda *_: print('signal'))"
+    code += "; print('up'); input()"
     arguments = ["lock", "--connect", service.address, "k", "--", sys.executable, "-c", code]
     job = start(command=[*COMMAND, *arguments])
     job.expect("up")
