@@ -363,7 +363,14 @@ pub(super) async fn accept(
                 .await
                 .map_err(|e| tls_failure(address, &e))?;
             let certificate = identity(tls, secured.get_ref().1.peer_certificates());
-            (Box::new(secured), certificate?)
+            let mut stream: Box<dyn Duplex> = Box::new(secured);
+            if let Err(HandshakeError::Rejected(rejection)) = &certificate {
+                // Without a reply, the dialler would mistake the rejection for an outage.
+                drop(read_frame(&mut stream, address).await);
+                drop(send_frame(&mut stream, &rejection.encode(), address).await);
+                drop(stream.shutdown().await);
+            }
+            (stream, certificate?)
         }
         TransportSecurity::Loopback | TransportSecurity::Insecure => (stream, None),
     };

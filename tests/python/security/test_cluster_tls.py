@@ -19,7 +19,7 @@ from cluster import (
     free_address,
     read_holder,
 )
-from waiting import LIMIT, wait_until
+from waiting import LIMIT, wait_for_refusal, wait_until
 
 pytestmark = pytest.mark.suite("integration")
 
@@ -90,8 +90,7 @@ def test_untrusted_clients_and_members_are_rejected(tmp_path: Path) -> None:
                 cluster.addresses, node_id="web", request_timeout=0.5, **files
             ) as client:
                 wait_until(lambda before=before: rejections() > before, "the rejection is counted")
-                with pytest.raises(tenure.UnavailableError):
-                    client.try_acquire("other")
+                wait_for_refusal(client)
         # A member with a certificate from another CA cannot communicate. It rejoins once it has a
         # trusted certificate again.
         cluster.kill(2)

@@ -22,7 +22,7 @@ from cluster import (
     Cluster,
     free_address,
 )
-from waiting import LIMIT, wait_until
+from waiting import LIMIT, wait_for_refusal, wait_until
 
 pytestmark = pytest.mark.suite("integration")
 
@@ -164,11 +164,8 @@ def test_shared_secret_excludes_other_local_users(tmp_path: Path) -> None:
             client.acquire("k", timeout=LIMIT).release()
         for settings in ({}, {"secret_file": str(other)}):
             options: dict[str, Any] = settings
-            with (
-                tenure.connect(cluster[0].address, request_timeout=1, **options) as stranger,
-                pytest.raises(tenure.UnavailableError),
-            ):
-                stranger.acquire("k", timeout=1)
+            with tenure.connect(cluster[0].address, request_timeout=1, **options) as stranger:
+                assert "secret" in str(wait_for_refusal(stranger))
         with tenure.connect(cluster[0].address, secret_file=str(other)):
             wait_until(
                 lambda: cluster[0].view()["net"]["rejected"].get("Secret", 0) > 0,
@@ -194,16 +191,8 @@ def test_revoked_certificate_is_rejected(tmp_path: Path) -> None:
             # The revocation list applies even while the member's own certificate is invalid.
             Path(own["tls_cert"]).write_text("half of it")
             revoked.write_text(f"{digest}  # web, lost its laptop\n")
-
-            def is_rejected() -> bool:
-                try:
-                    client.acquire("k", timeout=1).release()
-                except tenure.errors.RefusedError as error:
-                    rejections = cluster[0].view()["net"]["rejected"].get("Certificate", 0)
-                    return rejections > 0 and "revoked" in str(error)
-                return False
-
-            wait_until(is_rejected, "the client is rejected")
+            wait_until(lambda: cluster[0].view()["net"]["rejected"].get("Certificate"))
+            assert "revoked" in str(wait_for_refusal(client))
             # The member no longer responds to the request that closes the session.
             client.close(timeout=LIMIT)
 

@@ -84,3 +84,16 @@ async def wait_until_async(condition: Callable[[], T | None], what: str = "") ->
     while not (result := poll.attempt()):  # noqa: ASYNC110
         await asyncio.sleep(poll.pause())
     return result
+
+
+def wait_for_refusal(client: tenure.Node) -> tenure.Error:
+    """Returns the error of a client that the members reject, once their rejection has arrived."""
+
+    def attempt() -> tenure.Error:
+        try:
+            client.acquire("refused", timeout=1)
+        except tenure.errors.RefusedError as error:
+            return error
+        raise AssertionError("the client was admitted")
+
+    return wait_until(attempt)
