@@ -5,7 +5,7 @@
 //! sessions and refreshes gates (see `keeper`).
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -54,6 +54,8 @@ pub(super) struct NodeContext {
     /// Sessions that the keeper must process in its next iteration, identified by their node-local
     /// serial numbers.
     pub(super) urgent_sessions: Mutex<BTreeSet<u64>>,
+    /// Number of releases that await a response. Closing the node waits for them.
+    pub(super) releases_in_flight: AtomicUsize,
     /// Set while a shard host, the component that serves this node's shards, is running.
     pub(super) has_shard_host: AtomicBool,
     /// The last version issued in a `RoutingChanged` event.
@@ -112,6 +114,7 @@ impl NodeContext {
             secrets: parts.secrets,
             disk_jobs: (!parts.manual).then(|| WorkerPool::new("tenure-persist", 1)),
             workers: WorkerPool::unbounded("tenure-worker"),
+            releases_in_flight: AtomicUsize::new(0),
             urgent_sessions: Mutex::default(),
             has_shard_host: AtomicBool::new(false),
             routing_version: Default::default(),

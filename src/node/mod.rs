@@ -231,7 +231,8 @@ impl OpenNode {
         core.gates.close_all();
         // Closing a session frees its leases for a successor, so in-flight writes must finish
         // first. If the writes do not finish in time, the sessions are left to expire.
-        let finished = context.check().is_err() || wait_for_gate_writes(core, &deadline);
+        let finished =
+            context.check().is_err() || poll_until(&deadline, || core.gates.release_idle_leases());
         #[cfg(feature = "cluster")]
         if let Some(peers) = core.peers.get() {
             peers.close();
@@ -725,10 +726,9 @@ fn check_not_forked(context: &NodeContext) -> Result<()> {
     if context.is_forked() { Err(Status::Forked.into()) } else { Ok(()) }
 }
 
-/// Waits for the in-flight writes of every gate that holds a lease. Returns false on timeout or
-/// interruption.
-fn wait_for_gate_writes(core: &NodeCore, deadline: &wake::Deadline) -> bool {
-    while !core.gates.release_idle_leases() {
+/// Returns false on timeout or interruption.
+fn poll_until(deadline: &wake::Deadline, is_done: impl Fn() -> bool) -> bool {
+    while !is_done() {
         if deadline.remaining().is_zero() || is_interrupted() {
             return false;
         }
@@ -750,4 +750,5 @@ fn close_sessions(core: &NodeCore, timeout: Duration) -> bool {
     }
     let deadline = self::wake::Deadline::after(timeout);
     sessions.iter().all(|_| receive_within(&rx, deadline.remaining()).is_ok())
+        && poll_until(&deadline, || core.context.releases_in_flight.load(SeqCst) == 0)
 }

@@ -109,19 +109,18 @@ static void one_thread(void) {
   OK(tenure_session_acquire(b, text("m"), NULL, 60000, &t2, err));
   CHECK(t2 > t1);
 
-  /* Closing a session releases its locks. So does freeing a session that is still open. */
+  /* Closing a session leaves its locks to expire. So does freeing an open session. */
   tenure_session c = open_session(node, "three");
   OK(tenure_session_try_acquire(c, text("c"), NULL, &t1, err));
   OK(tenure_session_close(c, err));
   OK(tenure_session_close(c, err));
   CHECK_STATUS(TENURE_ERR_CLOSED, tenure_session_try_acquire(c, text("c"), NULL, &t1, err));
-  OK(tenure_session_try_acquire(a, text("c"), NULL, &t1, err));
-  OK(tenure_session_release(a, text("c"), t1, err));
+  CHECK_STATUS(TENURE_ERR_BUSY, tenure_session_try_acquire(a, text("c"), NULL, &t1, err));
   tenure_session_free(c);
   c = open_session(node, "four");
-  OK(tenure_session_try_acquire(c, text("c"), NULL, &t1, err));
+  WAIT_UNTIL(tenure_session_try_acquire(c, text("d"), &brief, &t1, NULL) == TENURE_OK);
   tenure_session_free(c);
-  OK(tenure_session_acquire(a, text("c"), NULL, 60000, &t1, err));
+  OK(tenure_session_acquire(a, text("d"), NULL, 60000, &t1, err));
 
   tenure_session_free(b);
   OK(tenure_node_close(node, TENURE_FOREVER, err));

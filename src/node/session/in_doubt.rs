@@ -12,6 +12,7 @@
 //! releases the grant again if it has not.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 
 use super::state::{InDoubtRequest, SessionState};
 use crate::base::clock::NS_PER_MS;
@@ -96,7 +97,7 @@ impl SessionState {
     fn retry_deregistration(self: &Arc<SessionState>, session: SessionId, op: Op) {
         // `Leave` names only the session, so it must wait while a later orchestrator uses it.
         let is_leave = op == Op::from(crate::ledger::schedules::OrchOp::Leave);
-        if is_leave && self.has_orchestrator.load(std::sync::atomic::Ordering::SeqCst) {
+        if is_leave && self.has_orchestrator.load(SeqCst) {
             self.in_doubt().push(InDoubtRequest::Deregistration(session, op));
         } else {
             self.deregister(session, op, Box::new(drop));
@@ -113,7 +114,9 @@ impl SessionState {
         first_result: Completion,
     ) {
         let (state, op) = (self.clone(), Op::Release { key: key.clone(), token });
+        self.context.releases_in_flight.fetch_add(1, SeqCst);
         let done = Box::new(move |result: Result<Outcome>| {
+            state.context.releases_in_flight.fetch_sub(1, SeqCst);
             match &result {
                 // If the session has ended, its locks were released with it.
                 Err(e)

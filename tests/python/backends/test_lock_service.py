@@ -159,11 +159,16 @@ def test_hung_release_times_out(stuck):
         stuck.resume.set()
 
 
+def hang_in_release(node, stuck):
+    stuck.hang_at = ("release", b"hung")
+    node.acquire("hung", ttl=600)._release_later()
+
+
 @pytest.mark.suite("integration")
 def test_close_does_not_wait_for_a_hung_call(stuck):
     node = tenure.Node(lock_service=stuck, request_timeout=LIMIT)
     grant = node.acquire("k")
-    stuck.hang_at = ("release", b"k")
+    hang_in_release(node, stuck)
     with pytest.raises(tenure.OperationTimeout):
         node.close(timeout=0.2)
     assert not grant.held
@@ -179,7 +184,7 @@ def test_close_that_times_out_still_cleans_up(stuck):
     subscribed = weakref.ref(listener)
     del listener
     grant = node.acquire("k", ttl=600)
-    stuck.hang_at = ("release", b"k")
+    hang_in_release(node, stuck)
     with pytest.raises(tenure.OperationTimeout, match="closing the sessions"):
         node.close(timeout=0.2)
     assert grant.lost.wait(LIMIT)
@@ -461,9 +466,9 @@ def test_native_service_is_destroyed_exactly_once(plugin):
     service = NativeService(plugin, "n1")
     token = service.try_acquire(b"k", 60.0, 1.0)
     assert plugin.plugin_live() == before + 1
+    assert service.release(b"k", token, 1.0)
     service.close()
     wait_until(lambda: plugin.plugin_live() == before)
-    # Closing the first node released its lock.
     other = NativeService(plugin, "n2")
     assert other.try_acquire(b"k", 60.0, 1.0) > token
     other.close()
