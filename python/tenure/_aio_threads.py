@@ -17,7 +17,7 @@ import traceback
 import weakref
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from types import FrameType
 from typing import Any, ParamSpec, TypeVar
 
@@ -138,5 +138,5 @@ def executor_jobs() -> set[FrameType]:
         for top in stacks.values()
         for frame, _ in traceback.walk_stack(top)
         if frame.f_code.co_name == "run"
-        and frame.f_globals.get("__name__") == ThreadPoolExecutor.__module__
+        and frame.f_globals.get("__name__") == "concurrent.futures.thread"
     }

@@ -66,10 +66,13 @@ def stop_work(owner: GrantOwner, timeout: float, caller: int, alone: bool) -> No
         if now() >= deadline or not any(grant._ref in _roots for grant in blocks):
             break
         time.sleep(_POLL_INTERVAL_S)
-    for grant in _held_grants(owner):
-        if alone and not grant._in_block and not grant._released:
-            grant._lost_event()._set_locally(LossReason.CLOSED)
+    # Nested re-entrant grants share a token.
+    grants = _held_grants(owner)
+    in_use = {grant._token for grant in grants + blocks if grant._in_block}
+    for grant in grants:
+        if alone and grant._token not in in_use:
             grant._owner._core.release_later(grant._key, grant._token)
+            grant._lost_event()._set_locally(LossReason.CLOSED)
 
 
 def _held_grants(owner: GrantOwner) -> list[BaseGrant]:

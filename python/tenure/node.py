@@ -123,6 +123,10 @@ class Session(LocksAndElections):
         """
         self._close(current_owner(), is_alone())
 
+    def _release_unused(self) -> None:
+        """Called by ``releasing`` if a signal handler interrupts :meth:`close`."""
+        stop_work(self, 0, current_owner(), is_alone())
+
     def _close(self, caller: int, alone: bool) -> None:
         stop_work(self, CLOSE_TIMEOUT_S, caller, alone)
         with contextlib.suppress(ClosedError):

@@ -141,9 +141,9 @@ impl ReleasingMethod {
     }
 }
 
-/// Number of times that an interrupted `pop` is retried. One retry is not enough, because another
+/// Number of times that an interrupted call is retried. One retry is not enough, because another
 /// signal may interrupt it.
-const POP_RETRIES: usize = 8;
+const INTERRUPT_RETRIES: usize = 8;
 
 fn pop_and_exit<'py>(
     pop: &Bound<'py, PyAny>,
@@ -153,7 +153,7 @@ fn pop_and_exit<'py>(
     let py = pop.py();
     let grant = pop.call1((lock,)).inspect_err(|error| {
         if !is_tenure_error(py, error)
-            && let Some(grant) = (0..POP_RETRIES).find_map(|_| pop.call1((lock,)).ok())
+            && let Some(grant) = (0..INTERRUPT_RETRIES).find_map(|_| pop.call1((lock,)).ok())
         {
             drop(release(&grant));
         }
@@ -175,6 +175,7 @@ fn release(holder: &Bound<'_, PyAny>) -> PyResult<()> {
     }
     if let Some(closed) = holder.getattr_opt("_closed")? {
         if !closed.is_truthy()? {
+            (0..INTERRUPT_RETRIES).find_map(|_| holder.call_method0("_release_unused").ok());
             holder.setattr("_closed", true)?;
             holder.getattr("_core")?.call_method0("close_later")?;
         }

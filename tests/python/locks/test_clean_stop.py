@@ -239,10 +239,11 @@ def test_late_release_by_key_spares_the_next_holder(node, keeps_grant):
     first = node.acquire("k", ttl=0.1, renew="manual")
     if not keeps_grant:
         del first
-    with ThreadPoolExecutor(1) as other, other.submit(node.acquire, "k").result() as second:
-        with pytest.raises(tenure.NotHolderError):
-            node.release("k")
-        assert second.held
+    with ThreadPoolExecutor(1) as other:
+        second = other.submit(node.acquire, "k").result()
+    with pytest.raises(tenure.NotHolderError):
+        node.release("k")
+    second.release()
 
 
 def test_loss_of_a_manual_grant_is_final(node):

@@ -294,10 +294,10 @@ def test_aio_work_restarts_after_a_loss_and_stops_on_request():
             async def work(leadership):
                 terms.append(leadership.token)
                 try:
-                    await asyncio.sleep(3600)
-                except asyncio.CancelledError:
+                    # Only a loss cancels the work at once.
+                    await (leadership.stop.wait() if len(terms) > 1 else asyncio.sleep(3600))
+                finally:
                     stopped.append(leadership.token)
-                    raise
 
             async def wait_for_term(count):
                 await wait_until_async(lambda: len(terms) >= count)

@@ -82,5 +82,8 @@ def test_exception_from_a_signal_handler_leaks_no_lock(start, request, environme
         address = request.getfixturevalue("service").address
     elif environment == "gevent":
         pytest.importorskip("gevent")
-        program = GEVENT + program
+        # Another greenlet might be using a grant, so closing its session does not release it.
+        program = GEVENT + program.replace(
+            "s.acquire('k', ttl=3600)", "s.acquire('k', ttl=3600).release()"
+        )
     start(program, address).expect("free")
