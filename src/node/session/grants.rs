@@ -301,6 +301,11 @@ impl Grants {
         }
     }
 
+    /// Returns whether any grant has been reentrant.
+    pub(super) fn has_owners(&self) -> bool {
+        self.has_owners.load(SeqCst)
+    }
+
     /// Records a nested acquisition and returns its token, if `owner` holds `key` at `now`.
     pub(super) fn acquire_nested(&self, key: Key, owner: u64, now: Moment) -> Option<Token> {
         let token = *lock(&self.owners).get(&(key, owner))?;

@@ -292,7 +292,16 @@ impl Session {
             return;
         }
         self.state.grants.remove_matching(key, token);
-        if let (Ok(session), Ok(key)) = (self.check(), Key::new(key)) {
+        // A closed session's lock need not wait for its expiry once its work has ended. However,
+        // the session no longer knows whether this is the last release of a reentrant lock.
+        if self.state.closed.load(SeqCst) && self.state.grants.has_owners() {
+            return;
+        }
+        let session = self.id();
+        if session.0 != 0
+            && self.context.is_running()
+            && let Ok(key) = Key::new(key)
+        {
             self.state.release_with_retry(session, key, token, Box::new(|_| {}));
         }
     }

@@ -306,8 +306,11 @@ fn closing_a_session_leaves_its_locks_to_expire_and_ends_its_waits() {
         let (other, options) = (v.node.session(), LockOptions { renew, ..LockOptions::default() });
         let session = v.node.open_session("closing", ms(10_000)).unwrap();
         let grant = session.try_acquire(b"k", &options).unwrap().unwrap();
+        let finished = session.try_acquire(b"finished", &options).unwrap();
         session.submit_acquire(b"k", &options, None, Box::new(drop)).unwrap();
         session.close().unwrap();
+        drop(finished);
+        assert!(other.holder(b"finished").unwrap().is_none());
         assert_eq!(grant.loss_reason(), Some(LossReason::Closed));
         v.advance(9_900);
         assert_eq!(other.holder(b"k").unwrap().unwrap().waiters, 0);
