@@ -159,7 +159,8 @@ impl ThemisSchedule {
         }
         let start = hour("window_start_hour", self.window_start_hour.unwrap_or(2))?;
         let end = hour("window_end_hour", self.window_end_hour.unwrap_or(6))?;
-        let frequency = self.frequency.unwrap_or_else(|| "daily".to_owned());
+        let implied = if self.cron_expression.is_empty() { "daily" } else { "custom" };
+        let frequency = self.frequency.unwrap_or_else(|| implied.to_owned());
         let cron = cron(&frequency, start, &self.cron_expression)?;
         let mut tasks: Vec<Task> =
             self.tasks.into_iter().map(|kind| Task { kind, ..Task::default() }).collect();

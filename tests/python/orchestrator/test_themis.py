@@ -261,3 +261,9 @@ def test_node_has_one_orchestrator_at_a_time():
             later.task("t")(lambda task: attempts.append(task.attempt))
             wait_until(lambda: later.run(run)["state"] == "succeeded", "the run is retried")
         assert attempts == [1, 2]
+
+
+def test_cron_expression_implies_the_custom_frequency(node):
+    with node.orchestrator() as orch:
+        orch.put_themis({"id": "s", "tasks": ["t"], "cron_expression": "30 3 * * *"})
+        assert orch.get_themis("s")["cron_expression"] == "30 3 * * *"
