@@ -11,7 +11,7 @@ static volatile std::sig_atomic_t stopping = 0;
 int main(int argc, char** argv) {
   if (argc != 3) return std::cerr << "usage: server NAME ADDRESS\n", 64;
   const std::string name = argv[1], peers = "a=127.0.0.1:7001,b=127.0.0.1:7002,c=127.0.0.1:7003";
-  auto node = tenure::Node::open({{"node_id", name}, {"data_dir", "data-" + name},
+  auto node = tenure::Node::open({{"node_id", name}, {"data_dir", "themis-" + name},
                                   {"listen", argv[2]}, {"peers", peers}}).value();
   node.wait_ready(10min).value();
   std::shared_ptr<tenure::DistributedLock> lock = tenure::ClusterLock::open(node, name).value();
@@ -37,7 +37,8 @@ int main(int argc, char** argv) {
   const auto created = orchestrator.createSchedule("compact", R"({
     "name": "Compaction", "tasks": ["compaction"], "enforce_window": false,
     "frequency": "custom", "cron_expression": "*/5 * * * * *"})");
-  if (!created) std::cout << created.error().message() << std::endl;
+  if (!created && created.error().status() != tenure::Status::Conflict)
+    return std::cerr << created.error().message() << '\n', 1;
 
   for (const int signal : {SIGTERM, SIGINT}) std::signal(signal, [](int) { stopping = 1; });
   while (!stopping) std::this_thread::sleep_for(100ms);
