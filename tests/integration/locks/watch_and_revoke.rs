@@ -318,3 +318,15 @@ fn closing_a_session_leaves_its_locks_to_expire_and_ends_its_waits() {
         assert!(other.holder(b"k").unwrap().is_none());
     }
 }
+
+#[test]
+fn manual_grant_that_was_seen_as_lost_stays_lost() {
+    let v = VirtualNode::new();
+    let options = LockOptions { renew: Renew::Manual, ..auto(1_000) };
+    let grant = v.node.session().try_acquire(b"k", &options).unwrap().unwrap();
+    v.clock.advance(999_000_000);
+    assert!(!grant.is_held());
+    assert!(v.node.session().holder(b"k").unwrap().is_some(), "the ledger's deadline is later");
+    assert_eq!(grant.renew(ms(1_000)).unwrap_err().status(), Status::NotHolder);
+    assert_eq!(grant.loss_reason(), Some(LossReason::Expired));
+}

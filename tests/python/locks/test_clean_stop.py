@@ -49,7 +49,7 @@ def background(function, *arguments):
 def lead(leadership):
     step(leadership.grant, leadership.stop)
 
-node = tenure.connect(address)
+node = tenure.connect(address, request_timeout=60)
 node.wait_ready(timeout=600)
 owner = node.session(key) if "session" in key else node
 HOLD
@@ -89,7 +89,7 @@ async def serve(election):
         await asyncio.Event().wait()
 
 async def main():
-    async with tenure.aio.connect(address) as node:
+    async with tenure.aio.connect(address, request_timeout=60) as node:
         await node.wait_ready(timeout=600)
         owner = await node.session(key) if "session" in key else node
         task = asyncio.create_task(HOLD)
@@ -247,11 +247,13 @@ def test_late_release_by_key_spares_the_next_holder(node, keeps_grant):
 
 
 def test_loss_of_a_manual_grant_is_final(node):
-    grant = node.acquire("k", ttl=0.5, renew="manual")
-    while not grant.lost.is_set():
-        pass
-    assert all(grant.lost.is_set() for _ in range(20))
-    with pytest.raises(tenure.NotHolderError):
-        grant.renew()
-    with pytest.raises(tenure.NotHolderError), grant:
-        pass
+    def work(grant):
+        # The holder's deadline is only a millisecond before the ledger's, so do not sleep.
+        deadline = time.monotonic() + LIMIT
+        while not grant.lost.is_set():
+            assert time.monotonic() < deadline
+
+    for _ in range(10):
+        with pytest.raises(tenure.NotHolderError), node.lock("k", ttl=0.1, renew="manual") as grant:
+            work(grant)
+        assert grant.lost.is_set()
