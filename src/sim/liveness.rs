@@ -144,7 +144,7 @@ impl Cluster {
     fn acquire(&self, member: usize, key: &[u8], results: &Arc<Mutex<Vec<Result<Token>>>>) {
         let (session, results) = (self.members[member].process.node.session(), results.clone());
         let done = Box::new(move |result| results.lock().unwrap().push(result));
-        session.submit_acquire(key, &LockOptions::default(), None, done).unwrap();
+        session.submit_attempt(key, &LockOptions::default(), None, done).unwrap();
     }
 
     /// Acquires locks for `duration`, and asserts that no call fails and no election occurs.

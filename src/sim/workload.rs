@@ -108,7 +108,9 @@ pub async fn run_lock_holder(
             }
             drop(sender.send(result));
         });
-        if session.submit_acquire(name.as_bytes(), &options, Some(wait), done).is_err() {
+        // A retry would hide an attempt with an unknown outcome from the history. The deployment
+        // simulator covers retries.
+        if session.submit_attempt(name.as_bytes(), &options, Some(wait), done).is_err() {
             world.discard_call(history_index);
             sleep(ms(20)).await;
             continue;

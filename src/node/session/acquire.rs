@@ -649,7 +649,7 @@ impl Session {
         timeout: Option<Duration>,
         done: Box<dyn FnOnce(Result<Token>) + Send>,
     ) -> Result<AcquireId> {
-        self.submit_keys(vec![Key::for_host(key)?], options, timeout, done)
+        self.request_for_host(vec![Key::for_host(key)?], options, timeout, self.delivered(done)?)
     }
 
     /// Asynchronous form of [`Session::acquire_all_tokens`]. `done` is called as in
@@ -665,24 +665,26 @@ impl Session {
         timeout: Option<Duration>,
         done: Box<dyn FnOnce(Result<Token>) + Send>,
     ) -> Result<AcquireId> {
-        self.submit_keys(parse_keys(keys)?, options, timeout, done)
+        self.request_for_host(parse_keys(keys)?, options, timeout, self.delivered(done)?)
     }
 
-    fn submit_keys(
+    /// Like [`Session::submit_acquire`], but makes a single attempt.
+    #[cfg(test)]
+    pub(crate) fn submit_attempt(
         &self,
-        keys: Vec<Key>,
+        key: &[u8],
         options: &LockOptions,
         timeout: Option<Duration>,
-        done: Box<dyn FnOnce(Result<Token>) + Send>,
+        done: AcquireCallback,
     ) -> Result<AcquireId> {
+        self.request_locks(vec![Key::for_host(key)?], options, timeout, self.delivered(done)?)
+    }
+
+    /// Makes `done` run on the thread that the `delivery` setting selects.
+    fn delivered(&self, done: AcquireCallback) -> Result<AcquireCallback> {
         self.context.delivery.start()?;
         let context = self.context.clone();
-        self.request_for_host(
-            keys,
-            options,
-            timeout,
-            Box::new(move |result| context.delivery.complete(Box::new(move || done(result)))),
-        )
+        Ok(Box::new(move |result| context.delivery.complete(Box::new(move || done(result)))))
     }
 
     /// Cancels a request. Returns true if the request was still pending: its callback receives
