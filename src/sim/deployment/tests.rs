@@ -206,10 +206,10 @@ fn callers_timeout_ends_a_wait_in_an_outage() {
         let mut waiters = Vec::new();
         for machine in ["t1", "web"] {
             deployment.inject(faults::ISOLATION, machine);
-            waiters.push(timed_acquire(&deployment, machine, None));
+            waiters.push(timed_acquire(deployment, machine, None));
             for timeout in [SECOND / 5, 8 * SECOND] {
                 let (result, elapsed) =
-                    timed_acquire(&deployment, machine, Some(timeout)).await.unwrap();
+                    timed_acquire(deployment, machine, Some(timeout)).await.unwrap();
                 assert_eq!(result, Err(Status::Unavailable));
                 assert!(
                     (timeout * 49 / 50..timeout + SECOND * 6 / 5).contains(&elapsed),
