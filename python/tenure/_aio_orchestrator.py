@@ -88,10 +88,10 @@ def _run_handler(call: Callable[[Task], object], task: _SyncTask) -> None:
         call(Task(task._core))
     except concurrent.futures.CancelledError:
         # A loop that shuts down cancels its tasks before the orchestrator closes. Failing now would
-        # end the run for good, and would free its lease while the handler's threads are running.
+        # prevent a retry, and would free its lease while the handler's threads are running.
         jobs = executor_jobs()
         if task.wait_cancelled(CLOSE_TIMEOUT_S):
-            while not jobs.isdisjoint(executor_jobs()):
+            while task.remaining > 0 and not jobs.isdisjoint(executor_jobs()):
                 time.sleep(POLL_INTERVAL_S)
         raise
 
