@@ -314,6 +314,8 @@ def loss_is_reported_once(p: Parties, key: str) -> None:
 def closing_a_session_frees_its_locks(p: Parties, key: str) -> None:
     """A closed session no longer renews its locks, so they become free."""
     session = p.a._node.session(f"ends-{secrets.token_hex(4)}")
+    with session.acquire(key, ttl=600.0, timeout=TIMEOUT_S):
+        _expect(p.b.try_acquire(key) is None, "another session acquired a held lock")
     grant = session.acquire(key, ttl=p.ttl, timeout=TIMEOUT_S)
     session.close()
     _expect(not grant.held, "a session still holds its lock after close()")
