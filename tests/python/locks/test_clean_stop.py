@@ -2,7 +2,7 @@
 
 A holder prints the time until which it may rely on its lease, and then starts a step. In the first
 table the step never ends, so no successor may get the lock before that time. In the second, the
-step ends when it is told to, so the lock is free once the stop has returned.
+step ends when it is signaled, so the lock is free once the stop has returned.
 """
 
 from __future__ import annotations
@@ -107,7 +107,7 @@ ASYNCIO_HOLDERS = {
 ASYNCIO_STOPS = {
     "close": "pass",
     "session": "await owner.close()",
-    "cancel": "task.cancel(); await asyncio.wait([task]); await asyncio.sleep(0.5)",
+    "cancel": "task.cancel(); await asyncio.wait([task])",
 }
 
 
