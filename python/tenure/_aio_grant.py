@@ -216,9 +216,13 @@ class Grant(BaseGrant):
         """Gives up the grant, and frees it after its remaining time or when its work has ended."""
         if self._released:
             return
-        deadline = self.remaining + now()
+        remaining = self.remaining
+        deadline = now() + remaining
         self._lost_event()._set_locally(self._loss_reason() or LossReason.CLOSED)
         self._mark_released()
+        if remaining <= 0:
+            # The lock is lost, or its session has closed and left it to expire.
+            return
 
         # The session keeps renewing the lock, and the event loop may be about to close.
         def release_afterwards() -> None:

@@ -128,6 +128,12 @@ TABLES = {
             {"run": ASYNCIO_HOLDERS["run"]},
             {"sigterm": "signal.raise_signal(15); await task"},
         ),
+        # A closed session reports no remaining time, but the step still relies on the lease.
+        **programs(
+            ASYNCIO,
+            {"lock": ASYNCIO_HOLDERS["lock"]},
+            {"session-cancel": "await owner.close(); task.cancel(); await asyncio.Event().wait()"},
+        ),
     },
 }
 
