@@ -175,8 +175,7 @@ fn in_doubt_grant_is_released() {
     let options = LockOptions { renew: Renew::Manual, ttl: *LIMIT * 4, ..LockOptions::default() };
     drop(nodes[other].take());
     let session = nodes[leader].as_ref().unwrap().session();
-    for (key, timeout) in
-        [(&b"tried"[..], Duration::ZERO), (b"waited for", Duration::from_secs(100))]
+    for (key, timeout) in [(&b"tried"[..], Duration::ZERO), (b"waited for", Duration::from_secs(2))]
     {
         let result = if timeout.is_zero() {
             session.try_acquire_token(key, &options)
