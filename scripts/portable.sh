@@ -10,7 +10,7 @@ triple=aarch64-apple-darwin
 # The tests of the code that calls src/base/platform, and of clusters on real sockets and disks.
 # Each entry is a substring of test names.
 tests=(
-  base:: crash_recovery:: engine::raft_test ffi:: gate:: job:: net::socket node::delivery
+  base:: crash_recovery:: engine::tests::raft ffi:: gate:: job:: net::socket node::delivery
   store::dir store::disk
 )
 

@@ -6,19 +6,19 @@ cd "$(dirname "$0")/.."
 
 # `make check` leaves these to `make test`. Each entry is a substring of test names.
 real_time=(
-  client::link_test crash_recovery:: engine::client_test engine::conversation engine::raft_test
+  client::tests::link crash_recovery:: engine::tests::client engine::conversation engine::tests::raft
   engine::remote:: gate::inline_header gate::writers locks::in_doubt node::catalog::
-  node::peers::service_test node::shards::hints_test observability:: shards::rebalancing
+  node::peers::tests::service node::shards::tests::hints observability:: shards::rebalancing
   shards::single_node
 )
 sweeps=(
-  fuzz:: ledger::cost_test ledger::model_check orchestrator::fault_injection sim::liveness sim::runs
+  fuzz:: ledger::tests::cost ledger::model_check orchestrator::fault_injection sim::liveness sim::runs
   sim::deployment sim::shards
 )
 # `make check` and `make test` leave these to `make test-slow`.
 slow=(
   consensus::tests::installing
-  ledger::cost_test::every_operation_and_query_costs
+  ledger::tests::cost::every_operation_and_query_costs
   ledger::model_check::ledger_matches_the_model
   ledger::model_check::memory_engine_matches_the_model
   ledger::model_check::replicas_agree_with_small_slices

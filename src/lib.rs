@@ -56,8 +56,6 @@ pub mod admin;
 pub mod base;
 #[cfg(feature = "cluster")]
 pub(crate) mod client;
-#[cfg(test)]
-mod compat_test;
 #[cfg(feature = "cluster")]
 pub(crate) mod consensus;
 #[doc(hidden)]
@@ -93,6 +91,8 @@ pub mod shards;
 mod sim;
 #[doc(hidden)]
 pub mod store;
+#[cfg(test)]
+mod tests;
 #[cfg(test)]
 mod waiting;
 

@@ -8,11 +8,10 @@ mod dispatch;
 mod download;
 mod hedging;
 mod link;
-#[cfg(test)]
-#[allow(clippy::unwrap_used, clippy::panic)]
-mod link_test;
 mod survey;
 mod targets;
+#[cfg(test)]
+mod tests;
 mod wire;
 
 pub use dispatch::SessionListener;

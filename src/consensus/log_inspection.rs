@@ -76,7 +76,7 @@ pub(crate) struct ObservedPosition {
 }
 
 impl ObservedPosition {
-    pub(in super::super) fn of(p: encoding::RaftPosition) -> ObservedPosition {
+    pub(crate) fn of(p: encoding::RaftPosition) -> ObservedPosition {
         ObservedPosition { term: p.term, leader: p.leader, index: p.index }
     }
 }
@@ -93,7 +93,7 @@ pub(crate) struct ObservedEntry {
 }
 
 impl ObservedEntry {
-    pub(in super::super) fn of(record: &Bytes) -> Result<ObservedEntry> {
+    pub(crate) fn of(record: &Bytes) -> Result<ObservedEntry> {
         Ok(ObservedEntry {
             at: ObservedPosition::of(encoding::decode_position(record)?),
             digest: crc32c::crc32c(record),
@@ -149,7 +149,7 @@ pub(crate) struct ObservedDisk {
 pub(crate) struct LogView(RaftLog);
 
 impl LogView {
-    pub(in super::super) fn of(log: &RaftLog) -> LogView {
+    pub(crate) fn of(log: &RaftLog) -> LogView {
         LogView(log.clone())
     }
 

@@ -15,9 +15,6 @@ mod client_service;
 mod client_sessions;
 #[cfg(feature = "cluster")]
 mod client_snapshots;
-#[cfg(test)]
-#[allow(clippy::unwrap_used, clippy::panic)]
-mod client_test;
 #[cfg(feature = "cluster")]
 mod client_watches;
 #[cfg(feature = "cluster")]
@@ -29,14 +26,8 @@ mod delivery;
 mod epochs_only;
 mod lock_service;
 mod memory;
-#[cfg(test)]
-#[allow(clippy::unwrap_used, clippy::panic)]
-mod memory_test;
 #[cfg(feature = "cluster")]
 mod raft;
-#[cfg(test)]
-#[allow(clippy::unwrap_used, clippy::panic)]
-mod raft_test;
 mod reader;
 #[cfg(feature = "cluster")]
 mod recovery;
@@ -44,6 +35,8 @@ mod recovery;
 mod remote;
 #[cfg(feature = "cluster")]
 mod restore;
+#[cfg(test)]
+mod tests;
 mod watch;
 
 use std::time::Duration;

@@ -13,10 +13,9 @@
 //! and provides a guard to hold during each write.
 
 mod file;
-#[cfg(test)]
-#[allow(clippy::unwrap_used, clippy::panic)]
-mod file_test;
 mod record;
+#[cfg(test)]
+mod tests;
 
 pub use file::{EpochFence, FenceGuard};
 pub use record::{EpochAdmission, EpochRecord, RECORD_BYTES, admit, read};

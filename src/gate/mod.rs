@@ -42,8 +42,6 @@ mod epochs;
 mod event;
 mod lease;
 mod lease_changes;
-#[cfg(test)]
-mod model_test;
 mod nonces;
 mod options;
 mod permit;

@@ -1,4 +1,4 @@
-//! Abstraction over atomics and barriers, so that the model checker (loom, in `model_test`) runs
+//! Abstraction over atomics and barriers, so that the model checker (loom, in `tests::model`) runs
 //! the production code of the `protocol` module.
 //!
 //! The *publisher* stores a gate's epoch and deadlines. *Writers*, the host's threads, read them

@@ -24,7 +24,7 @@
 //!   in turn to empty. New permits are meanwhile counted in the other phase, so they cannot starve
 //!   `grace`.
 //!
-//! `model_test` violates each rule with a mutant (a deliberate bug) and verifies that the model
+//! `tests::model` violates each rule with a mutant (a deliberate bug) and verifies that the model
 //! checker detects it.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};

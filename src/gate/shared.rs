@@ -16,7 +16,7 @@
 //! - Workers read the clock themselves. If the owner dies or is paused, the deadline passes within
 //!   one refresh window (`gate.refresh_window_ms`), and before the lease expires.
 //! - The owner's membarrier(2) call affects only the threads of its own process, so workers issue a
-//!   full fence between counting a permit and reading the deadline. `model_test` checks this
+//!   full fence between counting a permit and reading the deadline. `tests::model` checks this
 //!   variant too.
 //! - A shared gate has at most one owner. Another process can become the owner only after the
 //!   current owner has shut its gate down or exited. The new owner clears the old deadlines before

@@ -10,17 +10,12 @@ mod admission;
 mod bounds;
 #[cfg(any(test, tenure_fuzz))]
 mod bounds_probe;
-#[cfg(test)]
-mod bounds_test;
 pub mod catalog;
 mod claims;
 mod clock;
 mod command;
 mod component;
 mod components;
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod cost_test;
 mod event;
 mod gates;
 pub mod gossip;
@@ -42,6 +37,8 @@ pub mod schedules;
 mod snapshot;
 mod state;
 mod summary;
+#[cfg(test)]
+mod tests;
 mod view;
 
 pub use acl::{

@@ -40,8 +40,6 @@ pub mod peers;
 #[cfg(feature = "cluster")]
 mod planner_election;
 mod queue;
-#[cfg(test)]
-mod queue_model_test;
 #[cfg(feature = "cluster")]
 mod reader;
 #[cfg(feature = "cluster")]
@@ -60,11 +58,13 @@ mod stores;
 mod subsystems;
 mod switchover;
 mod table_feed;
+#[cfg(test)]
+mod tests;
 mod wake;
 mod watch;
 
-/// Synchronization primitives for `queue`. `queue_model_test` replaces them with the primitives of
-/// loom, a concurrency model checker.
+/// Synchronization primitives for `queue`. `tests::queue_model` replaces them with the primitives
+/// of loom, a concurrency model checker.
 mod sync {
     pub(super) use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 }

@@ -7,8 +7,6 @@
 
 mod acks;
 mod balance;
-#[cfg(test)]
-mod balance_test;
 mod bins;
 mod calls;
 mod cleanup;
@@ -27,6 +25,8 @@ mod registration;
 mod sampler;
 mod spread;
 mod switchover;
+#[cfg(test)]
+mod tests;
 
 pub use acks::{AckRule, AckTracker, WriteKind};
 pub use balance::{BalancePlan, Balancer};

@@ -149,7 +149,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
 fn restricted_names_stay_in_their_modules() {
     for (path, text) in source() {
         let name = path.strip_prefix(crate::root()).unwrap().to_str().unwrap();
-        if name.ends_with("_test.rs") || name.ends_with("tests.rs") || name.contains("/tests/") {
+        if name.contains("/tests/") {
             continue;
         }
         for (restricted, modules) in RESTRICTED {

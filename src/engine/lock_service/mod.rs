@@ -417,9 +417,9 @@ impl Drop for LockServiceEngine {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::super::client_test::{ClientEventLog, acquire};
     use super::*;
     use crate::base::{SeededRng, VirtualClock};
+    use crate::engine::tests::client::{ClientEventLog, acquire};
     use crate::ledger::Op;
 
     /// A service on which no lock is ever free.

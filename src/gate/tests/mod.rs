@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod grants;
+mod model;
 mod permits;
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};

@@ -18,19 +18,16 @@
 //! | `quotas` | quotas for sessions, locks and wait queues |
 //! | `charges` | quotas for the tables of the components |
 
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod acl_test;
 mod charges;
-#[cfg(test)]
-#[allow(clippy::unwrap_used, clippy::panic)]
-mod charges_test;
 mod check;
 mod filter;
 mod op;
 mod quotas;
 mod state;
 mod table;
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests;
 
 pub use charges::Resource;
 pub(super) use charges::{Amounts, Item};

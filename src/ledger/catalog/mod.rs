@@ -44,8 +44,6 @@
 
 mod batch;
 mod bounds;
-#[cfg(test)]
-mod catalog_test;
 mod history;
 mod host;
 mod object;
@@ -53,7 +51,7 @@ mod op;
 mod state;
 mod table;
 #[cfg(test)]
-mod versions_test;
+mod tests;
 
 pub use host::CatalogHostRow;
 pub use object::{

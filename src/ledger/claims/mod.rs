@@ -11,11 +11,11 @@
 //! high-water marks. A job counts against the quota of the client that added it, until the job has
 //! gone unclaimed for 30 days.
 
-#[cfg(test)]
-#[allow(clippy::unwrap_used, clippy::panic)]
-mod claims_test;
 mod op;
 mod state;
+#[cfg(test)]
+#[allow(clippy::unwrap_used, clippy::panic)]
+mod tests;
 
 pub(crate) use op::check_tick;
 pub use op::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimQuery};

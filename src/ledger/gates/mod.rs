@@ -11,11 +11,11 @@
 //!
 //! A lease may also have a *handover record*: a few bytes that its holder leaves for later holders.
 
-#[cfg(test)]
-#[allow(clippy::unwrap_used, clippy::panic)]
-mod gates_test;
 mod op;
 mod state;
+#[cfg(test)]
+#[allow(clippy::unwrap_used, clippy::panic)]
+mod tests;
 
 pub use op::{
     GateOp, GateOutcome, GateQuery, GateQueryResult, GateRejection, SwitchoverCommand,

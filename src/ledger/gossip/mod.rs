@@ -5,12 +5,12 @@
 //! tombstone for each recent departure, ordered by revision. A reader requests the rows after the
 //! last revision that it has seen. The same query, from revision 0, pages through the whole list.
 
-#[cfg(test)]
-#[allow(clippy::unwrap_used, clippy::panic)]
-mod gossip_test;
 mod keys;
 mod op;
 mod state;
+#[cfg(test)]
+#[allow(clippy::unwrap_used, clippy::panic)]
+mod tests;
 
 pub use keys::{GossipKey, GossipKeyOp, GossipKeys, GossipSecret};
 pub use op::{

@@ -26,10 +26,6 @@
 
 mod command;
 mod election;
-#[cfg(test)]
-mod election_test;
-#[cfg(test)]
-mod fixture_test;
 mod limits;
 mod op;
 mod placement;
@@ -37,11 +33,11 @@ mod position;
 mod primary;
 mod progress;
 mod registration;
-#[cfg(test)]
-mod routes_test;
 mod row;
 mod state;
 mod table;
+#[cfg(test)]
+mod tests;
 
 pub use election::{ElectionBlocker, REPORT_WAIT_MS, UNSAFE_WAIT_MS};
 pub use op::{

@@ -6,18 +6,15 @@
 //! *lease* pins the object versions that one transaction reads. A *batch* is one committed schema
 //! change. An object's *kind* is its type, such as `collection`.
 
-#[cfg(test)]
-#[allow(clippy::unwrap_used, clippy::panic)]
-mod catalog_test;
 mod change;
 mod checks;
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod checks_test;
 mod core;
 mod host;
 mod leases;
 mod reads;
+#[cfg(test)]
+#[allow(clippy::unwrap_used, clippy::panic)]
+mod tests;
 mod validation;
 
 use std::sync::atomic::Ordering::SeqCst;

@@ -11,8 +11,6 @@
 //!   implemented in `campaign`).
 
 mod activation;
-#[cfg(test)]
-mod activation_test;
 mod campaign;
 mod drain;
 mod epoch_writer;
@@ -21,6 +19,8 @@ mod handover;
 mod registry;
 mod state;
 mod switchover;
+#[cfg(test)]
+mod tests;
 mod watchdog;
 
 pub use self::handover::PendingGrant;

@@ -4,10 +4,9 @@
 mod api;
 mod directory;
 mod service;
-#[cfg(test)]
-#[allow(clippy::unwrap_used, clippy::panic)]
-mod service_test;
 mod settings;
+#[cfg(test)]
+mod tests;
 
 pub use self::api::NodePeer;
 pub(super) use self::api::NodePeers;

@@ -14,13 +14,12 @@ mod execute;
 mod gates;
 mod groups;
 mod hints;
-#[cfg(test)]
-#[allow(clippy::unwrap_used, clippy::panic)]
-mod hints_test;
 mod host;
 mod reads;
 mod replica;
 mod routing;
+#[cfg(test)]
+mod tests;
 mod views;
 mod writes;
 

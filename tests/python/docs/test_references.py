@@ -37,7 +37,7 @@ def test_tests_named_in_the_docs_exist() -> None:
     problems = [
         f"{page}: {file}::{name} does not exist"
         for page, text in pages.items()
-        for file, name in re.findall(r"`(\w+\.(?:rs|py))::(\w+)`", text)
+        for file, name in re.findall(r"`(?:\w+/)*(\w+\.(?:rs|py))::(\w+)`", text)
         if name not in functions.get(file, ())
     ]
     problems += [

@@ -266,7 +266,7 @@ ALLOCATIONS: dict[str, Callable[[tenure.Node, str], object]] = {
 def test_one_client_cannot_fill_a_table(
     greedy: tenure.Node, web: tenure.Node, resource: str
 ) -> None:
-    """``src/ledger/acl/charges_test.rs`` covers every table."""
+    """``src/ledger/acl/tests/charges.rs`` covers every table."""
     allocate = ALLOCATIONS[resource]
     with pytest.raises(tenure.errors.LimitError, match=f"{resource}: client greedy is using"):
         for number in range(200):

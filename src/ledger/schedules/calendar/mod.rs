@@ -12,11 +12,10 @@
 
 mod cron;
 mod dialect;
-mod windows;
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
-mod calendar_test;
+mod tests;
+mod windows;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;

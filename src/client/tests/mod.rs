@@ -1,0 +1,4 @@
+//! Unit tests of `client`.
+
+#[allow(clippy::unwrap_used, clippy::panic)]
+mod link;

@@ -1,0 +1,250 @@
+//! Bounded model check of the two-version rule: explores every interleaving of events on two hosts,
+//! up to a fixed depth.
+//!
+//! The rule is that live hosts use at most two consecutive versions of an object. A host uses a
+//! version while it holds a *lease* on that version. A *family* is a root object and its children,
+//! which are versioned and leased together.
+#![allow(clippy::unwrap_used, clippy::panic)]
+
+use crate::ledger::recovery::RecoveryFloors;
+use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::rc::Rc;
+use std::sync::Mutex;
+
+use super::{alter, create};
+use crate::base::{SessionId, Token};
+use crate::ledger::acl::Acl;
+use crate::ledger::catalog::*;
+use crate::ledger::component::{Component, ComponentContext, LedgerAccess};
+use crate::ledger::schedules::OrchestratorState;
+use crate::ledger::{ClientUsage, Params};
+
+/// Stub ledger that only knows which sessions are live.
+struct StubLedger(Params, [Option<SessionId>; 2], Mutex<OrchestratorState>, Mutex<Acl>);
+
+impl LedgerAccess for StubLedger {
+    fn params(&self) -> &Params {
+        &self.0
+    }
+    fn is_session_alive(&self, session: SessionId, _: u64) -> bool {
+        self.1.contains(&Some(session))
+    }
+    fn session_name(&self, _: SessionId) -> String {
+        String::new()
+    }
+    fn next_token(&self) -> Token {
+        Token(0)
+    }
+    fn floors(&self) -> RecoveryFloors {
+        RecoveryFloors::default()
+    }
+    fn usages(&self) -> Vec<ClientUsage> {
+        Vec::new()
+    }
+    fn schedules(&self) -> &Mutex<OrchestratorState> {
+        &self.2
+    }
+    fn acl(&self) -> &Mutex<Acl> {
+        &self.3
+    }
+}
+
+/// Model of a correct host, for a catalog with a single family.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct ModelHost {
+    /// True while the host considers its session valid.
+    is_valid: bool,
+    /// Version that the host must apply before it grants leases.
+    ready: u64,
+    applied: u64,
+    leases: BTreeSet<u64>,
+    /// Progress reports in flight, as (applied version, older versions that are still leased).
+    reports: VecDeque<(u64, BTreeSet<u64>)>,
+}
+
+impl ModelHost {
+    fn report(&mut self) {
+        if self.is_valid {
+            let old = self.leases.iter().copied().filter(|used| *used < self.applied).collect();
+            self.reports.push_back((self.applied, old));
+            if self.reports.len() > 3 {
+                self.reports.pop_front();
+            }
+        }
+    }
+}
+
+/// State of the ledger and of two hosts.
+#[derive(Clone)]
+struct ModelState {
+    catalog: Rc<CatalogState>,
+    sessions: [Option<SessionId>; 2],
+    hosts: [ModelHost; 2],
+    /// Counter that supplies unique batch IDs, session IDs and sequence numbers.
+    number: u64,
+}
+
+impl ModelState {
+    fn apply(&mut self, host: usize, op: CatalogOp) -> CatalogOutcome {
+        let ledger =
+            StubLedger(Params::default(), self.sessions, Mutex::default(), Mutex::default());
+        let mut catalog = (*self.catalog).clone();
+        let mut cx = ComponentContext {
+            now: 0,
+            session: self.sessions[host].unwrap_or_default(),
+            requester: self.sessions[host].map(|session| (session, String::new())),
+            caller: None,
+            lock_check: Ok(()),
+            lock_holders: Vec::new(),
+            ledger: &ledger,
+            to_wake: Vec::new(),
+            lock_effects: Vec::new(),
+            history_events: Vec::new(),
+            switchover_session: None,
+        };
+        let outcome = catalog.apply(&op, &mut cx).unwrap();
+        self.catalog = Rc::new(catalog);
+        outcome
+    }
+
+    fn number(&mut self) -> u64 {
+        self.number += 1;
+        self.number
+    }
+
+    fn commit(&mut self, step: CatalogStep) -> bool {
+        let id = self.number().into();
+        let outcome = self.apply(0, CatalogOp::Commit { id, steps: vec![step], seed: 7 });
+        matches!(outcome, CatalogOutcome::Committed { .. })
+    }
+
+    fn open(&mut self, host: usize) {
+        let seq = self.number();
+        self.sessions[host] = Some(SessionId(seq));
+        let position = Some(CatalogPosition { incarnation: 7, version: self.hosts[host].applied });
+        let kinds = vec!["f".to_owned()];
+        match self.apply(host, CatalogOp::Open { seq, kinds, position, seed: 7, checks: false }) {
+            CatalogOutcome::Opened { version, reset: false } => {
+                let applied = self.hosts[host].applied;
+                self.hosts[host] =
+                    ModelHost { is_valid: true, ready: version, applied, ..ModelHost::default() };
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Returns the fields that determine future behavior. If several states have the same key, the
+    /// search visits only the first.
+    fn key(&self) -> impl Eq + std::hash::Hash + use<> {
+        let known = self.sessions.map(|session| {
+            let host = self.catalog.hosts.get(&session?)?;
+            let old: Vec<_> = host.old_versions.values().copied().collect();
+            Some((host.applied.max(host.start_version), old))
+        });
+        (self.catalog.head.version, known, self.hosts.clone())
+    }
+
+    /// Returns all successor states, and whether the ledger rejected the next schema change. No
+    /// change is attempted once the schema version has reached `last`.
+    fn successors(&self, last: u64) -> (Vec<ModelState>, bool) {
+        let (version, mut next, mut waits) = (self.catalog.head.version, Vec::new(), false);
+        if version < last {
+            let mut state = self.clone();
+            if state.commit(alter("f", "f", &version.to_le_bytes())) {
+                next.push(state);
+            } else {
+                waits = true;
+            }
+        }
+        for at in 0..2 {
+            let mut explore = |action: &dyn Fn(&mut ModelState)| {
+                let mut state = self.clone();
+                action(&mut state);
+                next.push(state);
+            };
+            let host = &self.hosts[at];
+            if host.applied < version {
+                explore(&|state| {
+                    state.hosts[at].applied += 1;
+                    state.hosts[at].report();
+                });
+            }
+            let may_lease = host.is_valid && host.applied >= host.ready;
+            if may_lease && !host.leases.contains(&host.applied) {
+                explore(&|state| _ = state.hosts[at].leases.insert(host.applied));
+            }
+            for used in &host.leases {
+                explore(&|state| {
+                    state.hosts[at].leases.remove(used);
+                    if *used < host.applied {
+                        state.hosts[at].report();
+                    }
+                });
+            }
+            if !host.reports.is_empty() && self.sessions[at].is_some() {
+                explore(&|state| {
+                    let Some((applied, old)) = state.hosts[at].reports.pop_front() else { return };
+                    let old = old.into_iter().map(|version| FamilyVersion { family: 1, version });
+                    let (seq, old) = (state.number(), old.collect());
+                    let registration = state.sessions[at].map_or(0, |session| session.0);
+                    let error = String::new();
+                    state.apply(
+                        at,
+                        CatalogOp::Report { registration, seq, applied, old_versions: old, error },
+                    );
+                });
+            }
+            if host.is_valid {
+                // A session always expires on the host's clock before it expires in the ledger.
+                explore(&|state| {
+                    state.hosts[at].is_valid = false;
+                    state.hosts[at].reports.clear();
+                });
+            } else if self.sessions[at].is_some() {
+                explore(&|state| state.sessions[at] = None);
+            } else {
+                explore(&|state| state.open(at));
+            }
+        }
+        (next, waits)
+    }
+}
+
+// Checks the two-version rule, which is invariant K4 in `sim::catalog`. `scripts/mutants.py` lists
+// mutants (deliberate bugs) that break the rule. The search finds each mutant within eight events.
+#[test]
+fn at_most_two_consecutive_versions_are_in_use() {
+    const STEPS: usize = 9;
+    let mut first = ModelState {
+        catalog: Rc::default(),
+        sessions: [None; 2],
+        hosts: Default::default(),
+        number: 0,
+    };
+    assert!(first.commit(create("f", "f", b"")));
+    for host in 0..2 {
+        first.hosts[host].applied = 1;
+        first.open(host);
+    }
+    let (mut seen, mut waits) = (HashSet::from([first.key()]), 0);
+    let mut states = vec![first];
+    for _ in 0..STEPS {
+        let mut frontier = Vec::new();
+        for state in &states {
+            let (next, is_blocked) = state.successors(4);
+            waits += u32::from(is_blocked);
+            for state in next {
+                let version = state.catalog.head.version;
+                for host in state.hosts.iter().filter(|host| host.is_valid) {
+                    let oldest = host.leases.first().copied().unwrap_or(version);
+                    assert!(oldest + 1 >= version, "lease v{oldest} is too old for v{version}");
+                }
+                if seen.insert(state.key()) {
+                    frontier.push(state);
+                }
+            }
+        }
+        states = frontier;
+    }
+    assert!(seen.len() > 1_000 && waits > 500, "{} states, {waits} waits", seen.len());
+}

@@ -1,0 +1,5 @@
+//! Unit tests of `ledger::routes`.
+
+mod commands;
+mod election;
+mod fixture;

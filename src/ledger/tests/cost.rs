@@ -1,0 +1,420 @@
+//! Checks that every operation and query costs O(log N) plus the size of its result.
+//!
+//! Each operation and query runs against a small and a large ledger, and the test compares the
+//! element accesses that [`work`] counts. The `rows!` lists below expand to exhaustive matches, so
+//! a new operation or query does not compile until it has a row.
+//!
+//! N is the number of items in the tables that any client can fill. These tables hold the locks,
+//! holders of one lock, queues, sessions, watches, claims of job ticks, and granter-issued leases.
+//! Schedules, shards, gate campaigns and the catalog stay small.
+
+use std::collections::BTreeMap;
+
+use crate::base::{Key, SessionId, Token, codec, work};
+use crate::ledger::bounds_probe::{self as probe, SESSION};
+use crate::ledger::catalog::{CatalogOp, CatalogQuery};
+use crate::ledger::gossip::{GossipKeyOp, GossipOp, GossipSecret};
+use crate::ledger::routes::{NodeSpec, PrimaryOp, RouteCommand, RouteOp, RouteQuery};
+use crate::ledger::schedules::{AttemptOutcome, OrchOp, OrchQuery, WindowStatus};
+use crate::ledger::*;
+
+const SIZES: [u64; 2] = [100, 100_000];
+const TTL_MS: u32 = 3_600_000;
+const SHARED: LockMode = LockMode::Shared;
+const SEMAPHORE: LockMode = LockMode::Semaphore { units: 1, limit: 1_000_000 };
+
+fn key(name: impl AsRef<[u8]>) -> Key {
+    Key::new(name.as_ref()).unwrap()
+}
+
+fn spec(mode: LockMode) -> Spec {
+    Spec { mode, ttl_ms: TTL_MS, ..Spec::default() }
+}
+
+fn acquire(name: impl AsRef<[u8]>, mode: LockMode, wait_ms: WaitLimit, req: u64) -> Op {
+    Op::Acquire { key: key(name), spec: spec(mode), wait_ms, req }
+}
+
+fn open(secret: u64) -> Op {
+    Op::OpenSession { secret: secret.into(), name: format!("client-{secret}"), ttl_ms: TTL_MS }
+}
+
+/// A ledger in which [`SESSION`] holds N exclusive locks, N shared grants of one lock, and N
+/// semaphore units.
+struct ScaledLedger {
+    ledger: Ledger,
+    size: u64,
+    index: u64,
+    last_secret: u64,
+    granter: RequiredLock,
+}
+
+impl ScaledLedger {
+    fn new(size: u64) -> ScaledLedger {
+        let ledger = Ledger::new(Params { expiry_batch_size: 16, ..Params::default() });
+        let granter = RequiredLock { key: key("granter"), token: Token(0) };
+        let mut fixture = ScaledLedger { ledger, size, index: 0, last_secret: 1_000, granter };
+        for request in probe::setup_requests() {
+            fixture.apply(request.session, request.op);
+        }
+        fixture.granter.token = fixture.hold("granter", LockMode::Exclusive);
+        fixture.ledger.watch_registry().add(&KeyPattern::Key(key("shared")));
+        let waiter = fixture.new_session();
+        for n in 0..size {
+            let name = format!("lock/{n:06}");
+            fixture.apply(SESSION, acquire(&name, LockMode::Exclusive, None, n));
+            fixture.apply(SESSION, acquire("shared", SHARED, None, n));
+            fixture.apply(SESSION, acquire("semaphore", SEMAPHORE, None, n));
+            // The remaining tables have lower size limits, so they get only N / 8 items.
+            if n % 8 == 0 {
+                fixture.new_session();
+                fixture.apply(waiter, acquire(&name, LockMode::Exclusive, Some(u64::MAX), n));
+                fixture.apply(SESSION, ScaledLedger::claim(&name));
+                fixture.apply(SESSION, fixture.promote(&name));
+                fixture.ledger.watch_registry().add(&KeyPattern::Prefix(format!("w{n:06}").into()));
+            }
+        }
+        assert!(fixture.ledger.counts().locks > 3 * size);
+        fixture
+    }
+
+    fn apply(&mut self, session: SessionId, op: Op) -> Outcome {
+        self.index += 1;
+        let stamp = Stamp { term: 1, instance_id: 1, ticks_ms: 0 };
+        let entry = LogEntry { stamp, ops: vec![Request { session, seq: 0, op }] };
+        let (at, mut outcomes) = (LogId { term: 1, index: self.index }, Vec::new());
+        self.ledger.apply(at, &entry, &mut outcomes, &mut Vec::new());
+        outcomes[0]
+    }
+
+    fn next_secret(&mut self) -> u64 {
+        self.last_secret += 1;
+        self.last_secret
+    }
+
+    fn new_session(&mut self) -> SessionId {
+        let op = open(self.next_secret());
+        match self.apply(SessionId(0), op) {
+            Outcome::Session { id, .. } => id,
+            other => unreachable!("{other:?}"),
+        }
+    }
+
+    /// Opens a session and returns its secret, which a takeover requires.
+    fn new_secret(&mut self) -> u128 {
+        self.new_session();
+        self.last_secret.into()
+    }
+
+    /// Acquires a lock and returns the token. The new grant is last in the lock's holder list,
+    /// which is the worst case for a linear search.
+    fn hold(&mut self, name: &str, mode: LockMode) -> Token {
+        match self.apply(SESSION, acquire(name, mode, None, u64::MAX)) {
+            Outcome::Granted { token, .. } => token,
+            other => unreachable!("{other:?}"),
+        }
+    }
+
+    fn shared(&mut self) -> Token {
+        self.hold("shared", SHARED)
+    }
+
+    fn claim(job: &str) -> Op {
+        let claim = ClaimOp::Claim { job: key(job), tick_ms: 1, nonce: 1 };
+        Op::Component(ComponentOp::Claims(claim))
+    }
+
+    fn promote(&self, name: &str) -> Op {
+        let by = self.granter.clone();
+        Op::from(IssuedLeaseOp::Promote { by, lease_key: key(name), holder: "h".into(), epoch: 0 })
+    }
+
+    /// Returns a prefix that matches the last ten locks, which is the worst case for a scan.
+    fn last_keys(&self) -> Vec<u8> {
+        format!("lock/{:05}", self.size / 10 - 1).into()
+    }
+}
+
+struct CostRow<T> {
+    name: &'static str,
+    build: fn(&mut ScaledLedger) -> T,
+    is_match: fn(&T) -> bool,
+}
+
+/// Builds a list of test rows from `pattern => value, ...;` lines. The patterns must be exhaustive.
+macro_rules! rows {
+    ($type:ty, $fixture:ident; $($pattern:pat => $($value:expr),+;)*) => {{
+        let _exhaustive = |value: &$type| match value { $($pattern => ()),* };
+        vec![$($(CostRow::<$type> {
+            name: stringify!($value),
+            build: |#[allow(unused_variables)] $fixture| $value,
+            is_match: |value| matches!(value, $pattern),
+        }),+),*]
+    }};
+}
+
+fn operations() -> Vec<CostRow<Op>> {
+    use {ComponentOp as C, Op::Component};
+    fn text() -> String {
+        "s".into()
+    }
+    rows! { Op, f;
+        Op::OpenSession { .. } => open(f.next_secret());
+        Op::Client(_) => Op::Client(Box::new(ClientOp {
+            caller: Caller { name: Some(text()), quota_percent: 10, ddl_prefixes: Vec::new() },
+            op: C::Claims(ClaimOp::Claim { job: key("charged"), tick_ms: 1, nonce: 1 }),
+        }));
+        Op::RenewSession => Op::RenewSession;
+        Op::CloseSession => Op::CloseSession;
+        Op::TakeOver { .. } => Op::TakeOver {
+            old_secret: f.new_secret(), secret: 2, name: text(), ttl_ms: TTL_MS, keep_locks: true,
+            predecessor_exited: true,
+        };
+        Op::Acquire { .. } =>
+            acquire("free", LockMode::Exclusive, None, 1),
+            acquire("shared", SHARED, None, 1),
+            acquire("semaphore", SEMAPHORE, None, 1),
+            acquire("lock/000001", LockMode::Exclusive, Some(1_000), 1);
+        Op::AcquireAll { .. } => Op::AcquireAll {
+            keys: vec![key("shared"), key("other")], spec: spec(SHARED), wait_ms: None, req: 2,
+        };
+        Op::Cancel { .. } => Op::Cancel { keys: vec![key("shared")], req: f.size - 1 };
+        Op::Release { .. } => Op::Release { key: key("shared"), token: f.shared() };
+        Op::ReleaseAll => Op::ReleaseAll;
+        Op::Renew { .. } => Op::Renew { key: key("shared"), token: f.shared(), ttl_ms: TTL_MS };
+        Op::ForceRelease { .. } =>
+            Op::ForceRelease { key: key("shared"), token: Some(f.shared()), delay_ms: None };
+        Op::Revoke { .. } => Op::Revoke {
+            key: key("shared"), token: Some(f.shared()), reason: text(),
+            force_after_ms: Some(1_000),
+        };
+        Op::Annotate { .. } =>
+            Op::Annotate { key: key("shared"), token: f.shared(), metadata: vec![1] };
+        Op::HandOver { .. } =>
+            Op::HandOver {
+                key: key("own"), token: f.hold("own", LockMode::Exclusive), to: text(),
+            };
+        Op::Tick => Op::Tick;
+
+        Component(C::IssuedLeases(IssuedLeaseOp::Promote { .. })) => f.promote("new");
+        Component(C::IssuedLeases(IssuedLeaseOp::Extend { .. })) => Op::from(IssuedLeaseOp::Extend {
+            by: f.granter.clone(), lease_key: key("new"), epoch: 1, ttl_ms: 1_000,
+        });
+        Component(C::IssuedLeases(IssuedLeaseOp::Acknowledge { .. })) =>
+            Op::from(IssuedLeaseOp::Acknowledge {
+                by: f.granter.clone(), lease_key: key("new"), epoch: 1,
+            });
+
+        Component(C::Schedules(OrchOp::Define { .. })) =>
+            probe::define_schedule(probe::schedule("t")),
+            probe::define_schedule(probe::schedule("u"));
+        Component(C::Schedules(OrchOp::Remove { .. })) =>
+            Op::from(OrchOp::Remove { schedule: "u".into(), expected: None });
+        Component(C::Schedules(OrchOp::Join { .. })) =>
+            probe::join(vec!["t".into()], BTreeMap::new());
+        Component(C::Schedules(OrchOp::Claim(_))) => probe::claim("s", "");
+        Component(C::Schedules(OrchOp::Skip { .. })) => probe::skip("s", "");
+        Component(C::Schedules(OrchOp::Trigger { .. })) =>
+            Op::from(probe::trigger("t", "", "", None));
+        Component(C::Schedules(OrchOp::Assign { .. })) => Op::from(OrchOp::Assign {
+            run: 2, revision: 1, worker: SESSION, now_ms: 1,
+            window: WindowStatus::Open { until_ms: i64::MAX },
+        });
+        Component(C::Schedules(OrchOp::Renew { .. })) =>
+            Op::from(OrchOp::Renew { run: 1, token: Token(2), progress: 1 });
+        Component(C::Schedules(OrchOp::Checkpoint { .. })) =>
+            Op::from(OrchOp::Checkpoint { run: 1, token: Token(2), task: 0, data: vec![1] });
+        Component(C::Schedules(OrchOp::FinishTask { .. })) =>
+            Op::from(OrchOp::FinishTask { run: 1, token: Token(2), task: 0, ok: true });
+        Component(C::Schedules(OrchOp::Finish { .. })) => Op::from(OrchOp::Finish {
+            run: 1, token: Token(2), end: AttemptOutcome::Succeeded, message: text(), now_ms: 1,
+        });
+        Component(C::Schedules(OrchOp::Cancel { .. })) =>
+            Op::from(OrchOp::Cancel { run: 2, reason: text(), now_ms: 1 });
+        Component(C::Schedules(OrchOp::Pause { .. })) =>
+            Op::from(OrchOp::Pause { schedule: None, note: text(), until_ms: 9 });
+        Component(C::Schedules(OrchOp::Unpause { .. })) =>
+            Op::from(OrchOp::Unpause { schedule: None });
+        Component(C::Schedules(OrchOp::Budget { .. })) =>
+            Op::from(OrchOp::Budget { name: text(), limit: 1 });
+        Component(C::Schedules(OrchOp::Time { .. })) => Op::from(OrchOp::Time { now_ms: 9 });
+        Component(C::Schedules(OrchOp::Reset { .. })) => Op::from(OrchOp::Reset { schedule: None });
+        Component(C::Schedules(OrchOp::Leave)) => Op::from(OrchOp::Leave);
+
+        Component(C::Acl(AclOp::Set(_))) =>
+            Component(C::Acl(AclOp::Set("ops * admin".into())));
+        Component(C::Claims(ClaimOp::Claim { .. })) => ScaledLedger::claim("job");
+
+        Component(C::Routes(RouteOp::Join { .. })) => probe::join_routes(NodeSpec::default());
+        Component(C::Routes(RouteOp::Report { .. })) => probe::position_reports(1);
+        Component(C::Routes(RouteOp::OpenElection { .. })) =>
+            probe::routes(RouteOp::OpenElection { group: 1, round: 1 });
+        Component(C::Routes(RouteOp::Dropped(_))) => probe::routes(RouteOp::Dropped(text()));
+        Component(C::Routes(RouteOp::Leave(_))) => probe::routes(RouteOp::Leave(0));
+        Component(C::Routes(RouteOp::Command { .. })) =>
+            probe::route_command(RouteCommand::DefineShards(16));
+        Component(C::Routes(RouteOp::Primary { .. })) =>
+            probe::primary_op(PrimaryOp::CancelSwitchover(text()));
+        Component(C::Routes(RouteOp::Rebalance { .. })) => probe::routes(RouteOp::Rebalance {
+            lock: f.granter.clone(), command: RouteCommand::Confirm, expected: 0,
+        });
+
+        Component(C::Gossip(GossipOp::Join { .. })) =>
+            GossipOp::Join { address: "h:2".into(), secret: GossipSecret::default() }.into();
+        Component(C::Gossip(GossipOp::Keys(_))) => GossipOp::Keys(GossipKeyOp::Use(1)).into();
+
+        Component(C::Gates(GateOp::Campaign { .. })) =>
+            probe::gates(GateOp::Campaign { lease_key: key("shared"), gate: text() });
+        Component(C::Gates(GateOp::Switchover { .. })) => probe::gates(GateOp::Switchover {
+            lease_key: key("shared"), to: text(), timeout_ms: 1_000, nonce: 1,
+        });
+        Component(C::Gates(GateOp::Accept { .. })) =>
+            probe::gates(GateOp::Accept { lease_key: key("shared"), command_id: 1 });
+        Component(C::Gates(GateOp::Deregister { .. })) =>
+            probe::gates(GateOp::Deregister { lease_key: key("shared") });
+        Component(C::Gates(GateOp::SetRecord { .. })) => probe::gates(GateOp::SetRecord {
+            lease_key: key("shared"), token: Token(1), sequence: 0, record: text().into_bytes(),
+        });
+        Component(C::Gates(GateOp::Report { .. })) => probe::gates(GateOp::Report {
+            lease_key: key("shared"), command_id: 1, result: SwitchoverResult::Failed(text()),
+        });
+
+        Component(C::Catalog(CatalogOp::Open { .. })) => probe::catalog(CatalogOp::Open {
+            seq: 1, kinds: vec!["k".into()], position: None, seed: 1, checks: false,
+        });
+        Component(C::Catalog(CatalogOp::Commit { .. })) =>
+            probe::batch(vec![probe::create_step("k", "table", 1)]);
+        Component(C::Catalog(CatalogOp::Report { .. })) => probe::catalog(CatalogOp::Report {
+            registration: 1, seq: 2, applied: 1, old_versions: Vec::new(), error: String::new(),
+        });
+        Component(C::Catalog(CatalogOp::Close { .. })) =>
+            probe::catalog(CatalogOp::Close { registration: 1 });
+        // `HistoryOp` is an empty enum, so `Op::Tick` serves as a placeholder.
+        Component(C::History(_)) => Op::Tick;
+    }
+}
+
+fn queries() -> Vec<CostRow<Query>> {
+    use {ComponentQuery as C, Query::Component};
+    rows! { Query, f;
+        Query::Lock(_) => Query::Lock(key("lock/000008")), Query::Lock(key("shared"));
+        Query::Locks { .. } =>
+            Query::Locks { prefix: Vec::new(), after: Some(key("lock/")), limit: 10 },
+            Query::Locks { prefix: f.last_keys(), after: None, limit: 10 },
+            Query::Locks { prefix: b"missing".into(), after: None, limit: 10 };
+        Query::Sessions => Query::Sessions;
+        Query::Counts => Query::Counts;
+        Query::Held { .. } => Query::Held { session: SESSION, limit: 10 };
+        Query::Grants(_) => Query::Grants(vec![
+            GrantId { session: SESSION, key: key("shared"), token: f.shared() },
+        ]);
+        Query::Busiest { .. } =>
+            Query::Busiest { prefix: Vec::new(), limit: 10 },
+            Query::Busiest { prefix: f.last_keys(), limit: 10 };
+        Component(C::IssuedLeases(_)) =>
+            Component(C::IssuedLeases(IssuedLeaseQuery { prefix: f.last_keys(), limit: 10 }));
+        Component(C::Claims(_)) =>
+            Component(C::Claims(ClaimQuery { prefix: f.last_keys(), limit: 10 }));
+        Component(C::History(_)) => Component(C::History(0));
+        Component(C::Acl(AclQuery::Text)) => Component(C::Acl(AclQuery::Text));
+        Component(C::Acl(AclQuery::Usage)) => Component(C::Acl(AclQuery::Usage));
+
+        Component(C::Schedules(OrchQuery::Schedule(_))) =>
+            Component(C::Schedules(OrchQuery::Schedule("s".into())));
+        Component(C::Schedules(OrchQuery::Schedules { .. })) =>
+            Component(C::Schedules(OrchQuery::Schedules { after: String::new(), limit: 10 }));
+        Component(C::Schedules(OrchQuery::History { .. })) =>
+            Component(C::Schedules(OrchQuery::History { schedule: "s".into(), limit: 10 }));
+        Component(C::Schedules(OrchQuery::Run(_))) => Component(C::Schedules(OrchQuery::Run(1)));
+        Component(C::Schedules(OrchQuery::Runs { .. })) =>
+            Component(C::Schedules(OrchQuery::Runs { limit: 10 }));
+        Component(C::Schedules(OrchQuery::Status)) => Component(C::Schedules(OrchQuery::Status));
+
+        Component(C::Routes(RouteQuery::Page(_))) => Component(C::Routes(RouteQuery::Page(None)));
+        Component(C::Routes(RouteQuery::Changes(_))) =>
+            Component(C::Routes(RouteQuery::Changes(0)));
+        Component(C::Routes(RouteQuery::Rejections(_))) =>
+            Component(C::Routes(RouteQuery::Rejections(RouteCommand::Confirm)));
+        Component(C::Routes(RouteQuery::Revision)) => Component(C::Routes(RouteQuery::Revision));
+        Component(C::Routes(RouteQuery::Progress(_))) =>
+            Component(C::Routes(RouteQuery::Progress(vec![1])));
+        Component(C::Gossip(_)) => Component(C::Gossip(0));
+
+        Component(C::Gates(GateQuery::Leases { .. })) =>
+            Component(C::Gates(GateQuery::Leases { name: Vec::new(), after: None, limit: 10 }));
+        Component(C::Gates(GateQuery::Command(_))) =>
+            Component(C::Gates(GateQuery::Command(key("k"))));
+        Component(C::Gates(GateQuery::Record(_))) =>
+            Component(C::Gates(GateQuery::Record(key("k"))));
+        Component(C::Gates(GateQuery::CommandsFor(_))) =>
+            Component(C::Gates(GateQuery::CommandsFor(SESSION)));
+
+        Component(C::Catalog(CatalogQuery::Batches(_))) =>
+            Component(C::Catalog(CatalogQuery::Batches(0)));
+        Component(C::Catalog(CatalogQuery::Objects(_))) =>
+            Component(C::Catalog(CatalogQuery::Objects(0)));
+        Component(C::Catalog(CatalogQuery::Kinds)) => Component(C::Catalog(CatalogQuery::Kinds));
+        Component(C::Catalog(CatalogQuery::PendingHosts { .. })) =>
+            Component(C::Catalog(CatalogQuery::PendingHosts { version: 1, family: 1 }));
+        Component(C::Catalog(CatalogQuery::Hosts)) => Component(C::Catalog(CatalogQuery::Hosts));
+        Component(C::Catalog(CatalogQuery::Checkers)) =>
+            Component(C::Catalog(CatalogQuery::Checkers));
+        Component(C::Catalog(CatalogQuery::Changes(_))) =>
+            Component(C::Catalog(CatalogQuery::Changes(0)));
+        Component(C::Catalog(CatalogQuery::Position)) =>
+            Component(C::Catalog(CatalogQuery::Position));
+    }
+}
+
+/// The cost of one operation or query. `steps` counts element accesses, and `result_bytes` is the
+/// encoded size of the result.
+struct Cost {
+    name: String,
+    steps: u64,
+    result_bytes: u64,
+}
+
+fn measure_all(size: u64) -> Vec<Cost> {
+    let (mut fixture, mut costs) = (ScaledLedger::new(size), Vec::new());
+    let acl = AclTable::parse("admin * read admin\nguest elsewhere/ read").unwrap();
+    for row in queries() {
+        let query = (row.build)(&mut fixture);
+        assert!((row.is_match)(&query), "{}", row.name);
+        for client in ["admin", "guest"] {
+            let (result, steps) = work::measure(|| {
+                acl.check_query(Some(client), &query).ok()?;
+                Some(fixture.ledger.query_as(&acl, Some(client), &query))
+            });
+            let result_bytes = result.map_or(0, |result| codec::length(&result) as u64);
+            costs.push(Cost { name: format!("{client}: {}", row.name), steps, result_bytes });
+        }
+    }
+    let pattern = KeyPattern::Prefix(fixture.last_keys());
+    let (_, steps) = work::measure(|| fixture.ledger.watch_start(&pattern));
+    costs.push(Cost { name: "watch".into(), steps, result_bytes: 0 });
+    for row in operations() {
+        let op = (row.build)(&mut fixture);
+        assert!((row.is_match)(&op) || op == Op::Tick, "{}", row.name);
+        // These operations release all of a session's locks, which takes O(N) for `SESSION`.
+        let releases_all_locks = matches!(op, Op::CloseSession | Op::ReleaseAll);
+        let session = if releases_all_locks { fixture.new_session() } else { SESSION };
+        let (_, steps) = work::measure(|| fixture.apply(session, op));
+        costs.push(Cost { name: row.name.into(), steps, result_bytes: 0 });
+    }
+    costs
+}
+
+#[test]
+fn every_operation_and_query_costs_log_n_plus_its_result() {
+    let [small, large] = SIZES.map(measure_all);
+    // An O(log N) operation should cost 2.5 times as much on the large ledger, because log(100,000)
+    // / log(100) is 2.5. The factor 4 and the 100 extra steps leave room for the uneven fill of
+    // B-tree nodes.
+    let over_budget =
+        |(small, large): &(&Cost, &Cost)| large.steps > 4 * small.steps + 100 + large.result_bytes;
+    let report = |(small, large): (&Cost, &Cost)| {
+        format!("cost grew from {} to {} accesses: {}", small.steps, large.steps, small.name)
+    };
+    let failures: Vec<String> = small.iter().zip(&large).filter(over_budget).map(report).collect();
+    assert!(failures.is_empty(), "{failures:#?}");
+}

@@ -1,0 +1,5 @@
+//! Unit tests of `ledger`.
+
+mod bounds;
+#[allow(clippy::unwrap_used)]
+mod cost;

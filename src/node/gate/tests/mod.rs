@@ -1,0 +1,3 @@
+//! Unit tests of `node::gate`.
+
+mod activation;

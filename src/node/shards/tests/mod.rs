@@ -1,0 +1,4 @@
+//! Unit tests of `node::shards`.
+
+#[allow(clippy::unwrap_used, clippy::panic)]
+mod hints;

@@ -1,0 +1,3 @@
+//! Unit tests of `node`.
+
+mod queue_model;

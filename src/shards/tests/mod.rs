@@ -1,0 +1,3 @@
+//! Unit tests of `shards`.
+
+mod balance;
