@@ -1,10 +1,10 @@
 //! Raft commands and the replicated state that they modify: the ledger and the *roster*. The roster
-//! records each known node with its data directory; see [`super::roster`].
+//! records each known node with its data directory; see [`super::members::roster`].
 
 use bytes::Bytes;
 
-use super::encoding::RaftPosition;
-use super::roster::{Roster, RosterChange};
+use super::log::encoding::RaftPosition;
+use super::members::roster::{Roster, RosterChange};
 use super::types::RaftCommand;
 use crate::base::codec::{self, EnvelopeKind};
 use crate::base::{Error, Result, Status};
@@ -150,7 +150,7 @@ impl ReplicatedState {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 pub(crate) fn sample_commands() -> Vec<Vec<u8>> {
-    use super::roster::NodeInstance;
+    use super::members::roster::NodeInstance;
     let (name, hash) = ("a".to_owned(), [7; 32]);
     let instance =
         NodeInstance { disk_id: 9, open_count: 1, instance_id: 5, log_end: 3, committed_end: 2 };

@@ -1,10 +1,10 @@
 //! [`MemberCore`]: the state shared by all tasks of a member.
 //!
 //! A node *instance* is one start of a node, and the *roster* is the replicated record of each
-//! node's latest instance; see [`super::roster`]. The *bootstrap command* is the log entry that
-//! initializes a new cluster; see [`super::members`]. A *disk ID* is the random identifier of a
-//! node's data directory, and a member's *Raft ID* is derived from it. The *observer* is the set of
-//! callbacks through which the member reports events to the rest of the node.
+//! node's latest instance; see [`super::members::roster`]. The *bootstrap command* is the log entry
+//! that initializes a new cluster; see [`super::members`]. A *disk ID* is the random identifier of
+//! a node's data directory, and a member's *Raft ID* is derived from it. The *observer* is the set
+//! of callbacks through which the member reports events to the rest of the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -18,26 +18,26 @@ use openraft::{ChangeMembers, ServerState};
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use tokio::time::Instant;
 
-use super::addresses::AddressBook;
 use super::change::RaftProposal;
-use super::commit_demand::CommitDemand;
-use super::discovery::Candidates;
-use super::early_releases::{EarlyRelease, EarlyReleases};
 use super::election::ElectionState;
 use super::errors::{fatal, unavailable};
-use super::health::HealthTracker;
-use super::links::Links;
+use super::log::snapshot::IncomingSnapshot;
+use super::members::addresses::AddressBook;
+use super::members::discovery::Candidates;
+use super::members::health::HealthTracker;
+use super::members::roster::{NodeInstance, RosterChange};
+use super::members::seeds::WaitingReason;
 use super::options::ConsensusOptions;
-use super::peer_transport::PeerTransport;
-use super::queue::{Forwarding, OutcomeCallback, ProposalQueue};
-use super::roster::{NodeInstance, RosterChange};
+use super::proposals::commit_demand::CommitDemand;
+use super::proposals::early_releases::{EarlyRelease, EarlyReleases};
+use super::proposals::queue::{Forwarding, OutcomeCallback, ProposalQueue};
+use super::proposals::stamper::Stamper;
 use super::runtime::now;
-use super::seeds::WaitingReason;
-use super::snapshot::IncomingSnapshot;
-use super::stamper::Stamper;
 use super::state_machine::{Raft, StateMachineContext};
+use super::transport::links::Links;
+use super::transport::peer_transport::PeerTransport;
+use super::transport::wire::{SenderIdentity, raft_id_of};
 use super::types::{MemberIdentity, ProposalResponder, TypeConfig};
-use super::wire::{SenderIdentity, raft_id_of};
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
 use crate::ledger::{Op, Outcome, Request};
@@ -240,7 +240,8 @@ impl MemberCore {
         metrics.last_quorum_acked.map(|at| at.elapsed())
     }
 
-    /// Submits an operation, allowing early acknowledgement; see [`super::early_releases`].
+    /// Submits an operation, allowing early acknowledgement; see
+    /// [`super::proposals::early_releases`].
     ///
     /// On the leader, a release that frees its lock is acknowledged as soon as it is queued. The
     /// caller must retry the release if it is lost.

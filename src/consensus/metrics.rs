@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::core::MemberCore;
 use super::runtime::now;
-use super::wire::raft_id_of;
+use super::transport::wire::raft_id_of;
 use crate::base::histogram::{DurationSummary, TimeHistogram};
 
 thread_local! {

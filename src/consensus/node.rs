@@ -12,31 +12,32 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use super::calls::{MemberResponse, call_members};
-use super::change_tracker::ClusterChangeTracker;
 use super::core::{MemberCore, RaftRole};
-use super::disk_space::DiskSpace;
 use super::election;
-use super::encoding::RaftPosition;
 use super::errors::{error_for_callers, fatal, unavailable};
 use super::log::RaftLog;
+use super::log::disk_space::DiskSpace;
+use super::log::encoding::RaftPosition;
+use super::log::snapshot;
+use super::log::snapshot_file;
+use super::members;
+use super::members::change_tracker::ClusterChangeTracker;
+use super::members::roster::NodeInstance;
+use super::members::{addresses, discovery, health, seeds};
 use super::metrics::{self, RaftMetrics};
 use super::options::ConsensusOptions;
-use super::peer_client::PeerClientFactory;
-use super::peer_transport::PeerTransport;
-use super::queue::{Forwarding, OutcomeCallback};
-use super::roster::NodeInstance;
+use super::proposals::queue::{Forwarding, OutcomeCallback};
+use super::proposals::stamper::Stamper;
 use super::runtime::{now, spawn, spawn_on};
-use super::serve::{self, PeerServer};
-use super::snapshot;
-use super::snapshot_file;
-use super::stamper::Stamper;
 use super::state_machine::{
     AppliedState, ConsensusObserver, LedgerStateMachine, Raft, StateMachineContext,
 };
+use super::transport::calls::{MemberResponse, call_members};
+use super::transport::peer_client::PeerClientFactory;
+use super::transport::peer_transport::PeerTransport;
+use super::transport::serve::{self, PeerServer};
+use super::transport::wire::{MessageLane, PeerRequest, PeerResponse};
 use super::types::StoredMembership;
-use super::wire::{MessageLane, PeerRequest, PeerResponse};
-use super::{addresses, discovery, health, members, seeds};
 use crate::base::histogram::TimeHistogram;
 use crate::base::interrupt::receive;
 use crate::base::mutant::mutant;
@@ -214,9 +215,9 @@ impl RunningMember {
         drop(core.raft.set(raft));
         parts.server.bind(&core);
         drop(spawn(monitor(core.clone())));
-        drop(spawn(super::proposer::run(core.clone())));
+        drop(spawn(super::proposals::proposer::run(core.clone())));
         drop(spawn(election::run(core.clone())));
-        drop(spawn(super::fast_failover::run(core.clone())));
+        drop(spawn(super::election::fast_failover::run(core.clone())));
         drop(spawn(members::announce_instance(core.clone())));
         match core.options.bootstrap_expect {
             0 => drop(spawn(members::bootstrap(core.clone()))),
@@ -686,7 +687,7 @@ impl Drop for Consensus {
 
 /// On a follower: sends a read-index request only for its side effect. The leader then sends this
 /// follower commit index updates immediately instead of deferring them; see
-/// [`super::commit_demand`].
+/// [`super::proposals::commit_demand`].
 pub(super) async fn expect_commits(core: Arc<MemberCore>) {
     if let RaftRole::Follower { .. } = core.role()
         && let Err(error) = linearize(&core).await

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::queue::QueueBounds;
+use super::proposals::queue::QueueBounds;
 use crate::ledger::Params;
 
 /// Heartbeat and election timing.

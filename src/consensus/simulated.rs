@@ -9,7 +9,7 @@ use openraft::rt::deterministic_rng::DeterministicRng;
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 
 use super::change;
-use super::encoding;
+use super::log::encoding;
 use super::log::inspection::{ObservedEntry, ObservedPosition};
 use super::node::{Consensus, ConsensusParts, RunningMember};
 use super::options::ConsensusOptions;

@@ -13,13 +13,13 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::change::ReplicatedState;
-use super::disk_space::DiskSpace;
-use super::encoding::{LoggedMembership, RaftPosition};
 use super::log::RaftLog;
-use super::runtime::now;
-use super::snapshot::{
+use super::log::disk_space::DiskSpace;
+use super::log::encoding::{LoggedMembership, RaftPosition};
+use super::log::snapshot::{
     self, ClusterSnapshotHeader, RaftSnapshot, SnapshotContent, SnapshotWorkers,
 };
+use super::runtime::now;
 use super::types::{RaftEntryId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;

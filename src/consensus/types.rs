@@ -6,7 +6,7 @@ use bytes::Bytes;
 use openraft::raft::responder::Responder;
 use openraft::{OptionalSend, RaftTypeConfig};
 
-use super::vote_timeout::VoteTimeoutRuntime;
+use super::election::vote_timeout::VoteTimeoutRuntime;
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Error, NodeId, Result, Status};
 use crate::ledger::Outcome;

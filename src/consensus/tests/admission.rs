@@ -7,12 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::super::PeerServer;
-use super::super::encoding::StoredVote;
 use super::super::members;
-use super::super::roster::NodeInstance;
-use super::super::wire::{self, PeerRequest, PeerResponse, SenderIdentity};
 use super::rig::{ClusterRig, removal};
 use crate::base::{Error, Status};
+use crate::consensus::log::encoding::StoredVote;
+use crate::consensus::members::roster::NodeInstance;
+use crate::consensus::transport::wire::{self, PeerRequest, PeerResponse, SenderIdentity};
 use crate::net::AdminCommand;
 use crate::waiting::wait_until_virtual;
 

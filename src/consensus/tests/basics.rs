@@ -12,11 +12,11 @@ use tokio::time::Instant;
 
 use openraft::raft::VoteRequest;
 
-use super::super::encoding::{RaftPosition, StoredVote};
 use super::super::types::{RaftEntryId, Vote};
-use super::super::wire::MessageLane;
 use super::rig::{ClusterRig, acquire, key, removal};
 use crate::base::{SessionId, Status, Token};
+use crate::consensus::log::encoding::{RaftPosition, StoredVote};
+use crate::consensus::transport::wire::MessageLane;
 use crate::ledger::{Event, Op, Outcome};
 use crate::net::AdminCommand;
 use crate::waiting::wait_until_virtual;

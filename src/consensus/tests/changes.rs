@@ -9,9 +9,9 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{Instant, sleep};
 
 use super::super::node::status;
-use super::super::wire::MessageLane;
 use super::rig::{ClusterRig, acquire};
 use crate::base::Status;
+use crate::consensus::transport::wire::MessageLane;
 use crate::waiting::wait_until_virtual;
 
 /// Returns the voter sets that member `at` knows. There are two sets during joint consensus, and

@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::super::MessageLane;
-use super::super::queue::Forwarding;
 use super::rig::{ClusterRig, key};
 use crate::base::{Key, Result, SessionId, Status, Token};
+use crate::consensus::proposals::queue::Forwarding;
 use crate::ledger::{Op, Outcome, Request};
 
 /// Submits a release that may be acknowledged early, and returns its result.

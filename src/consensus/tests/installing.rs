@@ -12,11 +12,11 @@ use openraft::EntryPayload;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::super::change::ReplicatedState;
-use super::super::encoding::{self, RaftPosition};
 use super::super::log::inspection::{LogView, ObservedEntry};
 use super::super::node::status;
 use super::rig::{ClusterRig, key, stores};
 use crate::base::Status;
+use crate::consensus::log::encoding::{self, RaftPosition};
 use crate::ledger::{Op, Params};
 use crate::net::AdminCommand;
 use crate::store::crash_disk::{CrashDisk, DiskFault};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use crate::base::clock::NS_PER_MS;
 use crate::base::{Key, Rng, SeededRng, SessionId, Token, VirtualClock};
-use crate::consensus::stamper::Stamper;
+use crate::consensus::proposals::stamper::Stamper;
 use crate::ledger::{
     Event, Ledger, LogEntry, LogId, Op, Outcome, Params, RenewalMode, Request, Spec,
 };

@@ -2,11 +2,11 @@
 //!
 //! An ID such as I-13 names an invariant in `docs/internals/testing.md`.
 
-use super::super::roster::RosterChange;
 use super::super::types::RaftCommand;
 use super::rig::ClusterRig;
 use crate::base::Status;
 use crate::base::codec::{self, EnvelopeKind};
+use crate::consensus::members::roster::RosterChange;
 use crate::ledger::Op;
 use crate::waiting::wait_until_virtual;
 

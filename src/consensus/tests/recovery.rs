@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::super::recovery::Survivor;
 use super::rig::{ClusterRig, acquire, stores};
 use crate::base::{SessionId, Status};
+use crate::consensus::members::recovery::Survivor;
 use crate::ledger::{Op, Outcome};
 use crate::store::crash_disk::CrashDisk;
 use crate::waiting::wait_until_virtual;

@@ -14,12 +14,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::super::core::RaftRole;
-use super::super::disk_space::DiskSpace;
 use super::super::errors::unavailable;
 use super::super::members;
-use super::super::memory_log::MemoryLog;
 use super::super::node::{ConsensusParts, RunningMember};
-use super::super::queue::Forwarding;
 use super::super::{
     ConsensusObserver, ConsensusOptions, ElectionTiming, ExitProbeFuture, MessageLane,
     PeerResponseFuture, PeerServer, PeerTransport, QueueBounds, ResolveFuture,
@@ -27,6 +24,9 @@ use super::super::{
 use crate::base::{
     Clock, Error, FeatureLevel, Key, Result, Rng, SeededRng, SessionId, Status, Token,
 };
+use crate::consensus::log::disk_space::DiskSpace;
+use crate::consensus::log::memory::MemoryLog;
+use crate::consensus::proposals::queue::Forwarding;
 use crate::ledger::{Event, KeyPattern, Op, Outcome, Params, Request, Spec, WatchStart};
 use crate::net::AdminCommand;
 use crate::store::crash_disk::CrashDisk;

@@ -5,12 +5,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::super::node::linearize;
-use super::super::queue::Forwarding;
-use super::super::roster::RosterChange;
-use super::super::wire::MessageLane;
 use super::rig::ClusterRig;
 use super::snapshots::{purge_more, short_logs};
 use crate::base::Status;
+use crate::consensus::members::roster::RosterChange;
+use crate::consensus::proposals::queue::Forwarding;
+use crate::consensus::transport::wire::MessageLane;
 use crate::ledger::{Op, Outcome, Request};
 use crate::net::AdminCommand;
 use crate::waiting::wait_until_virtual;

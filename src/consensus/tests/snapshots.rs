@@ -11,14 +11,14 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::RaftStateMachine;
 use tokio::time::sleep;
 
-use super::super::encoding::StoredVote;
 use super::super::node::status;
-use super::super::snapshot::{parts, stored_header};
 use super::super::state_machine::LedgerStateMachine;
 use super::super::types::RaftEntryId;
-use super::super::wire::{self, PeerRequest, PeerResponse};
 use super::rig::ClusterRig;
 use crate::base::{SessionId, Status};
+use crate::consensus::log::encoding::StoredVote;
+use crate::consensus::log::snapshot::{parts, stored_header};
+use crate::consensus::transport::wire::{self, PeerRequest, PeerResponse};
 use crate::waiting::wait_until_virtual;
 
 /// Delivers a request from one member to another, bypassing the simulated network.

@@ -1,0 +1,72 @@
+//! Early acknowledgement of lock releases.
+//!
+//! Waiting for a release to commit would add a quorum round trip and a disk sync to every unlock.
+//! So the leader acknowledges a release as soon as it is queued, under two conditions: the session
+//! holds the lock according to the entries applied so far, and a quorum has responded recently.
+//! [`EarlyReleases`] tracks each such release until it is applied or lost.
+//!
+//! - Mutual exclusion holds, because the lock is granted again only after the release is applied. A
+//!   release is *lost* if the leader fails before the release commits. The lock then stays held,
+//!   and the caller must retry the release.
+//! - The release is queued before it is acknowledged, so later acquisitions are ordered after it.
+//! - A linearizable read waits for the releases that were pending when it started, so it observes
+//!   every acknowledged release that was not lost. See
+//!   [`crate::consensus::transport::serve::read_index`].
+//! - Only the first release of a grant is acknowledged early. A duplicate goes through the log.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::Notify;
+
+use crate::base::Token;
+use crate::base::mutant::mutant;
+use crate::base::sync::lock;
+
+/// Fencing tokens of the releases that are acknowledged but neither applied nor lost yet.
+#[derive(Default)]
+pub(crate) struct EarlyReleases {
+    tokens: Mutex<BTreeSet<Token>>,
+    completed: Notify,
+}
+
+/// Guard for one pending release. Dropped when the release is applied or lost.
+pub(crate) struct EarlyRelease {
+    releases: Arc<EarlyReleases>,
+    token: Token,
+}
+
+impl EarlyReleases {
+    /// Registers the release of a grant. Returns `None` if a release of that grant is already
+    /// pending: the duplicate must go through the log to report that the session no longer holds
+    /// the lock.
+    pub fn register(self: &Arc<EarlyReleases>, token: Token) -> Option<EarlyRelease> {
+        let is_new = lock(&self.tokens).insert(token) || mutant!("duplicate-release-acknowledged");
+        is_new.then(|| EarlyRelease { releases: self.clone(), token })
+    }
+
+    /// Returns the tokens of the pending releases.
+    pub fn pending(&self) -> Vec<Token> {
+        lock(&self.tokens).iter().copied().collect()
+    }
+
+    /// Waits until these releases are applied or lost.
+    pub async fn wait_for(&self, releases: &[Token]) {
+        loop {
+            let mut completed = std::pin::pin!(self.completed.notified());
+            // Register before checking, so that no notification is missed.
+            completed.as_mut().enable();
+            if releases.iter().all(|token| !lock(&self.tokens).contains(token)) {
+                return;
+            }
+            completed.await;
+        }
+    }
+}
+
+impl Drop for EarlyRelease {
+    fn drop(&mut self) {
+        lock(&self.releases.tokens).remove(&self.token);
+        self.releases.completed.notify_waiters();
+    }
+}
