@@ -238,7 +238,7 @@ fix: ## format the sources and regenerate the generated files
 	@$(VENV)/bin/ruff check -q --fix-only $(PYTHON_SOURCES)
 	@$(VENV)/bin/ruff format -q $(PYTHON_SOURCES)
 	@UPDATE_GENERATED=1 cargo test -q --tests -- generated:: \
-	  admin::tests::docs_list_every_table_and_column
+	  statements::tests::docs_list_every_table_and_column
 
 .PHONY: docs timeline
 docs: ## build the documentation site into build/docs, and check its links

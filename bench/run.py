@@ -118,7 +118,7 @@ SUITES = {
     },
     "membership": {
         "all": Benchmark(
-            "unit-tests", ("--quiet", "--ignored", "--nocapture", "membership::tests::benchmark::")
+            "unit-tests", ("--quiet", "--ignored", "--nocapture", "gossip::tests::benchmark::")
         ),
     },
     "catalog": {

@@ -7,8 +7,8 @@ cd "$(dirname "$0")/.."
 # `make check` leaves these to `make test`. Each entry is a substring of test names.
 real_time=(
   client::tests::link crash_recovery:: engine::tests::client engine::conversation engine::tests::raft
-  engine::remote:: gate::inline_header gate::writers locks::in_doubt node::catalog::
-  node::peers::tests::service node::shards::tests::hints observability:: shards::rebalancing
+  engine::remote:: gate::inline_header gate::writers locks::in_doubt catalog::
+  node::peers::tests::service replication::runtime::tests::hints observability:: shards::rebalancing
   shards::single_node
 )
 sweeps=(

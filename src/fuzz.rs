@@ -14,10 +14,10 @@ use bytes::{Bytes, BytesMut};
 
 use crate::base::codec::{self, Encode, EnvelopeKind};
 use crate::base::{Config, Key, SeededRng, SessionId, Token};
+use crate::gossip;
 use crate::ledger::{
     Ledger, LockMode, LogEntry, LogId, Op, Params, RenewalMode, Request, Restore, Spec, Stamp,
 };
-use crate::membership;
 use crate::net::{ConnectionRejection, DatagramSealer, Hello, frame};
 use crate::store::crash_disk::CrashDisk;
 use crate::store::disk::Disk;
@@ -248,9 +248,9 @@ fn datagram_seeds() -> Vec<Vec<u8>> {
 /// patch.
 fn themis(data: &[u8]) {
     let Ok(value) = crate::base::json::parse_object("schedule", data) else { return };
-    if let Ok(schedule) = crate::orchestrator::themis::from_json(&value) {
+    if let Ok(schedule) = crate::orchestrator::planner::themis::from_json(&value) {
         let _ = crate::ledger::schedules::calendar::Calendar::new(&schedule);
-        let _ = crate::orchestrator::themis::apply_patch(&schedule, value);
+        let _ = crate::orchestrator::planner::themis::apply_patch(&schedule, value);
     }
 }
 
@@ -566,8 +566,10 @@ mod tests {
         assert!(!message_seeds().is_empty());
         for seed in themis_seeds() {
             assert!(
-                crate::orchestrator::themis::from_json(&serde_json::from_slice(&seed).unwrap())
-                    .is_ok()
+                crate::orchestrator::planner::themis::from_json(
+                    &serde_json::from_slice(&seed).unwrap()
+                )
+                .is_ok()
             );
         }
     }

@@ -49,11 +49,10 @@
 // compiled. Only builds with that feature therefore check for unused code.
 #![cfg_attr(not(feature = "cluster"), allow(dead_code, unused_imports))]
 
-#[cfg(feature = "cluster")]
-#[doc(hidden)]
-pub mod admin;
 #[doc(hidden)]
 pub mod base;
+#[cfg(feature = "cluster")]
+pub mod catalog;
 #[cfg(feature = "cluster")]
 pub(crate) mod client;
 #[cfg(feature = "cluster")]
@@ -69,26 +68,31 @@ pub mod ffi;
 pub mod fuzz;
 #[doc(hidden)]
 pub mod gate;
-#[doc(hidden)]
-pub mod ledger;
 #[cfg(feature = "cluster")]
 #[doc(hidden)]
-pub mod membership;
+pub mod gossip;
+#[cfg(feature = "cluster")]
+#[doc(hidden)]
+pub mod http;
+#[doc(hidden)]
+pub mod ledger;
 #[cfg(feature = "cluster")]
 pub(crate) mod net;
 pub mod node;
 #[cfg(feature = "cluster")]
-#[doc(hidden)]
-pub mod ops;
-#[cfg(feature = "cluster")]
-#[doc(hidden)]
 pub mod orchestrator;
-pub mod plug;
 #[cfg(feature = "cluster")]
-#[doc(hidden)]
-pub mod shards;
+pub mod replication;
+#[cfg(feature = "cluster")]
+mod server;
 #[cfg(test)]
 mod sim;
+#[cfg(feature = "cluster")]
+#[doc(hidden)]
+pub mod statements;
+#[cfg(feature = "cluster")]
+#[doc(hidden)]
+pub mod status;
 #[doc(hidden)]
 pub mod store;
 #[cfg(test)]
@@ -99,6 +103,7 @@ mod waiting;
 #[doc(inline)]
 pub use self::{
     base::{Config, Error, Key, NodeId, Result, SessionId, Status, Token},
+    engine::lock_service::plug,
     gate::{
         DenialReason, GateMode, GatePhase, GateRef, GateStatus, Heartbeat, HeartbeatRejection,
         HeartbeatReply, Permit, SharedGate, Verdict, WriteClass,

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use tenure::base::{SessionId, Token};
-use tenure::ledger::routes::{
+use tenure::ledger::replication::{
     GroupReplica, GroupRow, NodeRow, NodeSpec, RouteRow, RouteSettings, RouteTable, ShardRange,
 };
-use tenure::shards::{Balancer, GroupPrimary, LoadReport, ShardLoad, ShardOptions};
+use tenure::replication::{Balancer, GroupPrimary, LoadReport, ShardLoad, ShardOptions};
 use tenure_bench::report::{median, report, target};
 
 const SHARDS: u32 = 10_000;

@@ -63,7 +63,7 @@ def main() -> None:
         for crate in linked_crates()
         for text in notices(crate)
     ]
-    lit_html = (ROOT / "src/ops/page/lit-html/LICENSE").read_text()
+    lit_html = (ROOT / "src/http/page/lit-html/LICENSE").read_text()
     found.append(("lit-html (BSD-3-Clause)", lit_html))
     # Many copies of a license differ only in whitespace.
     groups = defaultdict(list)

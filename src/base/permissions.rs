@@ -15,9 +15,8 @@ use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::platform;
 use super::process::Credentials;
-use super::{Error, Result, Status};
+use super::{Error, Result, Status, platform};
 
 const ROOT: u32 = 0;
 const GROUP_READ: u32 = 0o040;

@@ -5,9 +5,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use super::Result;
-use super::process;
 use super::sync::{Condvar, lock};
+use super::{Result, process};
 
 /// A job for a [`WorkerPool`].
 pub type PoolJob = Box<dyn FnOnce() + Send>;

@@ -69,7 +69,7 @@ impl RaftProposal {
 /// The replicated state. Applying an entry is deterministic: the result depends only on this state
 /// and the entry.
 #[derive(Debug)]
-pub(super) struct ReplicatedState {
+pub(crate) struct ReplicatedState {
     pub ledger: Ledger,
     pub roster: Roster,
     pub applied: Option<RaftPosition>,

@@ -44,7 +44,7 @@ use crate::ledger::{Op, Outcome, Request};
 
 /// This node's view of its own role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RaftRole {
+pub(crate) enum RaftRole {
     Leader {
         term: u64,
     },
@@ -57,7 +57,7 @@ pub(super) enum RaftRole {
 
 /// Verification state of a node that is not in the local membership.
 #[derive(Clone, Copy)]
-pub(super) enum VouchState {
+pub(crate) enum VouchState {
     /// A membership query is in progress.
     Pending,
     /// A member confirmed the node's membership at this time.
@@ -66,7 +66,7 @@ pub(super) enum VouchState {
 
 /// Verification state of unknown nodes, and counters of rejected messages.
 #[derive(Default)]
-pub(super) struct AdmissionState {
+pub(crate) struct AdmissionState {
     unknown_nodes: Mutex<BTreeMap<(String, u128), VouchState>>,
     pub not_member: AtomicU64,
     pub term: AtomicU64,
@@ -89,7 +89,7 @@ impl AdmissionState {
     }
 }
 
-pub(super) struct MemberCore {
+pub(crate) struct MemberCore {
     pub options: ConsensusOptions,
     pub me: SenderIdentity,
     pub raft_id: u64,

@@ -79,7 +79,7 @@ pub trait ConsensusObserver: Send + Sync {
 }
 
 /// The state that this member has applied.
-pub(super) struct AppliedState {
+pub(crate) struct AppliedState {
     pub state: ReplicatedState,
     pub membership: StoredMembership,
     /// Time at which the last entry was applied.
@@ -88,7 +88,7 @@ pub(super) struct AppliedState {
 
 /// State that the state machine shares with readers and with the member's other tasks.
 #[derive(Clone)]
-pub(super) struct StateMachineContext {
+pub(crate) struct StateMachineContext {
     live: Arc<Mutex<AppliedState>>,
     pub store: Arc<dyn StateStore>,
     pub observer: Arc<dyn ConsensusObserver>,
@@ -140,7 +140,7 @@ impl StateMachineContext {
     }
 }
 
-pub(super) struct LedgerStateMachine {
+pub(crate) struct LedgerStateMachine {
     shared: StateMachineContext,
     events: Vec<Event>,
 }
@@ -317,7 +317,7 @@ fn stored_snapshot(
 }
 
 /// Builds a snapshot of the state that was applied when openraft requested the builder.
-pub(super) struct LedgerSnapshotBuilder {
+pub(crate) struct LedgerSnapshotBuilder {
     shared: StateMachineContext,
     upto: Option<RaftPosition>,
     membership: StoredMembership,

@@ -88,7 +88,7 @@ pub(super) fn members_length() -> usize {
 
 /// Payload of a normal log entry.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct RaftCommand {
+pub(crate) struct RaftCommand {
     /// An encoded ledger entry, or an encoded change to the roster (the replicated record of nodes
     /// and their data directories). See [`super::change`].
     pub bytes: Bytes,
@@ -117,7 +117,7 @@ pub(super) type Outcomes = Vec<Outcome>;
 
 /// Callback for the result of a proposed log entry. The consensus thread calls it once. The
 /// callback is dropped without being called if the member stops first.
-pub(super) struct ProposalResponder<T>(Box<dyn FnOnce(T) + Send>);
+pub(crate) struct ProposalResponder<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T> ProposalResponder<T> {
     pub fn new(callback: impl FnOnce(T) + Send + 'static) -> ProposalResponder<T> {
@@ -132,7 +132,7 @@ impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for ProposalResponder<T
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct TypeConfig;
+pub(crate) struct TypeConfig;
 
 type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
 

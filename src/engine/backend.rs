@@ -8,15 +8,14 @@ use std::ops::Deref;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use super::HandoverCalls;
-use super::{Completion, KeyWatch, LedgerReader, LocalRead, MemoryEngine};
+use super::{Completion, HandoverCalls, KeyWatch, LedgerReader, LocalRead, MemoryEngine};
 use crate::base::interrupt::receive;
 use crate::base::{Error, FeatureLevel, Key, Moment, Result, SessionId, Status, Token};
+use crate::engine::lock_service::plug::Capabilities;
 use crate::ledger::schedules::OrchestratorState;
 use crate::ledger::{
     KeyPattern, LedgerCounts, LedgerTime, LockView, Op, Outcome, Query, QueryResult, Request,
 };
-use crate::plug::Capabilities;
 use crate::store::{RedbState, SyncTimes};
 
 /// Maximum grants per [`Query::Grants`]. With maximum-length keys, this many grants

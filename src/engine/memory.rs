@@ -13,12 +13,11 @@ use std::time::Duration;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Clock, Error, Key, KeyRef, Result, SessionId, Status, Token};
-use crate::ledger::schedules;
 use crate::ledger::{
     AllStripes, BusiestLocks, ClockPeriod, CommonState, HashedKey, KeyPattern, KeyRange,
     LIST_ALL_THRESHOLD, LedgerCounts, LedgerTime, LockView, NEVER, Op, OpContext, OpTime, Outcome,
     Params, Query, QueryResult, Request, RequestOrigin, Spec, Stripe, StripeSet, WatchStart,
-    first_locks, limit_to_usize, merge_busiest, page, stripe_of,
+    first_locks, limit_to_usize, merge_busiest, page, schedules, stripe_of,
 };
 
 use super::delivery::OutcomeDelivery;

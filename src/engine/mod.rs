@@ -6,25 +6,13 @@ mod backend;
 #[cfg(feature = "cluster")]
 mod calls;
 #[cfg(feature = "cluster")]
-mod client_access;
-#[cfg(feature = "cluster")]
-mod client_scheduler;
-#[cfg(feature = "cluster")]
-mod client_service;
-#[cfg(feature = "cluster")]
-mod client_sessions;
-#[cfg(feature = "cluster")]
-mod client_snapshots;
-#[cfg(feature = "cluster")]
-mod client_watches;
-#[cfg(feature = "cluster")]
 mod cluster;
 #[cfg(any(test, tenure_fuzz))]
 pub(crate) mod conversation;
 mod delivery;
 #[cfg(not(feature = "cluster"))]
 mod epochs_only;
-mod lock_service;
+pub(crate) mod lock_service;
 mod memory;
 #[cfg(feature = "cluster")]
 mod raft;
@@ -37,13 +25,13 @@ mod remote;
 mod restore;
 #[cfg(test)]
 mod tests;
-mod watch;
 
 use std::time::Duration;
 
 use crate::base::{Error, Moment, Result, SessionId, Status, Token};
 use crate::ledger::{Event, Outcome};
 
+pub use crate::ledger::watch::KeyWatch;
 pub(crate) use backend::LocalLedger;
 pub use backend::{Backend, Engine, EngineKind, GRANTS_PER_QUERY, QueryCompletion, StorageStatus};
 #[cfg(feature = "cluster")]
@@ -63,7 +51,6 @@ pub use recovery::{SurvivorReport, inspect_survivor, recover_survivor};
 pub use remote::ClientEngine;
 #[cfg(feature = "cluster")]
 pub use restore::{RestoreOptions, RestoredMember, restore_snapshot};
-pub use watch::KeyWatch;
 
 /// Receives the result of an operation, exactly once. Runs on the thread that completed the
 /// operation, with no engine mutex held.

@@ -31,14 +31,14 @@ use crate::net::{self, NetStatus, TransportSecurity};
 use crate::store::disk::Disk;
 use crate::store::{ClockMarkFile, DataDir, RedbState, StateStore, SyncTimes, Wal};
 
-use super::client_access::ClientAccess;
-use super::client_service::ClientService;
 use super::delivery::OutcomeDelivery;
 use super::remote::read_in_pages;
 use super::{
     Backend, ClusterEngine, Completion, EngineKind, EventSink, KeyWatch, LedgerReader, LocalRead,
     SessionRequestId, StorageStatus,
 };
+use crate::server::access::ClientAccess;
+use crate::server::service::ClientService;
 
 /// Number of log entries retained after a snapshot, for followers that lag slightly.
 const RETAINED_ENTRIES: u64 = 512;

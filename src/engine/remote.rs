@@ -760,10 +760,10 @@ fn unexpected(result: &ClientQueryResult) -> Error {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::super::client_watches::PATTERNS_MAX;
     use super::*;
     use crate::engine::tests::client::{TestClient, acquire, connect, key};
     use crate::engine::tests::raft::RaftTestCluster;
+    use crate::server::watches::PATTERNS_MAX;
     use crate::waiting::{LIMIT, wait_until};
 
     #[test]

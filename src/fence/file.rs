@@ -14,9 +14,8 @@ use std::time::Duration;
 use super::record::{check_range, fenced};
 use crate::base::codec::{self, EnvelopeKind};
 use crate::base::descriptor::Descriptor;
-use crate::base::interrupt;
 use crate::base::sync::lock;
-use crate::base::{Clock, Error, Result, Status, SystemClock, process};
+use crate::base::{Clock, Error, Result, Status, SystemClock, interrupt, process};
 use crate::store::disk::{Disk, OsDisk, read_all, replace};
 
 /// Maximum length of a resource name, in bytes.

@@ -7,8 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use super::args::UserPointer;
 use super::base::tenure_error;
 use super::error::error_to_c;
-use super::foreign;
-use super::inject;
+use super::{foreign, inject};
 use crate::base::{Error, Result, Status, process};
 
 /// A host callback and its `user` pointer. When the last reference to this struct is dropped, the

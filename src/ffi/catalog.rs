@@ -26,7 +26,7 @@ use super::table;
 use super::table::HandleObject;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
-use crate::node::catalog::{
+use crate::catalog::{
     Catalog, CatalogChange, CatalogLease, CatalogObject, CatalogOptions, CatalogPosition,
 };
 

@@ -13,7 +13,7 @@ use super::callback::HostCallback;
 use super::host_slot::HostSlot;
 use super::schedule::reject_unused;
 use crate::base::{Error, Result, Status};
-use crate::node::catalog::{
+use crate::catalog::{
     CatalogBatch, CatalogEffect, CatalogStep, ObjectEdit, ObjectName, SchemaHost,
 };
 

@@ -6,8 +6,7 @@ use super::guard::guard_on;
 use super::lock::tenure_lock_mode;
 use super::node::{NodeObject, tenure_node};
 use super::owned::{Arena, OwnedOut};
-use super::session::key_from_c;
-use super::session::{SessionObject, tenure_session};
+use super::session::{SessionObject, key_from_c, tenure_session};
 use crate::base::key::{KEY_MAX, Key};
 use crate::node::{Holder, LockMode, Waiter};
 

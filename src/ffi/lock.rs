@@ -15,8 +15,7 @@ use super::error::error_to_c;
 use super::event::{loss_reason_to_c, tenure_done_fn, tenure_loss_reason};
 use super::guard::{guard_clone, guard_on};
 use super::log::check_may_block;
-use super::session::key_from_c;
-use super::session::{SessionObject, tenure_session};
+use super::session::{SessionObject, key_from_c, tenure_session};
 use super::{foreign, inject};
 use crate::base::{Error, Result, Token};
 use crate::node::{

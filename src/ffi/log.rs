@@ -22,9 +22,8 @@ use super::base::{tenure_bytes, tenure_error};
 use super::guard::guard;
 use super::{foreign, inject};
 use crate::base::log_level::{record_level, record_text};
-use crate::base::process;
 use crate::base::sync::lock;
-use crate::base::{Error, Result, Status};
+use crate::base::{Error, Result, Status, process};
 use crate::node;
 
 /// Queue capacity, in lines. Further lines are dropped and counted.

@@ -427,7 +427,7 @@ pub unsafe extern "C" fn tenure_node_dispatch(
 /// Opens a node and the HTTP listener that `ops_listen` configures.
 pub(super) fn open_serving(config: &Config, open: impl FnOnce() -> Result<Node>) -> Result<Node> {
     #[cfg(feature = "cluster")]
-    return crate::ops::open(config, open);
+    return crate::http::open(config, open);
     #[cfg(not(feature = "cluster"))]
     match config.get("ops_listen")? {
         "off" => open(),

@@ -8,7 +8,7 @@ use super::guard::guard_clone;
 use super::log::check_may_block;
 use super::node::{NodeObject, tenure_node};
 use super::owned::TextOut;
-use crate::ops::{self, OpsRequest};
+use crate::http::{self, OpsRequest};
 
 const HEAD_MAX: usize = 1 << 16;
 
@@ -49,7 +49,7 @@ pub unsafe extern "C" fn tenure_node_ops(
             )
         };
         let response =
-            ops::handle(&n.node, &OpsRequest::from_header_lines(method, target, headers));
+            http::handle(&n.node, &OpsRequest::from_header_lines(method, target, headers));
         // SAFETY: guaranteed by the caller.
         unsafe { out.put(response.to_http().as_bytes()) }
     })

@@ -22,7 +22,7 @@ use super::schedule::{map_from_c, schedule_from_c, string_from_c, tenure_schedul
 use super::table;
 use super::table::HandleObject;
 use crate::base::Result;
-use crate::node::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
+use crate::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
 
 /// Size of `tenure_run_opts` in its first release.
 const RUN_OPTS_MIN_SIZE: usize = 64;

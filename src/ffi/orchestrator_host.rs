@@ -12,7 +12,7 @@ use super::callback::HostCallback;
 use super::guard::{guard_clone, guard_or};
 use super::orchestrator::{OrchestratorObject, tenure_orchestrator};
 use crate::base::{Error, Result, Status};
-use crate::node::orchestrator::TargetList;
+use crate::orchestrator::TargetList;
 
 const NAME_MAX: usize = 1024;
 

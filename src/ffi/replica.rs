@@ -39,7 +39,7 @@ use super::shards::{NAME_MAX, close_and_release};
 use super::table::{self, HandleObject};
 use crate::base::{Error, Result};
 use crate::gate::GateCell;
-use crate::node::shards::{
+use crate::replication::{
     GroupSpec, Replica, ReplicationMode, RouteCommand, ShardLocation, ShardOptions,
 };
 

@@ -9,7 +9,7 @@ use super::callback::{HostCallback, host_call, require_functions};
 use super::host_slot::HostSlot;
 use super::shard_host::tenure_shard_host;
 use crate::base::{Error, Result, Status};
-use crate::node::shards::{LogPosition, ReplicaHost, ReplicaPosition, Upstream};
+use crate::replication::{LogPosition, ReplicaHost, ReplicaPosition, Upstream};
 
 pub(super) const REPLICA_HOST_MIN_SIZE: usize = size_of::<tenure_replica_host>();
 

@@ -14,7 +14,7 @@ use super::replica::{ReplicaObject, tenure_replica};
 use super::replica_host::tenure_log_position;
 use crate::base::{Error, Result, Status};
 use crate::gate::{Permit, RawPermit, Verdict};
-use crate::node::shards::WriteCallback;
+use crate::replication::WriteCallback;
 
 /// Receives the #tenure_verdict of a write, exactly once and with no library lock held. The
 /// callback runs inside the call that finishes the write, inside the call that records a replica's

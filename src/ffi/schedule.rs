@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::args::{array, options, out_of_range, reserved, text};
 use super::base::{tenure_bytes, tenure_pair};
 use crate::base::{Error, Result};
-use crate::node::orchestrator::{
+use crate::orchestrator::{
     FoldPolicy, GapPolicy, MisfirePolicy, OverlapPolicy, PlacementPolicy, RetryPolicy, RunScope,
     Schedule, Task, TaskDependency, Throttle, ThrottleWindow, TimeWindow, WindowClosePolicy,
 };

@@ -11,7 +11,7 @@ use super::replica::{mode_from_c, switch_over, toggle_from_c};
 use super::schedule::{reject_unused, string_from_c, strings_from_c};
 use super::shards::{ShardsObject, tenure_shards};
 use crate::base::{Error, Result};
-use crate::node::shards::{GroupChange, GroupSpec, RouteCommand, ShardCommand};
+use crate::replication::{GroupChange, GroupSpec, RouteCommand, ShardCommand};
 
 /// Size of `tenure_shard_command` in its first release.
 const SHARD_COMMAND_MIN_SIZE: usize = 152;
@@ -271,7 +271,7 @@ unsafe fn command_from_c(input: *const tenure_shard_command) -> Result<Option<Sh
             &is_set.map(|(name, is_set)| (name, is_set && !used.contains(&name))),
         )
     };
-    let parse = || crate::node::shards::parse_ranges(&ranges);
+    let parse = || crate::replication::parse_ranges(&ranges);
     let is = |action: Action| c.action == action as i32;
     let (used, change): (&[&str], _) = match c.action {
         _ if is(Action::Define) => (&["count"], RouteCommand::DefineShards(c.count)),

@@ -8,7 +8,7 @@ use super::base::{tenure_bytes, tenure_error};
 use super::callback::{host_call, require_functions};
 use super::replica_host::{HostCallbacks, tenure_follow_fn, tenure_position_fn, tenure_promote_fn};
 use crate::base::{Result, Status};
-use crate::node::shards::{
+use crate::replication::{
     CopyOutcome, CopyProgress, NodeLoad, ShardCopy, ShardHost, ShardLoad, ShardRange,
 };
 

@@ -14,7 +14,7 @@ use super::log::check_may_block;
 use super::owned::TextOut;
 use super::replica_host::tenure_log_position;
 use super::shards::{NAME_MAX, ShardsObject, tenure_shards};
-use crate::node::shards::{LogPosition, ReadDecision, ReadLevel, ReadTicket};
+use crate::replication::{LogPosition, ReadDecision, ReadLevel, ReadTicket};
 
 const MESSAGE_MAX: usize = 4 << 20;
 

@@ -8,7 +8,7 @@ use super::guard::{guard_blocking, guard_clone, guard_on};
 use super::owned::{Arena, OwnedOut};
 use super::replica::{location_to_c, tenure_location};
 use super::shards::{ShardsObject, tenure_shards};
-use crate::node::shards::{Redirect, RouteGroup, RouteRange, RouteReplica, Routing};
+use crate::replication::{Redirect, RouteGroup, RouteRange, RouteReplica, Routing};
 
 /// A replica, in a #tenure_routing.
 #[repr(C)]

@@ -17,7 +17,7 @@ use super::table::{self, HandleObject};
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
 use crate::gate::RawPermit;
-use crate::node::shards::{CopyPermit, Shards};
+use crate::replication::{CopyPermit, Shards};
 
 #[derive(Clone)]
 struct CopyPermitObject {

@@ -27,7 +27,7 @@ use super::table;
 use super::table::HandleObject;
 use crate::base::Result;
 use crate::gate::{GateCell, ROUTE_GATE_BITS, RouteCells, RouteState};
-use crate::node::shards::{LoadWeights, ShardHost, ShardOptions, Shards};
+use crate::replication::{LoadWeights, ShardHost, ShardOptions, Shards};
 
 /// Size of `tenure_shards_opts` in its first release.
 const SHARDS_OPTS_MIN_SIZE: usize = 176;

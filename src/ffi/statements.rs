@@ -10,8 +10,8 @@ use super::node::{NodeObject, tenure_node};
 use super::owned::TextOut;
 use super::table;
 use super::table::HandleObject;
-use crate::admin::Statements;
 use crate::base::Error;
+use crate::statements::Statements;
 
 const STATEMENT_MAX: usize = 1 << 20;
 

@@ -17,7 +17,7 @@ use super::owned::TextOut;
 use super::table;
 use super::table::HandleObject;
 use crate::base::{Error, Result, Status};
-use crate::node::orchestrator::{Handler, Stop, TaskContext, TaskResult};
+use crate::orchestrator::{Handler, Stop, TaskContext, TaskResult};
 
 const TEXT_MAX: usize = 4096;
 

@@ -11,8 +11,7 @@ use std::time::Duration;
 use super::cell::mode;
 use super::permit::GateRef;
 use super::{platform, protocol, stats};
-use crate::base::thread;
-use crate::base::{Error, Result, Status};
+use crate::base::{Error, Result, Status, thread};
 
 /// Number of slot reads in the spin phase. These reads take a few hundred microseconds in total.
 /// Most writes finish within this time. Yielding right away would be slower, because a thread that

@@ -8,7 +8,6 @@
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
-use super::calibration;
 use super::cell::{
     DeadlineWindow, DenialReason, FAILED_READ, GateCell, PHASE, PermitCounters, WriteClass, kind,
     mode,
@@ -16,8 +15,7 @@ use super::cell::{
 use super::permit::{GateRef, RawPermit, Verdict};
 use super::platform::NativePlatform;
 use super::protocol::{self, SlotAccess};
-use super::region;
-use super::threads;
+use super::{calibration, region, threads};
 
 fn slot_access(cell: GateRef, offset: u32, own: bool) -> SlotAccess<'static, NativePlatform> {
     let counters = region::counters(cell, offset);

@@ -9,9 +9,7 @@ use super::cell::{DenialReason, GateCell, PHASE, PermitCounters, SLOTS, STRIPES}
 use super::event::RejectionCounts;
 use super::options::GateMode;
 use super::permit::GateRef;
-use super::protocol;
-use super::region;
-use super::threads;
+use super::{protocol, region, threads};
 
 /// Phase of a gate, independent of its enforcement mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]

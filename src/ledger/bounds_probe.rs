@@ -16,7 +16,7 @@ use super::components::ComponentOp;
 use super::gates::{GateOp, HANDOVER_RECORD_MAX, SWITCHOVER_FAILURE_MAX, SwitchoverResult};
 use super::gossip::{GOSSIP_ADDRESS_MAX, GossipOp, GossipSecret};
 use super::issued_leases::{IssuedLeaseOp, RequiredLock};
-use super::routes::{
+use super::replication::{
     CALLBACK_ERRORS_MAX, COMMAND_NODES_MAX, CallbackError, GROUP_NAME_MAX, GroupChange, GroupSpec,
     NODE_LABELS_MAX, NODE_TEXT_MAX, NOTE_MAX, NodeSpec, PositionReport, PrimaryOp, RANGES_MAX,
     REPLICAS_MAX, REPORTS_MAX, ReplicaPosition, RouteCommand, RouteOp, ShardRange,

@@ -23,7 +23,7 @@ use super::gossip::GossipRegistry;
 use super::history::History;
 use super::issued_leases::{IssuedLeases, RequiredLock};
 use super::rejection::Rejection;
-use super::routes::Routes;
+use super::replication::Routes;
 use super::schedules::OrchestratorState;
 
 /// Builds the context for a component operation and applies the operation.

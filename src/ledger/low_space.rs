@@ -9,7 +9,7 @@ use super::command::{Op, Request};
 use super::component::LedgerAccess;
 use super::components::ComponentOp;
 use super::gossip::GossipOp;
-use super::routes::{RouteOp, group_of};
+use super::replication::{RouteOp, group_of};
 use super::state::Ledger;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;

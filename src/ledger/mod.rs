@@ -32,7 +32,7 @@ mod pattern_map;
 mod reads;
 mod recovery;
 mod rejection;
-pub mod routes;
+pub mod replication;
 pub mod schedules;
 mod snapshot;
 mod state;
@@ -40,6 +40,7 @@ mod summary;
 #[cfg(test)]
 mod tests;
 mod view;
+pub(crate) mod watch;
 
 pub use acl::{
     ACL_MAX, AclOp, AclOutcome, AclQuery, AclQueryResult, AclTable, Caller, ClientOp, ClientUsage,

@@ -13,7 +13,7 @@ use crate::base::{SessionId, Token, WireError};
 use super::components::ComponentOutcome;
 use super::issued_leases::IssuedLeaseOutcome;
 use super::rejection::Rejection;
-use super::routes::{RouteOutcome, RouteRejection};
+use super::replication::{RouteOutcome, RouteRejection};
 
 /// The result of an operation, as sent between processes.
 pub type OpResult = std::result::Result<Outcome, WireError>;

@@ -27,10 +27,9 @@ use super::outcome::Outcome;
 use super::params::Params;
 use super::reads::{Query, QueryResult};
 use super::view::{
-    BusiestLocks, KeyPattern, LedgerCounts, LockView, SessionAuth, SessionGrant, SessionInfo,
-    WatchStart,
+    BusiestLocks, GrantId, GrantStatus, KeyPattern, LedgerCounts, LockView, SessionAuth,
+    SessionGrant, SessionInfo, WatchStart,
 };
-use super::view::{GrantId, GrantStatus};
 use super::{HashedKey, schedules};
 
 /// The position of an entry in the log.

@@ -27,8 +27,7 @@ use super::breaker::CircuitBreaker;
 use super::connection::Connection;
 use super::handshake::{self, HandshakeError};
 use super::hello::ConnectionClass;
-use super::now;
-use super::{NetCore, TransportSecurity};
+use super::{NetCore, TransportSecurity, now};
 
 /// Grace period for in-flight requests on a connection that was replaced because of its age.
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use super::Env;
 use crate::base::{Config, Error, NodeId, Result, SystemRng, process};
+use crate::engine::lock_service::plug::LockService;
 use crate::engine::{Engine, EventSink, LockServiceEngine, LockServiceEngineOptions, MemoryEngine};
 use crate::ledger::Params;
-use crate::plug::LockService;
 use crate::store::{DataDir, DirectoryOwner, create_files};
 
 fn ledger_params(config: &Config) -> Result<Params> {
@@ -166,7 +166,7 @@ pub(super) fn configured_service(
 
 #[cfg(feature = "cluster")]
 fn connect_etcd(config: &Config, id: &str) -> Result<Arc<dyn LockService>> {
-    Ok(Arc::new(crate::plug::Etcd::connect(config, id)?))
+    Ok(Arc::new(crate::engine::lock_service::plug::Etcd::connect(config, id)?))
 }
 
 #[cfg(not(feature = "cluster"))]

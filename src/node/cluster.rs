@@ -3,9 +3,8 @@
 use std::fmt::Write;
 use std::time::Duration;
 
-use super::Node;
-use super::cluster_status;
 use super::delivery::check_may_block;
+use super::{Node, cluster_status};
 use crate::base::{Error, NodeId, Result, SessionId, Status};
 use crate::client::Member;
 use crate::engine::{ClusterEngine, LedgerReader};

@@ -17,32 +17,31 @@ use super::subsystems::SubsystemRegistry;
 use super::wake::WakeSignal;
 use crate::base::clock::NS_PER_MS;
 use crate::base::histogram::TimeHistogram;
-use crate::base::process;
 use crate::base::sync::lock;
 use crate::base::worker_pool::WorkerPool;
-use crate::base::{Clock, Config, Error, Moment, NodeId, Result, Rng, Status};
+use crate::base::{Clock, Config, Error, Moment, NodeId, Result, Rng, Status, process};
 use crate::engine::{Engine, StorageStatus};
 use crate::gate::EpochStore;
 use crate::ledger::gossip::GossipSecret;
-use crate::ledger::routes::NodeState;
+use crate::ledger::replication::NodeState;
 
 const RUNNING: u8 = 0;
 const CLOSED: u8 = 1;
 const POISONED: u8 = 2;
 
 /// A node's engine, clock, settings, callback delivery and lifecycle state.
-pub(super) struct NodeContext {
-    pub(super) id: NodeId,
-    pub(super) config: Config,
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) engine: Engine,
+pub(crate) struct NodeContext {
+    pub(crate) id: NodeId,
+    pub(crate) config: Config,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) engine: Engine,
     pub(super) delivery: HostDelivery,
     pub(super) history: EventHistory,
     /// Latency of successful lock requests that were allowed to wait.
     pub(super) acquire_latency: TimeHistogram,
     pub(super) wake: Arc<WakeSignal>,
-    pub(super) epochs: Arc<dyn EpochStore>,
-    pub(super) subsystems: SubsystemRegistry,
+    pub(crate) epochs: Arc<dyn EpochStore>,
+    pub(crate) subsystems: SubsystemRegistry,
     /// Stores the default session's secret, with which the next process can take the session over
     /// (see `stores`). `None` unless the `take_over` setting is enabled.
     secrets: Option<SessionSecretStore>,
@@ -50,23 +49,23 @@ pub(super) struct NodeContext {
     /// (`Env::manual`), where each job runs on the thread that submits it.
     disk_jobs: Option<Arc<WorkerPool>>,
     /// Threads for one-off jobs, which may block indefinitely in host code.
-    pub(super) workers: Arc<WorkerPool>,
+    pub(crate) workers: Arc<WorkerPool>,
     /// Sessions that the keeper must process in its next iteration, identified by their node-local
     /// serial numbers.
     pub(super) urgent_sessions: Mutex<BTreeSet<u64>>,
     /// Number of releases that await a response. Closing the node waits for them.
     pub(super) releases_in_flight: AtomicUsize,
     /// Set while a shard host, the component that serves this node's shards, is running.
-    pub(super) has_shard_host: AtomicBool,
+    pub(crate) has_shard_host: AtomicBool,
     /// The last version issued in a `RoutingChanged` event.
-    pub(super) routing_version: std::sync::atomic::AtomicU64,
+    pub(crate) routing_version: std::sync::atomic::AtomicU64,
     /// Set from the start of `Node::drain` until `Node::undrain`, and while the node is closing.
     /// During that time, gates do not request their leases.
-    pub(super) draining: AtomicBool,
+    pub(crate) draining: AtomicBool,
     /// Why the `ops_listen` endpoint is not serving health probes, if the endpoint has failed.
     pub(super) ops_listen_error: OnceLock<Arc<Mutex<Option<String>>>>,
     /// This node's state in the routing table, if it runs a shard host.
-    pub(super) shard_node_state: Mutex<Option<NodeState>>,
+    pub(crate) shard_node_state: Mutex<Option<NodeState>>,
     generation: u64,
     lifecycle: AtomicU8,
     poison_reason: OnceLock<String>,
@@ -135,7 +134,7 @@ impl NodeContext {
     }
 
     /// Fails unless the node accepts calls.
-    pub(super) fn check(&self) -> Result<()> {
+    pub(crate) fn check(&self) -> Result<()> {
         process::check_generation(self.generation)?;
         match self.lifecycle.load(SeqCst) {
             RUNNING => Ok(()),
@@ -148,7 +147,7 @@ impl NodeContext {
     }
 
     /// Delivers an event to the host and records it in the event history.
-    pub(super) fn emit(&self, event: Event) {
+    pub(crate) fn emit(&self, event: Event) {
         self.history.record(&event, self.clock.realtime_ns() / NS_PER_MS);
         self.delivery.queue_event(event);
     }
@@ -180,11 +179,11 @@ impl NodeContext {
         if self.is_forked() { None } else { self.engine.storage() }
     }
 
-    pub(super) fn request_timeout(&self) -> Duration {
+    pub(crate) fn request_timeout(&self) -> Duration {
         self.config.number("request_timeout_ms").map_or(Duration::ZERO, Duration::from_millis)
     }
 
-    pub(super) fn is_forked(&self) -> bool {
+    pub(crate) fn is_forked(&self) -> bool {
         process::check_generation(self.generation).is_err()
     }
 
@@ -206,7 +205,7 @@ impl NodeContext {
         self.poison_reason.get().map_or("", String::as_str)
     }
 
-    pub(super) fn with_rng<R>(&self, f: impl FnOnce(&mut dyn Rng) -> R) -> R {
+    pub(crate) fn with_rng<R>(&self, f: impl FnOnce(&mut dyn Rng) -> R) -> R {
         f(&mut **lock(&self.rng))
     }
 
@@ -216,7 +215,7 @@ impl NodeContext {
         NodeRng(self)
     }
 
-    pub(super) fn nonce(&self) -> u128 {
+    pub(crate) fn nonce(&self) -> u128 {
         self.with_rng(|rng| rng.next_u128())
     }
 
@@ -264,7 +263,7 @@ impl NodeContext {
         }
     }
 
-    pub(super) fn now(&self) -> Moment {
+    pub(crate) fn now(&self) -> Moment {
         Moment::now(&*self.clock)
     }
 }

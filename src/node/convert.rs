@@ -65,7 +65,7 @@ pub(super) fn not_holder(current: Token) -> Error {
     Error::from(Status::NotHolder).with_token(current.0)
 }
 
-pub(super) fn unexpected(outcome: Outcome) -> Error {
+pub(crate) fn unexpected(outcome: Outcome) -> Error {
     match outcome {
         Outcome::Rejected(rejection) => rejection.into(),
         other => Error::new(Status::Internal, format!("unexpected ledger response: {other:?}")),

@@ -10,8 +10,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
-#[cfg(feature = "cluster")]
-use super::catalog;
 use super::clocks::{ClockCounters, ClockMonitor};
 use super::context::NodeContext;
 use super::event::{Event, LossReason};
@@ -29,20 +27,22 @@ use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 #[cfg(feature = "cluster")]
+use crate::catalog;
+#[cfg(feature = "cluster")]
 use crate::engine::CallOrigin;
 use crate::engine::{EventSink, LocalRead};
 use crate::gate::DenialReason;
 use crate::ledger::{self, GrantId, GrantStatus, PAGE_MAX, Query, QueryResult, limit_to_usize};
 
 /// State shared by all handles of a node.
-pub(super) struct NodeCore {
+pub(crate) struct NodeCore {
     pub(super) context: Arc<NodeContext>,
-    pub(super) gates: Arc<GateRegistry>,
+    pub(crate) gates: Arc<GateRegistry>,
     clock_monitor: Mutex<ClockMonitor>,
     pub(super) clock_counters: ClockCounters,
     /// The node's gossip component. Unset if gossip is disabled.
     #[cfg(feature = "cluster")]
-    pub(super) peers: OnceLock<Arc<NodePeers>>,
+    pub(crate) peers: OnceLock<Arc<NodePeers>>,
     /// Sessions that are currently open in the ledger, by session ID.
     open_sessions: RwLock<HashMap<u64, Arc<SessionState>>>,
     /// All sessions that the keeper maintains, open in the ledger or not, by serial number.

@@ -17,10 +17,9 @@ use once_cell::sync::OnceCell;
 use super::event::Event;
 use super::eventfd::EventFd;
 use super::queue::CallbackQueue;
-use crate::base::process;
 use crate::base::sync::lock;
 use crate::base::thread::JoinHandle;
-use crate::base::{Error, Result, Status};
+use crate::base::{Error, Result, Status, process};
 
 thread_local! {
     static IN_CALLBACK: Cell<bool> = const { Cell::new(false) };
@@ -39,7 +38,7 @@ pub fn set_in_callback(is_inside: bool) {
 
 /// Fails inside a callback, where a blocking call could deadlock: it might wait for another
 /// callback, which cannot run until the current one returns.
-pub(super) fn check_may_block() -> Result<()> {
+pub(crate) fn check_may_block() -> Result<()> {
     if in_callback() {
         return Err(Error::new(
             Status::WouldDeadlock,
@@ -54,7 +53,7 @@ pub(super) fn check_may_block() -> Result<()> {
 ///
 /// # Errors
 /// The panic payload, if the callback panics.
-pub(super) fn run_callback<R>(run: impl FnOnce() -> R) -> std::thread::Result<R> {
+pub(crate) fn run_callback<R>(run: impl FnOnce() -> R) -> std::thread::Result<R> {
     let was_in_callback = IN_CALLBACK.replace(true);
     let result = catch_unwind(AssertUnwindSafe(run));
     IN_CALLBACK.set(was_in_callback);

@@ -7,7 +7,7 @@
 
 mod assemble;
 #[cfg(feature = "cluster")]
-pub mod catalog;
+pub(crate) mod change_check;
 mod clocks;
 #[cfg(feature = "cluster")]
 mod cluster;
@@ -15,52 +15,42 @@ mod cluster;
 mod cluster_settings;
 #[cfg(feature = "cluster")]
 mod cluster_status;
-mod context;
-mod convert;
+pub(crate) mod context;
+pub(crate) mod convert;
 mod core;
-mod delivery;
+pub(crate) mod delivery;
 #[cfg(feature = "cluster")]
 mod drain;
-mod event;
+pub(crate) mod event;
 mod eventfd;
-mod gate;
+pub(crate) mod gate;
 mod granter;
 mod history;
 mod keeper;
 #[cfg(feature = "cluster")]
-mod ledger_events;
-#[cfg(feature = "cluster")]
 mod ledger_leases;
 mod once;
-mod options;
-#[cfg(feature = "cluster")]
-pub mod orchestrator;
+pub(crate) mod options;
 #[cfg(feature = "cluster")]
 pub mod peers;
 #[cfg(feature = "cluster")]
-mod planner_election;
+pub(crate) mod planner_election;
 mod queue;
-#[cfg(feature = "cluster")]
-mod reader;
 #[cfg(feature = "cluster")]
 mod readiness;
 #[cfg(feature = "cluster")]
-mod report;
+pub(crate) mod report;
 #[cfg(feature = "cluster")]
 mod rpc;
-mod session;
-#[cfg(feature = "cluster")]
-pub mod shards;
-#[cfg(feature = "cluster")]
-mod simulation;
+pub(crate) mod session;
 mod status;
 mod stores;
-mod subsystems;
+pub(crate) mod subsystems;
 mod switchover;
-mod table_feed;
+pub(crate) mod table_feed;
 #[cfg(test)]
 mod tests;
-mod wake;
+pub(crate) mod wake;
 mod watch;
 
 /// Synchronization primitives for `queue`. `tests::queue_model` replaces them with the primitives
@@ -80,10 +70,10 @@ pub use crate::engine::{
     RestoreOptions, RestoredMember, SurvivorReport, inspect_survivor, recover_survivor,
     restore_snapshot,
 };
+#[cfg(feature = "cluster")]
+pub use crate::gossip::{PeerChange, PeerState};
 pub use crate::ledger::HANDOVER_RECORD_MAX;
 pub use crate::ledger::{ACL_MAX, ClientUsage, LockMode, REVOKE_REASON_MAX};
-#[cfg(feature = "cluster")]
-pub use crate::membership::{PeerChange, PeerState};
 #[cfg(feature = "cluster")]
 pub use crate::net::MemberHealth;
 pub use clocks::ClockStatus;
@@ -99,8 +89,6 @@ pub use gate::{Gate, PendingGrant};
 pub use granter::{Granter, IssuedLease, LeaseGrant};
 pub use history::{EventScope, RecentEvent};
 #[cfg(feature = "cluster")]
-pub use ledger_events::{LedgerEvent, LedgerEvents};
-#[cfg(feature = "cluster")]
 pub use ledger_leases::LedgerLease;
 pub use once::JobTick;
 pub use options::{
@@ -110,19 +98,10 @@ pub use options::{
 #[cfg(feature = "cluster")]
 pub use peers::NodePeer;
 #[cfg(feature = "cluster")]
-pub(crate) use reader::{LevelReader, RangeOverview};
-#[cfg(feature = "cluster")]
 pub use readiness::NotReady;
 #[cfg(feature = "cluster")]
-pub(crate) use report::next_ticks;
-#[cfg(feature = "cluster")]
-pub use report::{
-    BusyLock, GroupOverview, LedgerOverview, MemberReportResult, MigrationOverview,
-    NodeCallbackError, NodeMetrics, NodeReport, ProcessInfo, RouteOverview, ScheduleOverview,
-};
+pub use report::{MemberReportResult, NodeMetrics, NodeReport, ProcessInfo};
 pub use session::{AcquireId, Election, Grant, Leader, Leadership, Session};
-#[cfg(feature = "cluster")]
-pub use simulation::Simulation;
 pub use status::{LockServiceStatus, NodeStatus};
 pub use switchover::{GateLease, Switchover};
 pub use watch::{Watch, WatchEvent, WatchListener, WatchedHolder};
@@ -145,15 +124,16 @@ use self::stores::{MachineGenerationStore, TakeOverPolicy};
 use self::wake::WakeSignal;
 use crate::base::interrupt::{is_interrupted, receive_within};
 use crate::base::key::KEY_MAX;
-use crate::base::process;
 use crate::base::sync::lock;
 use crate::base::thread::{self, JoinHandle};
 use crate::base::worker_pool::WorkerPool;
-use crate::base::{Clock, Config, Error, Key, NodeId, Result, Rng, Status, SystemClock, SystemRng};
+use crate::base::{
+    Clock, Config, Error, Key, NodeId, Result, Rng, Status, SystemClock, SystemRng, process,
+};
+use crate::engine::lock_service::plug::LockService;
 use crate::engine::{Engine, LedgerReader};
 use crate::gate::GateStatus;
 use crate::ledger::KeyPattern;
-use crate::plug::LockService;
 
 /// A node's clock, random number generator and threading mode. Simulations substitute their own.
 pub struct Env {
@@ -182,20 +162,20 @@ impl Env {
 /// [`Status::Closed`], [`Status::Poisoned`] or [`Status::Forked`] if this process can no longer use
 /// the node, and [`Status::Unavailable`] if the ledger does not respond in time.
 #[derive(Clone)]
-pub struct Node(Arc<OpenNode>);
+pub struct Node(pub(crate) Arc<OpenNode>);
 
-struct OpenNode {
-    context: Arc<NodeContext>,
-    core: Arc<NodeCore>,
+pub(crate) struct OpenNode {
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) core: Arc<NodeCore>,
     session: Session,
-    keeper: Mutex<Option<JoinHandle>>,
+    pub(crate) keeper: Mutex<Option<JoinHandle>>,
     in_doubt_claims: once::InDoubtClaims,
     /// Serializes calls of [`Node::drain`].
     drain_lock: Mutex<()>,
     /// Set by [`Node::attach`] and dropped when the node closes.
     companion: Mutex<Option<Box<dyn Any + Send>>>,
     #[cfg(feature = "cluster")]
-    operations: OperationsState,
+    pub(crate) operations: OperationsState,
 }
 
 /// A handle that does not keep the node open.
@@ -552,19 +532,6 @@ impl Node {
         granter::issued_leases(&self.0.context, prefix, limit)
     }
 
-    /// Opens an orchestrator on the node's default session.
-    ///
-    /// # Errors
-    /// See [`Session::orchestrator`].
-    #[cfg(feature = "cluster")]
-    pub fn orchestrator(
-        &self,
-        options: orchestrator::OrchestratorOptions,
-    ) -> Result<orchestrator::Orchestrator> {
-        let manual = lock(&self.0.keeper).is_none();
-        self.session().orchestrator(options, manual)
-    }
-
     /// Sends a watchdog ping to every gate of this node; see the `gate.watchdog_timeout_ms`
     /// setting. Cheap and non-blocking.
     pub fn ping_watchdog(&self) {
@@ -722,7 +689,7 @@ fn prefix_pattern(prefix: &[u8]) -> Result<KeyPattern> {
     Ok(KeyPattern::Prefix(prefix.to_vec()))
 }
 
-fn check_not_forked(context: &NodeContext) -> Result<()> {
+pub(crate) fn check_not_forked(context: &NodeContext) -> Result<()> {
     if context.is_forked() { Err(Status::Forked.into()) } else { Ok(()) }
 }
 

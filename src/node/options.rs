@@ -109,7 +109,7 @@ impl From<LockTerms<'_>> for LockOptions {
 /// # Errors
 /// [`crate::base::Status::InvalidArgument`], naming the valid range.
 #[inline]
-pub(super) fn ttl_ms(ttl: Duration) -> Result<u32> {
+pub(crate) fn ttl_ms(ttl: Duration) -> Result<u32> {
     if ttl < TTL_MIN || ttl > TTL_MAX {
         return Err(invalid_ttl(ttl));
     }
@@ -257,7 +257,7 @@ pub struct LockInfo {
     pub holders: Vec<Holder>,
 }
 
-pub(super) fn contenders(info: ledger::LockView) -> Contenders {
+pub(crate) fn contenders(info: ledger::LockView) -> Contenders {
     let waiter = |w: &ledger::WaiterView| Waiter {
         node: w.name.clone(),
         session: w.session,

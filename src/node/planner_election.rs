@@ -23,7 +23,7 @@ use crate::engine::Engine;
 use crate::ledger::{Op, Outcome};
 
 /// Interval at which standby nodes check their copy of the ledger for a free lock.
-pub(super) const LOCK_POLL_INTERVAL_NS: u64 = 200 * NS_PER_MS;
+pub(crate) const LOCK_POLL_INTERVAL_NS: u64 = 200 * NS_PER_MS;
 /// Interval at which standby nodes request the lock even if their copy of the ledger shows a
 /// holder, because the copy may be stale.
 const FORCED_ATTEMPT_INTERVAL_NS: u64 = 10_000 * NS_PER_MS;
@@ -34,7 +34,7 @@ const IDLE_SLEEP_NS: u64 = 1_000 * NS_PER_MS;
 const PASSES_MAX: usize = 16;
 
 /// Operation that a planner proposes to the ledger.
-pub(super) trait Proposal: Clone + Into<Op> {
+pub(crate) trait Proposal: Clone + Into<Op> {
     type Response: Send + 'static;
     /// Whether the ledger needs the ID of the session that submits the proposal.
     const NEEDS_SESSION: bool = false;
@@ -45,7 +45,7 @@ pub(super) trait Proposal: Clone + Into<Op> {
 
 /// A planner and its copy of replicated state. Created when this node is elected, and dropped when
 /// it loses the lock.
-pub(super) trait ElectedPlanner {
+pub(crate) trait ElectedPlanner {
     /// Name of the election lock.
     const KEY: &'static [u8];
     type Op: Proposal;
@@ -76,7 +76,7 @@ pub(super) trait ElectedPlanner {
 /// The owner keeps this struct in a mutex. To shut down, the owner sets its closed flag and then
 /// locks the mutex to resign. The owner must check that flag under the mutex before each call of
 /// [`PlannerElection::elect`], or a closed owner could be re-elected.
-pub(super) struct PlannerElection<P: ElectedPlanner> {
+pub(crate) struct PlannerElection<P: ElectedPlanner> {
     session: Session,
     /// Wakes the owner's thread.
     wake: Arc<WakeSignal>,
@@ -99,7 +99,7 @@ struct PlannerTerm<P: ElectedPlanner> {
 }
 
 impl<P: ElectedPlanner> PlannerElection<P> {
-    pub(super) fn new(session: Session, wake: Arc<WakeSignal>, manual: bool) -> Self {
+    pub(crate) fn new(session: Session, wake: Arc<WakeSignal>, manual: bool) -> Self {
         let (last_poll_ns, last_attempt_ns) = (None, None);
         PlannerElection {
             session,
@@ -113,13 +113,13 @@ impl<P: ElectedPlanner> PlannerElection<P> {
     }
 
     /// Returns the planner if this node was elected when it last checked.
-    pub(super) fn planner(&self) -> Option<&P> {
+    pub(crate) fn planner(&self) -> Option<&P> {
         self.term.as_ref().map(|term| &term.planner)
     }
 
     /// Returns the planner if this node is elected. Otherwise tries to acquire the lock. If the
     /// result is `None`, call this again after [`LOCK_POLL_INTERVAL_NS`].
-    pub(super) fn elect(&mut self, now_ns: u64) -> Option<&mut P> {
+    pub(crate) fn elect(&mut self, now_ns: u64) -> Option<&mut P> {
         if self.term.as_ref().is_some_and(|term| !self.session.is_held_locally(term.token)) {
             self.term = None;
         }
@@ -163,7 +163,7 @@ impl<P: ElectedPlanner> PlannerElection<P> {
     }
 
     /// Releases the lock. If a lock request is still pending, its grant is released on arrival.
-    pub(super) fn resign(&mut self) {
+    pub(crate) fn resign(&mut self) {
         if let Some(term) = self.term.take() {
             self.session.release_later(P::KEY, term.token);
         }
@@ -172,7 +172,7 @@ impl<P: ElectedPlanner> PlannerElection<P> {
 
     /// Runs one planner round: processes the responses once all have arrived, plans, and submits
     /// proposals. Returns the time until the next round, in ns.
-    pub(super) fn run(&mut self, owner: &P::Owner) -> u64 {
+    pub(crate) fn run(&mut self, owner: &P::Owner) -> u64 {
         let Some(term) = &mut self.term else { return LOCK_POLL_INTERVAL_NS };
         let (mut next_ns, mut passes) = (None, 0);
         loop {
@@ -323,7 +323,7 @@ impl<F: FnOnce(Result<Outcome>)> Drop for OnceCallback<F> {
 
 /// Submits an operation on behalf of `session` (0 for none). `done` is called exactly once, on any
 /// thread, possibly before this function returns.
-pub(super) fn propose<O: Proposal>(
+pub(crate) fn propose<O: Proposal>(
     engine: &Engine,
     session: SessionId,
     op: O,

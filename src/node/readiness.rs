@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use super::Node;
 use crate::base::sync::lock;
 use crate::engine::ClusterEngine;
-use crate::ledger::routes::NodeState;
+use crate::ledger::replication::NodeState;
 
 /// Why a node should not receive work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

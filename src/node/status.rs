@@ -8,8 +8,8 @@ use super::core::NodeCore;
 use crate::base::platform::HAS_RAW_CLONE;
 use crate::base::{FeatureLevel, Status};
 use crate::engine::EngineKind;
+use crate::engine::lock_service::plug::Capabilities;
 use crate::gate::{GateMode, GateStatus, is_wiped_by_kernel};
-use crate::plug::Capabilities;
 
 /// A node's status, for operators and monitoring. The C and Python APIs return it as JSON.
 #[derive(Clone, Debug, Serialize)]

@@ -15,7 +15,7 @@ use crate::base::{NodeId, Result, SessionId};
 pub(super) type ScheduleChangeListener = Box<dyn Fn(SessionId) -> bool + Send>;
 
 /// A subsystem that runs until the subsystem or its node is closed.
-pub(super) trait NodeSubsystem: Any + Send + Sync {
+pub(crate) trait NodeSubsystem: Any + Send + Sync {
     /// Closes the subsystem, waiting up to `timeout` for its work to finish.
     fn close(self: Arc<Self>, timeout: Duration) -> Result<()>;
 
@@ -33,7 +33,7 @@ pub(super) trait NodeSubsystem: Any + Send + Sync {
 }
 
 #[derive(Default)]
-pub(super) struct SubsystemRegistry {
+pub(crate) struct SubsystemRegistry {
     /// Open subsystems. Some may have been dropped.
     open: Mutex<Vec<Weak<dyn NodeSubsystem>>>,
     listeners: Mutex<Vec<ScheduleChangeListener>>,
@@ -41,7 +41,7 @@ pub(super) struct SubsystemRegistry {
 
 impl SubsystemRegistry {
     /// Registers a subsystem to be closed before the node.
-    pub(super) fn add(&self, subsystem: Weak<dyn NodeSubsystem>) {
+    pub(crate) fn add(&self, subsystem: Weak<dyn NodeSubsystem>) {
         let mut open = lock(&self.open);
         open.retain(|entry| entry.strong_count() > 0);
         open.push(subsystem);
@@ -84,7 +84,7 @@ impl SubsystemRegistry {
         })
     }
 
-    pub(super) fn listen(&self, listener: ScheduleChangeListener) {
+    pub(crate) fn listen(&self, listener: ScheduleChangeListener) {
         lock(&self.listeners).push(listener);
     }
 

@@ -26,7 +26,7 @@ use crate::base::escape::escape;
 use crate::base::suggestions::did_you_mean_name;
 use crate::base::{Error, Key, NodeId, Result, Status, Token, interrupt};
 use crate::engine::LedgerReader;
-use crate::ledger::routes::{GROUP_LOCK_PREFIX, group_of};
+use crate::ledger::replication::{GROUP_LOCK_PREFIX, group_of};
 use crate::ledger::{
     ComponentQuery, ComponentResult, GATES_WATCH_KEY, GateOp, GateOutcome, GateQuery,
     GateQueryResult, GateRejection, KeyPattern, LockView, Query, QueryResult, SwitchoverCommand,

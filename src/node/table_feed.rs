@@ -4,7 +4,7 @@
 use crate::base::change_feed::FeedReadyCallback;
 use crate::base::{Error, Result, Status};
 use crate::engine::{Engine, KeyWatch, LedgerReader};
-use crate::ledger::routes::{
+use crate::ledger::replication::{
     ProgressPage, REPORTS_MAX, RoutePage, RouteQuery, RouteQueryResult, RouteRow,
 };
 use crate::ledger::{
@@ -16,7 +16,7 @@ const REOPEN_DELAY_US: u64 = 1_000_000;
 
 /// Reports the changes to one lock, or to all locks with a prefix. It uses a ledger watch, and
 /// reopens the watch after a failure.
-pub(super) struct LockFeed {
+pub(crate) struct LockFeed {
     pattern: KeyPattern,
     /// Called when there are changes.
     ready: FeedReadyCallback,
@@ -26,20 +26,20 @@ pub(super) struct LockFeed {
 }
 
 impl LockFeed {
-    pub(super) fn new(pattern: KeyPattern, ready: FeedReadyCallback) -> LockFeed {
+    pub(crate) fn new(pattern: KeyPattern, ready: FeedReadyCallback) -> LockFeed {
         LockFeed { pattern, ready, watch: None, retry_us: 0 }
     }
 
     /// Creates a feed that never reports a change.
     #[cfg(test)]
-    pub(super) fn disconnected() -> Result<LockFeed> {
+    pub(crate) fn disconnected() -> Result<LockFeed> {
         let nothing = crate::base::Key::new(b"nothing")?;
         Ok(LockFeed::new(KeyPattern::Key(nothing), std::sync::Arc::new(|| {})))
     }
 
     /// Returns the changes since the last call. Returns `None` if some changes may have been
     /// missed, in which case the caller must reread the locks.
-    pub(super) fn take(&mut self, engine: &Engine, now_us: u64) -> Option<Vec<HolderChange>> {
+    pub(crate) fn take(&mut self, engine: &Engine, now_us: u64) -> Option<Vec<HolderChange>> {
         let watch = match &self.watch {
             Some(watch) => watch,
             None if now_us < self.retry_us => return None,
@@ -82,7 +82,7 @@ impl LockFeed {
 ///
 /// # Errors
 /// Any engine error.
-pub(super) fn query_table(
+pub(crate) fn query_table(
     ledger: &impl LedgerReader,
     query: RouteQuery,
 ) -> Result<RouteQueryResult> {
@@ -93,7 +93,7 @@ pub(super) fn query_table(
 }
 
 /// An update to a copy of the routing table.
-pub(super) enum TableUpdate<C> {
+pub(crate) enum TableUpdate<C> {
     /// The rows that have changed.
     Changes(RoutePage),
     /// A full copy, because there were too many changes. The page has the revision but no rows.
@@ -104,7 +104,7 @@ pub(super) enum TableUpdate<C> {
 ///
 /// # Errors
 /// Any engine error; [`Status::Unavailable`] if the table changes faster than it can be read.
-pub(super) fn read_table<C: Default>(
+pub(crate) fn read_table<C: Default>(
     ledger: &impl LedgerReader,
     rev: u64,
     put: impl Fn(&mut C, RouteRow),
@@ -143,7 +143,7 @@ pub(super) fn read_table<C: Default>(
 ///
 /// # Errors
 /// Any engine error.
-pub(super) fn read_progress(ledger: &impl LedgerReader, groups: &[u32]) -> Result<ProgressPage> {
+pub(crate) fn read_progress(ledger: &impl LedgerReader, groups: &[u32]) -> Result<ProgressPage> {
     let mut all: Option<ProgressPage> = None;
     for groups in groups.chunks(REPORTS_MAX) {
         let query = RouteQuery::Progress(groups.to_vec());

@@ -8,7 +8,7 @@ use crate::base::sync::{Condvar, lock};
 use crate::base::thread::{self, JoinHandle};
 
 #[derive(Default)]
-pub(super) struct WakeSignal {
+pub(crate) struct WakeSignal {
     state: Mutex<WakeFlags>,
     condvar: Condvar,
 }
@@ -20,19 +20,19 @@ struct WakeFlags {
 }
 
 impl WakeSignal {
-    pub(super) fn raise(&self) {
+    pub(crate) fn raise(&self) {
         lock(&self.state).raised = true;
         self.condvar.notify_all();
     }
 
     /// Signals the waiting thread to exit.
-    pub(super) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         lock(&self.state).stopped = true;
         self.condvar.notify_all();
     }
 
     /// Waits up to `timeout` for the signal. Returns false if the thread must exit.
-    pub(super) fn wait(&self, timeout: Duration) -> bool {
+    pub(crate) fn wait(&self, timeout: Duration) -> bool {
         let is_idle = |s: &mut WakeFlags| !s.raised && !s.stopped;
         let mut state = self.condvar.wait_while(&self.state, timeout, is_idle);
         state.raised = false;
@@ -41,23 +41,23 @@ impl WakeSignal {
 }
 
 /// A deadline shared by several consecutive waits.
-pub(super) struct Deadline {
+pub(crate) struct Deadline {
     start: Instant,
     timeout: Duration,
 }
 
 impl Deadline {
-    pub(super) fn after(timeout: Duration) -> Deadline {
+    pub(crate) fn after(timeout: Duration) -> Deadline {
         Deadline { start: thread::now(), timeout }
     }
 
-    pub(super) fn remaining(&self) -> Duration {
+    pub(crate) fn remaining(&self) -> Duration {
         self.timeout.saturating_sub(thread::now() - self.start)
     }
 
     /// Waits until `thread` exits, the deadline passes or the caller is interrupted. Returns
     /// immediately if `thread` is the current thread.
-    pub(super) fn wait_for_thread(&self, thread: Option<JoinHandle>) {
+    pub(crate) fn wait_for_thread(&self, thread: Option<JoinHandle>) {
         let Some(thread) = thread.filter(|t| !t.is_current()) else {
             return;
         };

@@ -1,13 +1,10 @@
-//! Scheduling logic: the planner, which works on a cached copy of the ledger's schedules. This
-//! module has no threads and does no I/O.
+//! The maintenance scheduler. Start with [`Orchestrator`].
 //!
-//! The *planner* decides which runs to start, and on which nodes.
+//! The *planner* decides which runs to start, and on which nodes. It works on a cached copy of the
+//! ledger's schedules, has no threads and does no I/O. The runtime executes its decisions.
 
-mod backlog;
-pub mod dag;
-pub mod misfire;
-pub mod parse;
-pub mod place;
+#[doc(hidden)]
 pub mod planner;
-mod proposals;
-pub mod themis;
+mod runtime;
+
+pub use runtime::*;

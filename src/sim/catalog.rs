@@ -1,7 +1,7 @@
 //! Deterministic simulation of the catalog: the real ledger, with modelled hosts, transactions,
 //! schema changes and faults.
 //!
-//! The hosts follow the protocol of `node/catalog`. Their clock rates differ by up to 1%, messages
+//! The hosts follow the protocol of `catalog`. Their clock rates differ by up to 1%, messages
 //! are delayed, and processes are partitioned, paused and killed. A *family* is a root object with
 //! its children, which share one version. A *batch* is a list of *steps* (create, alter or drop)
 //! that commit together. A transaction holds a *catalog lease* on the family version that it uses.

@@ -8,9 +8,8 @@ use tokio::time::sleep;
 
 use super::clock::HostClock;
 use super::net::Net;
-use super::raft;
-use super::tasks;
 use super::world::World;
+use super::{raft, tasks};
 use crate::base::simulated_machine::SimulatedMachine;
 use crate::base::{Clock, Config, Error, Moment, NodeId, Result, Rng, SeededRng, Status};
 use crate::consensus::{
@@ -19,8 +18,8 @@ use crate::consensus::{
 use crate::engine::{Engine, EventSink, RaftEngine};
 use crate::gate::GateEvent;
 use crate::ledger::{Event, Params};
-use crate::node::orchestrator::{Orchestrator, OrchestratorOptions};
 use crate::node::{self, Env, Gate, Node};
+use crate::orchestrator::{Orchestrator, OrchestratorOptions};
 use crate::store::crash_disk::CrashDisk;
 use crate::store::{ClockMarkFile, RedbState, Wal};
 

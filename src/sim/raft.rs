@@ -852,8 +852,8 @@ mod tests {
 
     #[test]
     #[should_panic(
-        expected = "I-15: on b#1, the entry before ObservedPosition { term: 3, leader: 0, index: 11 } \
-                    is from leader Some((1, 1))"
+        expected = "I-15: on b#1, the entry before ObservedPosition { term: 3, leader: 0, \
+                    index: 11 } is from leader Some((1, 1))"
     )]
     fn detects_mismatched_predecessor() {
         let mut fixture = RaftFixture::new();

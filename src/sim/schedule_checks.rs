@@ -17,7 +17,7 @@ use crate::base::Token;
 use crate::ledger::schedules::{
     HISTORY_MAX, OrchestratorState, OverlapPolicy, RunScope, ScheduleEntry,
 };
-use crate::node::orchestrator::TaskContext;
+use crate::orchestrator::TaskContext;
 
 /// Maximum delay from the close of a schedule's time window until the ledger starts a run. A claim
 /// that a worker sent while the window was open can reach the ledger after the window has closed.

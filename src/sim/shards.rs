@@ -44,14 +44,14 @@ use self::host::{CallbackFault, OWN_DATA};
 use self::process::ShardAccess;
 use super::runs::seeds;
 use crate::base::{Rng, Token};
-use crate::ledger::routes::ReplicationMode::{self, Async, Sync};
-use crate::ledger::routes::{
+use crate::ledger::replication::ReplicationMode::{self, Async, Sync};
+use crate::ledger::replication::{
     AbortReason, FinishedMigration, GroupSpec, MigrationKind, MigrationOutcome, MigrationStep,
     PrimaryOp, RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteRow, ShardRange,
     group_lock_key,
 };
 use crate::ledger::{ComponentOutcome, HistoryKind, Outcome, RequiredLock};
-use crate::shards::{MigrationEvent, ShardOptions};
+use crate::replication::{MigrationEvent, ShardOptions};
 
 /// Minimum number of crash points that the seeds of `make sim` must cover in total.
 const MIN_CRASH_POINTS: u64 = 10_000;

@@ -17,7 +17,7 @@ use crate::ledger::schedules::{
     TimeWindow, WindowClosePolicy,
 };
 use crate::ledger::{ComponentOutcome, Op, Outcome, Request};
-use crate::node::orchestrator::{Handler, Stop, TaskContext};
+use crate::orchestrator::{Handler, Stop, TaskContext};
 
 /// The task kind used by all schedules.
 const TASK_KIND: &str = "work";

@@ -15,11 +15,11 @@ use crate::base::codec::{self, EnvelopeKind};
 use crate::base::{Error, Status};
 use crate::client;
 use crate::consensus;
+use crate::gossip;
 use crate::ledger::{
     ENTRY_MAX, FIELDS, Ledger, LogEntry, LogId, Params, Request, Restore, Stamp, session_request,
     setup_requests,
 };
-use crate::membership;
 use crate::net::{
     ConnectionClass, ConnectionRejection, ConnectionRejectionReason, DatagramSealer, Hello, Method,
     Party, PartyRole, frame,

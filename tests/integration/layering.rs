@@ -43,10 +43,10 @@ fn rust_files(folder: &str) -> Vec<(PathBuf, String)> {
     paths.into_iter().map(|p| (p.clone(), fs::read_to_string(p).unwrap())).collect()
 }
 
-/// Returns the library's files. The simulator is test code and may use every layer.
+/// Returns the library's files. `sim` and `tests` are test code and may use every layer.
 fn source() -> Vec<(PathBuf, String)> {
     let mut all = rust_files("src");
-    all.retain(|(path, _)| layer(path).as_deref() != Some("sim"));
+    all.retain(|(path, _)| !matches!(layer(path).as_deref(), Some("sim" | "tests")));
     all
 }
 
@@ -126,21 +126,24 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     ("bincode::", &["src/base/codec.rs", "src/base/key.rs"]),
     ("redb::", &["src/store/"]),
     ("openraft::", &["src/consensus/"]),
-    ("hyper::", &["src/ops/"]),
+    ("hyper::", &["src/http/"]),
     // The compiler cannot see that these paths exist only on Linux.
     ("\"/proc/", &["src/base/platform/", "src/base/config.rs"]),
     ("\"/sys/", &["src/base/platform/", "src/base/config.rs"]),
     // I-29. Gossip is only a hint, for looking up primaries and for operators.
-    ("membership::", &["src/membership/", "src/node/mod.rs", "src/node/peers/", "src/fuzz.rs"]),
+    ("crate::gossip::", &["src/gossip/", "src/node/mod.rs", "src/node/peers/", "src/fuzz.rs"]),
     ("Datagrams", &["src/net/", "src/node/peers/"]),
-    ("NodePeers", &["src/node/core.rs", "src/node/mod.rs", "src/node/peers/", "src/node/shards/"]),
+    (
+        "NodePeers",
+        &["src/node/core.rs", "src/node/mod.rs", "src/node/peers/", "src/replication/runtime/"],
+    ),
     (
         ".masks(",
         &[
-            "src/node/shards/core.rs",
-            "src/node/shards/groups.rs",
-            "src/node/shards/routing.rs",
-            "src/node/shards/views.rs",
+            "src/replication/runtime/core.rs",
+            "src/replication/runtime/groups.rs",
+            "src/replication/runtime/routing.rs",
+            "src/replication/runtime/views.rs",
         ],
     ),
 ];

@@ -11,10 +11,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tenure::base::Config;
 use tenure::gate::Heartbeat;
+use tenure::http::metrics::metrics;
 use tenure::node::{LockOptions, Node};
-use tenure::ops::alerts::RULES;
-use tenure::ops::metrics::metrics;
-use tenure::ops::status::{locks, status};
+use tenure::status::alerts::RULES;
+use tenure::status::{locks, status};
 
 use crate::real_time::{stall_tolerant, unique_address};
 use crate::virtual_node::VirtualNode;

@@ -4,7 +4,7 @@
 
 mod etcd;
 #[allow(dead_code, reason = "the benchmarks use only some of the messages")]
-#[path = "../../../src/plug/etcd/rpc.rs"]
+#[path = "../../../src/engine/lock_service/plug/etcd/rpc.rs"]
 mod etcd_rpc;
 pub mod member;
 mod ours;

@@ -4,8 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::stats;
-use super::{BenchResult, bench_error, free_ports};
+use super::{BenchResult, bench_error, free_ports, stats};
 
 /// A cluster of three server processes. Dropping it kills them.
 pub trait Servers {

@@ -103,7 +103,7 @@ impl Drop for Client {
 /// Opens a node, and its HTTP endpoint if `ops_listen` is set.
 pub fn open_node(settings: &Settings) -> Result<Node> {
     let config = settings.to_config()?;
-    Ok(tenure::ops::open(&config, || Node::open(&config))?)
+    Ok(tenure::http::open(&config, || Node::open(&config))?)
 }
 
 /// Reads a UTF-8 file that is named on the command line. `-` is standard input.

@@ -15,11 +15,11 @@ use pyo3::pybacked::PyBackedStr;
 use pyo3::types::{PyBytes, PyTuple};
 use tenure::base::sync::lock;
 use tenure::base::{Error, Result, Status};
-use tenure::node;
-use tenure::node::catalog::{
+use tenure::catalog::{
     self, CatalogBatch, CatalogEffect, CatalogOptions, CatalogPosition, CatalogStep, LeasedObject,
     ObjectEdit, ObjectName, SchemaHost,
 };
+use tenure::node;
 
 use crate::args::{self, HostText};
 use crate::errors::{guard, host_error, raise};

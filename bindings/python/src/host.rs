@@ -9,7 +9,7 @@ use std::sync::Arc;
 use pyo3::prelude::*;
 use serde_json::{Value, json};
 use tenure::base::{Error, Result, Status};
-use tenure::node::shards::{
+use tenure::replication::{
     CopyOutcome, CopyProgress, LogPosition, NodeLoad, ReplicaHost, ReplicaPosition, ShardCopy,
     ShardHost, ShardLoad, ShardRange, Upstream,
 };

@@ -5,7 +5,7 @@
 use std::sync::mpsc;
 
 use pyo3::prelude::*;
-use tenure::node::orchestrator::TargetList;
+use tenure::orchestrator::TargetList;
 
 use crate::args::HostText;
 

@@ -21,7 +21,7 @@ use pyo3::prelude::*;
 use tenure::base::Error;
 use tenure::base::sync::lock;
 use tenure::node::Event;
-use tenure::node::orchestrator::TaskContext;
+use tenure::orchestrator::TaskContext;
 
 use crate::claim::UnclaimedGrants;
 use crate::host_request::HostRequest;

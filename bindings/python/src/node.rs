@@ -8,8 +8,9 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 use tenure::base::{Config, Key, SessionId, Status, Token};
+use tenure::http::{self, OpsRequest};
 use tenure::node::{self, Event, GossipKeyChange};
-use tenure::ops::{self, OpsRequest};
+use tenure::status;
 
 use crate::args;
 use crate::catalog::{Catalog, CatalogPlug, CheckPlug};
@@ -87,7 +88,7 @@ impl Node {
             Some(service) => node::Node::open_with_service(&config, service),
             None => node::Node::open(&config),
         };
-        let open = || ops::open(&config, open);
+        let open = || http::open(&config, open);
         let node = guard(py, |_| (), || py.detach(open))?;
         let engine = node.status().engine;
         Ok(Node { inner: ForkSafe::new(node), number, engine, watched: AtomicBool::new(false) })
@@ -134,7 +135,7 @@ impl Node {
     /// is above `after`.
     fn events(&self, py: Python<'_>, after: u64, timeout: &Bound<'_, PyAny>) -> PyResult<String> {
         let timeout = args::duration("timeout", timeout)?;
-        let events = self.call(py, |n| Ok(ops::events::events(n, after, timeout)))?;
+        let events = self.call(py, |n| Ok(status::events::events(n, after, timeout)))?;
         to_json(py, &events)
     }
 
@@ -396,13 +397,13 @@ impl Node {
         headers: &str,
     ) -> PyResult<ResponseFields> {
         let request = OpsRequest::from_header_lines(method, target, headers);
-        let response = self.call(py, |n| Ok(ops::handle(n, &request)))?;
+        let response = self.call(py, |n| Ok(http::handle(n, &request)))?;
         Ok((response.status, response.headers, response.body))
     }
 
     /// Opens a context for executing SQL statements.
     fn statements(&self, py: Python<'_>) -> PyResult<Statements> {
-        Ok(Statements::new(tenure::admin::Statements::new(self.inner.get(py)?)))
+        Ok(Statements::new(tenure::statements::Statements::new(self.inner.get(py)?)))
     }
 
     /// Starts delivering the node's events to the inbox.

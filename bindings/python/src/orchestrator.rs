@@ -14,10 +14,11 @@ use pyo3::types::PyBytes;
 use tenure::base::Result;
 use tenure::ledger::schedules::Schedule;
 use tenure::ledger::schedules::calendar::Calendar;
-use tenure::node::orchestrator::{
+use tenure::node::{self};
+use tenure::orchestrator::Simulation as CoreSimulation;
+use tenure::orchestrator::{
     Handler, HostTopology, Orchestrator as Core, OrchestratorOptions, RunNow, TaskContext,
 };
-use tenure::node::{self, Simulation as CoreSimulation};
 
 use crate::args::{self, HostText};
 use crate::errors::{guard, raise};

@@ -2,7 +2,7 @@
 
 use pyo3::prelude::*;
 use tenure::node::Node;
-use tenure::node::shards::{Replica as Core, ShardOptions};
+use tenure::replication::{Replica as Core, ShardOptions};
 
 use crate::errors::{guard, raise};
 use crate::fork_safe::NodeBound;

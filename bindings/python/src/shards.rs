@@ -11,7 +11,7 @@ use tenure::base::sync::lock;
 use tenure::base::{Error, Result, Status, interrupt};
 use tenure::gate::{RouteDenial, RouteRef, Verdict};
 use tenure::node;
-use tenure::node::shards::{
+use tenure::replication::{
     self, LogPosition, ReadDecision, ReadLevel, ReadTicket, Redirect, RouteGroup, RouteRange,
     RouteReplica, ShardCommand, ShardHost, ShardLocation, ShardOptions, Shards as Core,
     WriteCallback,
@@ -52,7 +52,7 @@ pub struct CopyPermit {
     epoch: u64,
     #[pyo3(get)]
     group: String,
-    inner: Mutex<Option<shards::CopyPermit>>,
+    inner: Mutex<Option<replication::CopyPermit>>,
 }
 
 #[pymethods]
@@ -67,7 +67,7 @@ impl CopyPermit {
 /// The permit of a write that has completed locally and is about to wait for replicas.
 enum EndedWrite {
     Gate(tenure::gate::Permit),
-    Copy(shards::CopyPermit),
+    Copy(replication::CopyPermit),
 }
 
 impl EndedWrite {

@@ -1,8 +1,8 @@
 //! Administrative SQL statements.
 
 use pyo3::prelude::*;
-use tenure::admin::{self, Table};
 use tenure::base::Error;
+use tenure::statements::{self, Table};
 
 use crate::errors::guard;
 use crate::fork_safe::ForkSafe;
@@ -10,10 +10,10 @@ use crate::json::to_json;
 
 /// Executes the statements of one client, and keeps its open transaction between statements.
 #[pyclass(frozen, module = "tenure._core")]
-pub struct Statements(ForkSafe<admin::Statements>);
+pub struct Statements(ForkSafe<statements::Statements>);
 
 impl Statements {
-    pub fn new(statements: admin::Statements) -> Statements {
+    pub fn new(statements: statements::Statements) -> Statements {
         Statements(ForkSafe::new(statements))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use tenure::admin::StatementError;
+use tenure::statements::StatementError;
 
 /// SQLSTATE `feature_not_supported`.
 pub const UNSUPPORTED: &str = "0A000";

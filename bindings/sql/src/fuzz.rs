@@ -8,9 +8,9 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use rusqlite::types::Value;
-use tenure::admin::{ColumnType, RowFilter, SqlValue, Statements, Table};
 use tenure::base::Config;
 use tenure::node::Node;
+use tenure::statements::{ColumnType, RowFilter, SqlValue, Statements, Table};
 
 use crate::engine::{CancelToken, Context, Interrupt, syntax, types};
 use crate::wire::statement::Statement;

@@ -69,7 +69,7 @@ pub(super) fn leader_lease(timing: ElectionTiming) -> Duration {
 
 /// A member's view of its leader and of votes in progress.
 #[derive(Default)]
-pub(super) struct ElectionState {
+pub(crate) struct ElectionState {
     /// When the last message from the leader was accepted.
     last_leader_message_at: Option<Instant>,
     /// The last round-trip time that the leader reported, and when the report arrived.
@@ -102,7 +102,7 @@ impl ElectionState {
 
 /// Marks a vote request as in progress until this guard is dropped, and records how long the
 /// request took.
-pub(super) struct VoteInProgress<'a>(&'a MemberCore, Instant);
+pub(crate) struct VoteInProgress<'a>(&'a MemberCore, Instant);
 
 impl Drop for VoteInProgress<'_> {
     fn drop(&mut self) {

@@ -15,8 +15,7 @@ use super::super::node::ConsensusHandle;
 use super::super::runtime::spawn;
 use super::encoding::{self, STATE};
 use super::journal::{JournalIndex, StoredRaftState};
-use super::snapshot;
-use super::{FlushCallback, LogWriter, RaftLog, Result};
+use super::{FlushCallback, LogWriter, RaftLog, Result, snapshot};
 use crate::base::codec::{self, EnvelopeKind};
 use crate::store::{LogStore, StateStore};
 

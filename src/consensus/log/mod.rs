@@ -30,7 +30,7 @@ use openraft::{LogState, OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 
 use self::disk_space::DiskSpace;
-use self::encoding::{self, RaftPosition, StoredVote};
+use self::encoding::{RaftPosition, StoredVote};
 use self::journal::{JournalIndex, RecordLocation};
 use super::types::{Entry, RaftEntryId, TypeConfig, Vote};
 use crate::base::sync::lock;
@@ -101,7 +101,7 @@ struct RaftLogState {
 
 /// Shared handle to this node's Raft log.
 #[derive(Clone)]
-pub(super) struct RaftLog(Arc<Mutex<RaftLogState>>);
+pub(crate) struct RaftLog(Arc<Mutex<RaftLogState>>);
 
 impl Debug for RaftLog {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -29,9 +29,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use openraft::ChangeMembers;
 
-use super::PROBE_TIMEOUT;
 use super::roster::{NodeRejection, RosterChange};
-use super::seeds;
+use super::{PROBE_TIMEOUT, seeds};
 use crate::base::Result;
 use crate::base::sync::lock;
 use crate::consensus::core::{MemberCore, RaftRole};

@@ -55,8 +55,8 @@ use futures_util::stream::FuturesUnordered;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 
-use self::health::{self, wait_for_catch_up};
-use self::roster::{self, NodeRejection, RosterChange};
+use self::health::wait_for_catch_up;
+use self::roster::{NodeRejection, RosterChange};
 use super::core::{MemberCore, RaftRole};
 use super::errors::{error_for_callers, fatal, unavailable};
 use super::runtime::{now, spawn};

@@ -24,10 +24,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::{Error, Result, Status};
 use crate::consensus::change::ReplicatedState;
-use crate::consensus::log::RaftLog;
 use crate::consensus::log::disk_space::DiskSpace;
 use crate::consensus::log::encoding::{LoggedMembership, RaftPosition};
-use crate::consensus::log::snapshot;
+use crate::consensus::log::{RaftLog, snapshot};
 use crate::consensus::transport::wire::raft_id_of;
 use crate::consensus::types::{MemberIdentity, Membership, RaftEntryId, StoredMembership};
 use crate::ledger::Params;

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::super::PeerServer;
-use super::super::members;
+use super::super::{PeerServer, members};
 use super::rig::{ClusterRig, removal};
 use crate::base::{Error, Status};
 use crate::consensus::log::encoding::StoredVote;

@@ -15,11 +15,10 @@ use tokio::time::Instant;
 
 use super::super::core::RaftRole;
 use super::super::errors::unavailable;
-use super::super::members;
 use super::super::node::{ConsensusParts, RunningMember};
 use super::super::{
     ConsensusObserver, ConsensusOptions, ElectionTiming, ExitProbeFuture, MessageLane,
-    PeerResponseFuture, PeerServer, PeerTransport, QueueBounds, ResolveFuture,
+    PeerResponseFuture, PeerServer, PeerTransport, QueueBounds, ResolveFuture, members,
 };
 use crate::base::{
     Clock, Error, FeatureLevel, Key, Result, Rng, SeededRng, SessionId, Status, Token,

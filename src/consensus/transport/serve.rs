@@ -27,11 +27,8 @@ use crate::consensus::errors::{error_for_peers, fatal, unavailable, undecodable}
 use crate::consensus::log::encoding::{self, RaftPosition};
 use crate::consensus::log::snapshot::{ClusterSnapshotHeader, IncomingSnapshot, SnapshotContent};
 use crate::consensus::members;
-use crate::consensus::members::admission;
-use crate::consensus::members::discovery;
-use crate::consensus::members::health;
-use crate::consensus::members::levels;
 use crate::consensus::members::roster::NodeRejection;
+use crate::consensus::members::{admission, discovery, health, levels};
 use crate::consensus::proposals::proposer::has_foreground_op;
 use crate::consensus::proposals::queue::Forwarding;
 use crate::consensus::types::{RaftEntryId, TypeConfig, Vote};

@@ -19,6 +19,7 @@
 //!   service has no fencing tokens and this process has acquired the key again, the adapter skips
 //!   the release, because the release could free the newer grant.
 
+pub mod plug;
 mod service_locks;
 mod state_machine;
 mod thread_pools;
@@ -39,11 +40,11 @@ use crate::base::interrupt::receive_within;
 use crate::base::{
     Clock, Error, Key, Moment, NodeId, Result, Rng, SessionId, Status, Token, process,
 };
+use crate::engine::lock_service::plug::{
+    AcquireOutcome, Capabilities, HandoverService, LockService, ReportedHolder, unsupported,
+};
 use crate::ledger::{
     HolderView, KeyPattern, LockMode, LockView, Params, Query, QueryResult, Request,
-};
-use crate::plug::{
-    AcquireOutcome, Capabilities, HandoverService, LockService, ReportedHolder, unsupported,
 };
 
 /// How long `close` waits for the in-flight calls of each thread pool.

@@ -15,16 +15,15 @@ use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::base::clock::NS_PER_MS;
-use crate::base::clock::holder_ttl;
+use crate::base::clock::{NS_PER_MS, holder_ttl};
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, Rng, SessionId, Status, Token};
 use crate::engine::Completion;
+use crate::engine::lock_service::plug::{AcquireOutcome, Capabilities, unsupported};
 use crate::ledger::{
     ComponentOp, Event, InvalidField, LedgerCounts, LimitKind, LockConflict, LockMode, Op, Outcome,
     Params, Rejection, RenewalMode, Request, SessionInfo, Spec, WaitAbortReason, WaiterView,
 };
-use crate::plug::{AcquireOutcome, Capabilities, unsupported};
 
 /// Settings of the lock service adapter. They do not change after startup.
 pub(super) struct ServiceSettings {

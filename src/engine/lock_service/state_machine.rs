@@ -16,8 +16,8 @@ use super::service_locks::{
 };
 use crate::base::clock::NS_PER_MS;
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
+use crate::engine::lock_service::plug::AcquireOutcome;
 use crate::ledger::{Event, LockConflict, Outcome, TerminationReason, WaitAbortReason};
-use crate::plug::AcquireOutcome;
 
 /// Maximum duration of one blocking acquire in the service. After this time, the adapter sends the
 /// request again.

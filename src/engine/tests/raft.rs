@@ -1,6 +1,6 @@
 //! Tests of cluster members, run with real threads, disks and sockets.
 
-use crate::engine::{Backend, LedgerReader};
+use crate::engine::{Backend, EventSink, LedgerReader};
 use std::net::TcpListener;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use crate::base::{Key, NodeId, Result, SessionId, Status, SystemClock, SystemRng, Token};
 use crate::consensus::ElectionTiming;
-use crate::engine::EventSink;
 use crate::engine::conversation::own_address;
 use crate::engine::raft::{MemberOptions, RaftEngine, RaftOptions};
 use crate::ledger::{Event, KeyPattern, Op, Outcome, Params, Request, Spec};

@@ -15,11 +15,11 @@ use super::super::gossip::{GOSSIP_WATCH_KEY, GossipOp};
 use super::super::history::HISTORY_WATCH_KEY;
 use super::super::issued_leases::IssuedLeaseOp;
 use super::super::reads::Query;
-use super::super::routes::{GROUP_LOCK_PREFIX, ROUTES_WATCH_KEY, RouteOp, RouteQuery};
 use super::super::schedules::{OrchOp, OrchQuery};
 use super::super::view::KeyPattern;
 use super::op::AclOp;
 use super::table::{AclTable, Permission};
+use crate::ledger::replication::{GROUP_LOCK_PREFIX, ROUTES_WATCH_KEY, RouteOp, RouteQuery};
 
 /// The empty prefix, which denotes all names.
 pub(super) const ALL: &[u8] = b"";

@@ -28,7 +28,7 @@
 //! version at which it registered. The ledger stops waiting for a host when the host closes the
 //! catalog or its session ends. It is safe to stop waiting after session expiry, because each lease
 //! checks the host's local deadline for the session. That deadline passes before the session
-//! expires in the ledger, so the leases are already invalid by then. `node::catalog` implements the
+//! expires in the ledger, so the leases are already invalid by then. `catalog` implements the
 //! host side.
 //!
 //! Invariants after every operation:

@@ -19,7 +19,6 @@ use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
 use super::super::schedules::{OrchestratorState, ScheduleValidator};
 use super::batch::{BatchEffects, BatchExecutor};
-use super::bounds;
 use super::history::CatalogHistory;
 use super::host::{CatalogHost, FamilyChange, UnconvergedChanges};
 use super::object::{CatalogObject, CatalogPosition, CatalogRecord, ObjectName};
@@ -28,7 +27,7 @@ use super::op::{
     CatalogQueryResult, CatalogRejection, CatalogStep,
 };
 use super::table::CatalogTable;
-use super::{CATALOG_MAX, CATALOG_WATCH_KEY, HOSTS_MAX};
+use super::{CATALOG_MAX, CATALOG_WATCH_KEY, HOSTS_MAX, bounds};
 use crate::base::codec::{self, Decode, Encode};
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;

@@ -8,9 +8,8 @@ use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
 use super::HISTORY_WATCH_KEY;
 use super::entry::{HistoryEntry, HistoryEvent, HistoryKind, HistoryOp, HistoryPage};
-use crate::base::Result;
-use crate::base::codec;
 use crate::base::text::truncated;
+use crate::base::{Result, codec};
 
 /// Maximum number of retained events.
 const ENTRIES_MAX: usize = 1_000;

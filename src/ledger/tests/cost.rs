@@ -14,7 +14,7 @@ use crate::base::{Key, SessionId, Token, codec, work};
 use crate::ledger::bounds_probe::{self as probe, SESSION};
 use crate::ledger::catalog::{CatalogOp, CatalogQuery};
 use crate::ledger::gossip::{GossipKeyOp, GossipOp, GossipSecret};
-use crate::ledger::routes::{NodeSpec, PrimaryOp, RouteCommand, RouteOp, RouteQuery};
+use crate::ledger::replication::{NodeSpec, PrimaryOp, RouteCommand, RouteOp, RouteQuery};
 use crate::ledger::schedules::{AttemptOutcome, OrchOp, OrchQuery, WindowStatus};
 use crate::ledger::*;
 

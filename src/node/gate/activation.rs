@@ -22,7 +22,7 @@ impl Gate {
     ///
     /// # Errors
     /// See [`crate::node::Node::gate`].
-    pub(in crate::node) fn open_for_group(
+    pub(crate) fn open_for_group(
         registry: &Arc<GateRegistry>,
         session: &Session,
         group: &str,
@@ -38,7 +38,7 @@ impl Gate {
     ///
     /// # Errors
     /// See [`Gate::hold_as`].
-    pub(in crate::node) fn campaign_for_group(
+    pub(crate) fn campaign_for_group(
         &self,
         key: Key,
         ttl: Duration,
@@ -67,7 +67,7 @@ impl Gate {
     ///
     /// # Errors
     /// The common errors listed at `Node`.
-    pub(in crate::node) fn begin_drain(&self) -> Result<()> {
+    pub(crate) fn begin_drain(&self) -> Result<()> {
         self.step(|publisher, now, events| publisher.begin_drain(now.moment, events))
     }
 
@@ -76,7 +76,7 @@ impl Gate {
     ///
     /// # Errors
     /// [`Status::Timeout`] if writes are still in flight.
-    pub(in crate::node) fn wait_idle(&self, timeout: Duration) -> Result<()> {
+    pub(crate) fn wait_idle(&self, timeout: Duration) -> Result<()> {
         let deadline = Deadline::after(timeout);
         let is_over = || deadline.remaining().is_zero() || self.state.is_closed();
         if self.state.cell.wait_idle(is_over) {
@@ -91,7 +91,7 @@ impl Gate {
     ///
     /// # Errors
     /// See [`Gate::drain`].
-    pub(in crate::node) fn release_drained(&self) -> Result<()> {
+    pub(crate) fn release_drained(&self) -> Result<()> {
         let grant = self.drain_then(Duration::ZERO, |campaign| campaign.as_mut()?.take_grant(0))?;
         if let Some((key, token)) = grant {
             self.state.session.release_later(key.as_bytes(), token);
@@ -102,7 +102,7 @@ impl Gate {
 
     /// Closes the gate and stops its campaign. The lease is released when the last in-flight write
     /// finishes or the lease expires. A new campaign can start immediately.
-    pub(in crate::node) fn withdraw(&self) {
+    pub(crate) fn withdraw(&self) {
         if self.context.check().is_ok() {
             self.registry.withdraw(&self.state);
         }
@@ -124,7 +124,7 @@ impl Gate {
     }
 
     /// Returns the token of the gate's lease, whether or not the lease has been activated.
-    pub(in crate::node) fn lease_token(&self) -> Option<Token> {
+    pub(crate) fn lease_token(&self) -> Option<Token> {
         self.state.lease_token()
     }
 }
@@ -132,7 +132,7 @@ impl Gate {
 impl GateRegistry {
     /// Batch form of [`Gate::activate_lease`] for gates of one node: persists all epochs in one
     /// commit. The results are in the order of `leases`.
-    pub(in crate::node) fn activate_leases(leases: &[(Gate, Token)]) -> Vec<Result<()>> {
+    pub(crate) fn activate_leases(leases: &[(Gate, Token)]) -> Vec<Result<()>> {
         let held = leases.iter().filter(|(gate, token)| gate.lease_token() == Some(*token));
         let stored = leases.first().map_or(Ok(()), |(gate, _)| {
             gate.context.check()?;

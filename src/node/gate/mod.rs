@@ -24,7 +24,7 @@ mod tests;
 mod watchdog;
 
 pub use self::handover::PendingGrant;
-pub(super) use self::registry::GateRegistry;
+pub(crate) use self::registry::GateRegistry;
 pub(super) use self::switchover::{commands, execute_gate_op};
 
 use std::sync::Arc;

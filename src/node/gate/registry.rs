@@ -15,7 +15,7 @@ use crate::base::{Error, Result, SessionId, Status, Token};
 use crate::gate::DenialReason;
 
 /// All gates of a node. They share the node's default session.
-pub(in crate::node) struct GateRegistry {
+pub(crate) struct GateRegistry {
     /// Registered gates by name.
     open: RwLock<BTreeMap<String, Arc<GateState>>>,
     pub(super) leases: Arc<GateLeaseIndex>,

@@ -13,7 +13,7 @@ use super::settings::GossipSettings;
 use crate::base::change_feed::{ChangeFeed, FeedItem, FeedReadyCallback};
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
-use crate::membership::{ListedHost, PeerChange, PeerRecord, PeerState};
+use crate::gossip::{ListedHost, PeerChange, PeerRecord, PeerState};
 use crate::net::{Datagrams, UdpDatagrams};
 use crate::node::Node;
 use crate::node::session::Session;
@@ -104,7 +104,7 @@ impl WatchSource<PeerChange> for PeerFeed {
 }
 
 /// A node's gossip subsystem.
-pub(in crate::node) struct NodePeers {
+pub(crate) struct NodePeers {
     service: PeerService,
     directory: Arc<DirectoryFollower>,
     /// Node names of the primaries of the replica groups. This process sends requests to these
@@ -171,7 +171,7 @@ impl NodePeers {
 
     /// Updates the set of replica group primaries. Probes each new primary that is already
     /// suspected of having failed.
-    pub(in crate::node) fn set_primaries(&self, primaries: HashSet<String>) {
+    pub(crate) fn set_primaries(&self, primaries: HashSet<String>) {
         let previous = std::mem::replace(&mut *lock(&self.primaries), primaries.clone());
         let suspects = self.service.peers().into_iter().filter(|p| p.state == PeerState::Suspect);
         for suspect in
@@ -187,23 +187,23 @@ impl NodePeers {
     }
 
     /// See [`PeerService::unreachable_since_ms`].
-    pub(in crate::node) fn unreachable_since_ms(&self, peer: &str) -> Option<u64> {
+    pub(crate) fn unreachable_since_ms(&self, peer: &str) -> Option<u64> {
         self.service.unreachable_since_ms(peer)
     }
 
     /// See [`PeerService::now_ms`].
-    pub(in crate::node) fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         self.service.now_ms()
     }
 
     /// Returns the latest routing table revision known to gossip.
-    pub(in crate::node) fn routes_rev(&self) -> u64 {
+    pub(crate) fn routes_rev(&self) -> u64 {
         self.directory.routes_rev()
     }
 
     /// Fault injection: drops all further change notifications from the ledger.
     #[cfg(test)]
-    pub(in crate::node) fn drop_notifications(&self) -> Result<()> {
+    pub(crate) fn drop_notifications(&self) -> Result<()> {
         self.directory.drop_notifications()
     }
 
@@ -218,7 +218,7 @@ impl NodePeers {
     }
 
     /// Announces this process's departure and stops gossip.
-    pub(in crate::node) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.directory.close();
         self.service.close();
     }

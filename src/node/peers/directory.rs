@@ -19,16 +19,16 @@ use tokio::sync::{Notify, watch};
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, SessionId, Status};
 use crate::engine::{ClientEngine, LedgerReader};
+use crate::gossip::{Departure, Directory, KeyRing, ListedHost};
 use crate::ledger::gossip::{
     GOSSIP_HOSTS_MAX, GOSSIP_WATCH_KEY, GossipKeys, GossipOp, GossipOutcome, GossipPage, GossipRow,
     ParticipantStatus,
 };
-use crate::ledger::routes::{self, RouteQuery, RouteQueryResult};
+use crate::ledger::replication::{self, RouteQuery, RouteQueryResult};
 use crate::ledger::{
     ComponentOutcome, ComponentQuery, ComponentResult, KeyPattern, Outcome, Query, QueryResult,
     Request,
 };
-use crate::membership::{Departure, Directory, KeyRing, ListedHost};
 use crate::node::convert::unexpected;
 use crate::node::session::Session;
 use crate::node::table_feed::{LockFeed, query_table};
@@ -45,7 +45,7 @@ const DEPARTURE_RETENTION_US: u64 = 3_600_000_000;
 
 /// A copy of the ledger's gossip participants and keys.
 #[derive(Default)]
-pub(in crate::node) struct HostList {
+pub(crate) struct HostList {
     rev: u64,
     pub(in crate::node) hosts: BTreeMap<String, ListedHost>,
     pub(in crate::node) keys: GossipKeys,
@@ -161,7 +161,8 @@ impl DirectoryFollower {
             let notify = wakeup.clone();
             LockFeed::new(KeyPattern::Key(key), Arc::new(move || notify.notify_one()))
         };
-        let changes = [Key::new(GOSSIP_WATCH_KEY)?, Key::new(routes::ROUTES_WATCH_KEY)?].map(feed);
+        let changes =
+            [Key::new(GOSSIP_WATCH_KEY)?, Key::new(replication::ROUTES_WATCH_KEY)?].map(feed);
         let follower = Arc::new(DirectoryFollower {
             session: session.clone(),
             address,

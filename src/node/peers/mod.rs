@@ -9,8 +9,8 @@ mod settings;
 mod tests;
 
 pub use self::api::NodePeer;
-pub(super) use self::api::NodePeers;
+pub(crate) use self::api::NodePeers;
 #[cfg(test)]
-pub(super) use self::directory::HostList;
+pub(crate) use self::directory::HostList;
 pub use self::service::{PeerService, PeerSettings, PeerSubscriber};
 pub(super) use self::settings::GossipSettings;

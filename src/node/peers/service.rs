@@ -1,4 +1,4 @@
-//! [`PeerService`]: the task that drives the failure detector (`crate::membership`). The detector
+//! [`PeerService`]: the task that drives the failure detector (`crate::gossip`). The detector
 //! learns its peers and encryption keys from the *directory*, which the ledger stores (see
 //! `directory`).
 //!
@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use crate::base::clock::NS_PER_MS;
 use crate::base::sync::lock;
 use crate::base::{Clock, Result, Rng, SystemRng};
-use crate::membership::{
+use crate::gossip::{
     Detector, DetectorOptions, Directory, GossipInput, GossipOutputs, GossipRejection, ListedHost,
     MESSAGE_MAX, OwnListing, PeerChange, PeerRecord,
 };

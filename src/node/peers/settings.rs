@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use super::super::cluster_settings::{split_address, validate_dial_address};
 use crate::base::{Config, Error, Result};
-use crate::membership::DetectorOptions;
+use crate::gossip::DetectorOptions;
 
 #[derive(Clone, Debug)]
 pub(in crate::node) struct GossipSettings {

@@ -415,7 +415,7 @@ impl Session {
 
     /// Sends a lock request, without retries. `done` receives the token of the first key, on
     /// whichever thread completes the request.
-    pub(in crate::node) fn request_locks(
+    pub(crate) fn request_locks(
         &self,
         keys: Vec<Key>,
         options: &LockOptions,

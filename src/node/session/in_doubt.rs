@@ -77,7 +77,7 @@ impl SessionState {
     /// the ledger would wait for a closed catalog host, or assign runs to a closed orchestrator.
     /// `first_result` receives the result of the first attempt.
     #[cfg(feature = "cluster")]
-    pub(in crate::node) fn deregister(
+    pub(crate) fn deregister(
         self: &Arc<SessionState>,
         session: SessionId,
         op: Op,

@@ -37,8 +37,7 @@ use super::delivery::{check_may_block, in_callback};
 use super::event::LossReason;
 use super::options::{Holder, LockOptions, ttl_ms};
 use super::wake::Deadline;
-use crate::base::clock::NS_PER_MS;
-use crate::base::clock::holder_ttl;
+use crate::base::clock::{NS_PER_MS, holder_ttl};
 use crate::base::interrupt::{self, receive, receive_within};
 use crate::base::{Error, Key, KeyRef, Result, SessionId, Status, Token};
 use crate::ledger::{Op, Outcome};
@@ -49,8 +48,8 @@ const READY_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// An identity under which locks are held. Thread-safe; clones share the session.
 #[derive(Clone)]
 pub struct Session {
-    pub(super) context: Arc<NodeContext>,
-    pub(super) state: Arc<SessionState>,
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) state: Arc<SessionState>,
 }
 
 impl Session {
@@ -90,7 +89,7 @@ impl Session {
 
     /// Like `check`, but waits for the session to open, which in a cluster requires a quorum.
     #[inline]
-    pub(super) fn ready(&self) -> Result<SessionId> {
+    pub(crate) fn ready(&self) -> Result<SessionId> {
         let id = self.state.id();
         if id.0 != 0 && self.context.is_running() && !self.state.closed.load(SeqCst) {
             return Ok(id);
@@ -308,7 +307,7 @@ impl Session {
 
     /// Rejects a gate's lease TTL if it exceeds the session TTL, because a lease expires with its
     /// session. An external lock service has no sessions, so this limit does not apply there.
-    pub(in crate::node) fn check_lease_ttl(&self, argument: &str, ttl: Duration) -> Result<()> {
+    pub(crate) fn check_lease_ttl(&self, argument: &str, ttl: Duration) -> Result<()> {
         let max = self.state.ttl();
         if ttl <= max || self.context.engine.has_per_grant_deadlines() {
             return Ok(());

@@ -18,10 +18,9 @@ use super::in_doubt::UnconfirmedReleases;
 use super::orphans::{GrantAudit, INHERITED_REQUEST};
 use super::waits::LockWaits;
 use crate::base::clock::NS_PER_MS;
-use crate::base::interrupt;
 use crate::base::mutant::mutant;
 use crate::base::sync::{Condvar, lock};
-use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
+use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token, interrupt};
 use crate::engine::LedgerReader;
 use crate::ledger::{self, Op, Outcome, RenewalMode, Request, SessionGrant};
 use crate::node::clocks::LedgerClockCheck;
@@ -102,7 +101,7 @@ pub(in crate::node) trait SessionObserver: Send + Sync {
 
 /// State of one session of this node. When the ledger session behind it expires, its locks are
 /// lost and a new ledger session is opened.
-pub(in crate::node) struct SessionState {
+pub(crate) struct SessionState {
     pub(super) context: Arc<NodeContext>,
     observer: Weak<dyn SessionObserver>,
     /// Identifies the session within its node, across ledger sessions.
@@ -141,9 +140,9 @@ pub(in crate::node) struct SessionState {
     /// Set while renewals are failing or overdue.
     renewals_failing: AtomicBool,
     /// Set while an orchestrator uses this session.
-    pub(in crate::node) has_orchestrator: AtomicBool,
+    pub(crate) has_orchestrator: AtomicBool,
     /// Set while a catalog host uses this session.
-    pub(in crate::node) has_catalog: AtomicBool,
+    pub(crate) has_catalog: AtomicBool,
     /// Set while the session cannot be opened.
     open_failure: Mutex<Option<OpenFailure>>,
     /// The tokens of recently lost grants, each with the reason for the loss.
@@ -279,7 +278,7 @@ impl SessionState {
 
     /// Returns whether `id` is the current ledger session and, in the holder's view, is still alive
     /// at time `at`.
-    pub(in crate::node) fn is_alive_at(&self, id: SessionId, at: Moment) -> bool {
+    pub(crate) fn is_alive_at(&self, id: SessionId, at: Moment) -> bool {
         // Read the renewal before the ID, so that a newer ledger session's renewal cannot be
         // attributed to `id`.
         let renewed = self.grants.last_renewal();
@@ -294,7 +293,7 @@ impl SessionState {
         &self.name
     }
 
-    pub(in crate::node) fn ttl_ms(&self) -> u32 {
+    pub(crate) fn ttl_ms(&self) -> u32 {
         self.ttl_ms
     }
 

@@ -12,10 +12,10 @@ use super::{APPLICATION, Deployment};
 use crate::base::sync::lock;
 use crate::base::thread::sleep;
 use crate::base::{Result, Token};
+use crate::catalog::{CatalogBatch, CatalogOptions, SchemaHost};
 use crate::ledger::schedules::{RunScope, Schedule, Task};
-use crate::node::catalog::{CatalogBatch, CatalogOptions, SchemaHost};
-use crate::node::orchestrator::{Handler, OrchestratorOptions};
 use crate::node::{LockOptions, Node};
+use crate::orchestrator::{Handler, OrchestratorOptions};
 
 /// A lock that every process takes briefly, and watches.
 pub const MUTEX: &str = "app/mutex";

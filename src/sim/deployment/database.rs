@@ -16,10 +16,9 @@ use crate::base::sync::lock;
 use crate::base::thread::sleep;
 use crate::base::{Result, Status};
 use crate::gate::Verdict;
-use crate::ledger::routes::{LogPosition, ReplicaPosition, ReplicationMode};
+use crate::ledger::replication::{LogPosition, ReplicaPosition, ReplicationMode};
 use crate::node::Node;
-use crate::node::shards::{Replica, ReplicaHost};
-use crate::shards::{ShardOptions, Upstream};
+use crate::replication::{Replica, ReplicaHost, ShardOptions, Upstream};
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const REPLICATION_INTERVAL: Duration = Duration::from_millis(50);

@@ -9,7 +9,7 @@ use super::super::clock::ClockMode;
 use super::machine::Process;
 use super::{Deployment, GROUP, OPERATOR};
 use crate::base::sync::lock;
-use crate::ledger::routes::group_lock_key;
+use crate::ledger::replication::group_lock_key;
 use crate::store::crash_disk::CrashDisk;
 
 /// A kind of fault, and its effect on the machine that it targets.

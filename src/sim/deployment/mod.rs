@@ -36,7 +36,7 @@ use super::{RunResult, seeding};
 use crate::base::sync::lock;
 use crate::base::{Result, Rng, SeededRng, simulated_thread, thread};
 use crate::ledger::Ledger;
-use crate::ledger::routes::{GroupSpec, ReplicationMode, RouteCommand};
+use crate::ledger::replication::{GroupSpec, ReplicationMode, RouteCommand};
 use crate::net::simulated_network::{LinkConditions, SimulatedNetwork};
 use crate::node::Node;
 use crate::store::crash_disk::CrashDisk;

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::application::{LEADER, MUTEX};
 use super::{APPLICATION, Deployment, GROUP};
 use crate::base::sync::lock;
-use crate::ledger::routes::{
+use crate::ledger::replication::{
     GroupPhase, GroupProgress, GroupRow, ReplicationMode, RouteQuery, RouteQueryResult, RouteRow,
 };
 use crate::ledger::{ComponentQuery, ComponentResult, Ledger, Query, QueryResult};

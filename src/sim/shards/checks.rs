@@ -21,7 +21,7 @@ use super::host::{OWN_DATA, ShardData};
 use super::tree::{EntryId, Tree};
 use crate::base::{SessionId, Token};
 use crate::ledger::HistoryKind;
-use crate::ledger::routes::{
+use crate::ledger::replication::{
     ElectionBasis, GroupPhase, GroupReplica, GroupRow, MigrationKind, MigrationOutcome,
     MigrationStep, ReplicationMode, RouteTable, ShardRange,
 };

@@ -16,7 +16,7 @@ use super::host::{HostParams, Record};
 use super::process::{Machine, Pid};
 use super::tree::Tree;
 use crate::base::{Rng, SeededRng, SessionId, Token};
-use crate::ledger::routes::{
+use crate::ledger::replication::{
     GroupProgress, GroupRow, GroupSpec, ProgressPage, ReplicationMode, RouteCommand, RouteOp,
     RouteOutcome, RoutePage, RouteQuery, RouteQueryResult, RouteRejection, RouteTable, ShardRange,
     group_lock_key,
@@ -25,7 +25,7 @@ use crate::ledger::{
     ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, Event, HistoryKind, Ledger,
     LogEntry, LogId, Op, Outcome, Params, Query, QueryResult, Request, Stamp,
 };
-use crate::shards::{GroupPrimary, MigrationNotice, ShardOptions};
+use crate::replication::{GroupPrimary, MigrationNotice, ShardOptions};
 
 /// Number of shards.
 pub const SHARDS: u32 = 8;

@@ -11,7 +11,7 @@ use super::process::Pid;
 use super::tree::EntryId;
 use super::writers::Effect;
 use crate::base::{Status, Token};
-use crate::shards::{CallResult, CopyProgress, ShardCopy, WriteKind};
+use crate::replication::{CallResult, CopyProgress, ShardCopy, WriteKind};
 
 /// A copy target is considered unreachable after this long without a response.
 const UNREACHABLE_AFTER_US: u64 = 700_000;

@@ -11,7 +11,7 @@ use super::cluster::{Cluster, SHARDS};
 use super::host::{CallbackFault, Disk, OWN_DATA, Record};
 use super::process::Machine;
 use crate::base::{Rng, Token};
-use crate::ledger::routes::{
+use crate::ledger::replication::{
     GroupChange, GroupPhase, GroupRow, Migration, MigrationKind, MigrationStep, NodeState,
     Placement, RouteCommand, RouteTable, ShardRange,
 };

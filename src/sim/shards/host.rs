@@ -12,8 +12,8 @@ use super::cluster::{Cluster, SHARDS};
 use super::process::Pid;
 use super::tree::EntryId;
 use crate::base::{Error, Rng, SessionId, Status, Token};
-use crate::ledger::routes::{GroupRow, LogPosition, ReplicaPosition};
-use crate::shards::{CallId, CallResult, HostCall, Upstream};
+use crate::ledger::replication::{GroupRow, LogPosition, ReplicaPosition};
+use crate::replication::{CallId, CallResult, HostCall, Upstream};
 
 /// Name under which a server stores data that belongs to no group.
 pub const OWN_DATA: &str = "own";

@@ -12,9 +12,11 @@ use super::copies::{CopyJob, ImportedBatch};
 use super::host::{CallbackFault, Disk, HostGroup, HostRole};
 use super::writers::PendingWrite;
 use crate::base::{Error, Key, Rng, SeededRng, SessionId, Status, Token};
-use crate::ledger::routes::{MigrationStep, ProcessIdentity, RouteOp, group_lock_key};
+use crate::ledger::replication::{MigrationStep, ProcessIdentity, RouteOp, group_lock_key};
 use crate::ledger::{ComponentOutcome, Op, Outcome, Spec};
-use crate::shards::{AckTracker, CallId, CallResult, DriverCommand, ShardDriver, ShardOptions};
+use crate::replication::{
+    AckTracker, CallId, CallResult, DriverCommand, ShardDriver, ShardOptions,
+};
 
 /// TTL of a group's lease.
 pub const LEASE_TTL_US: u64 = 2_000_000;

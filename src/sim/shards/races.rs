@@ -5,9 +5,9 @@ use super::cluster::Cluster;
 use super::host::CallbackFault;
 use super::{finished_migration, migrate, step_of, three_groups};
 use crate::base::Status;
-use crate::ledger::routes::ReplicationMode::{self, Async, Sync};
-use crate::ledger::routes::{MigrationOutcome, MigrationStep, RouteCommand, RouteRejection};
-use crate::shards::ShardOptions;
+use crate::ledger::replication::ReplicationMode::{self, Async, Sync};
+use crate::ledger::replication::{MigrationOutcome, MigrationStep, RouteCommand, RouteRejection};
+use crate::replication::ShardOptions;
 
 /// Creates a source group `g1` on machines 0 and 1, and a target group `g2` on machines 2 and 3.
 /// Every shard has data.

@@ -7,13 +7,13 @@
 use super::cluster::{Cluster, SHARDS, group_spec};
 use super::host::{CallbackFault, Disk, HostRole, OWN_DATA, Record};
 use super::process::LEASE_TTL_US;
-use crate::ledger::routes::ReplicationMode::{self, Async, Sync};
-use crate::ledger::routes::{
+use crate::ledger::replication::ReplicationMode::{self, Async, Sync};
+use crate::ledger::replication::{
     ElectionBlocker, GroupChange, GroupPhase, GroupRow, GroupSpec, PrimaryOp, RouteCommand,
     RouteOp, RouteOutcome, RouteRejection, UNSAFE_WAIT_MS, group_lock_key,
 };
 use crate::ledger::{ComponentOutcome, HistoryKind, Outcome, RequiredLock};
-use crate::shards::ShardOptions;
+use crate::replication::ShardOptions;
 
 const SECOND: u64 = 1_000_000;
 const FOREVER: u64 = u64::MAX / 2;

@@ -9,8 +9,8 @@ use super::host::HostRole;
 use super::process::{Pid, ShardAccess};
 use super::tree::EntryId;
 use crate::base::{Rng, Token};
-use crate::ledger::routes::{Migration, ReplicationMode};
-use crate::shards::WriteKind;
+use crate::ledger::replication::{Migration, ReplicationMode};
+use crate::replication::WriteKind;
 
 /// Maximum number of attempts to reach a shard's primary.
 const MAX_ATTEMPTS: u32 = 6;

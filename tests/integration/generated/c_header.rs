@@ -315,7 +315,7 @@ fn initializers_have_the_defaults_of_the_core() {
             numbers.filter(|number| *number > 0.0).map(|number| number.to_string()).collect();
         assert_eq!(format!("({})", positive.join(", ")), expected, "{name}");
     };
-    let o = tenure::node::shards::ShardOptions::default();
+    let o = tenure::replication::ShardOptions::default();
     let w = o.balance_weights;
     let times = (
         o.weight,
@@ -353,7 +353,7 @@ fn initializers_have_the_defaults_of_the_core() {
     );
     let retry = tenure::ledger::schedules::RetryPolicy::default();
     expect("TASK_SPEC", format!("{:?}", (retry.base_ms, retry.cap_ms, retry.jitter_percent)));
-    let ramp_up = tenure::node::orchestrator::OrchestratorOptions::default().ramp_up;
+    let ramp_up = tenure::orchestrator::OrchestratorOptions::default().ramp_up;
     expect("ORCHESTRATOR_OPTS", format!("({})", ramp_up.as_millis()));
     expect(
         "LOCK_OPTS",

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use tenure::base::{Config, Result, Status};
-use tenure::node::orchestrator::{Handler, OrchestratorOptions, RunNow, Stop, TaskContext};
 use tenure::node::{Grant, LockOptions, Node, Renew};
+use tenure::orchestrator::{Handler, OrchestratorOptions, RunNow, Stop, TaskContext};
 
 use crate::real_time::unique_address;
 use crate::waiting::{LIMIT, scaled, scaled_ms, wait_until};

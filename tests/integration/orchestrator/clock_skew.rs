@@ -12,7 +12,7 @@ use tenure::ledger::schedules::{
 use tenure::ledger::{
     ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Restore, Stamp,
 };
-use tenure::node::orchestrator::{OrchestratorOptions, RunNow};
+use tenure::orchestrator::{OrchestratorOptions, RunNow};
 
 use super::workers::{MINUTE, SECOND, START, Workers, no_ramp_up};
 

@@ -1,8 +1,7 @@
 //! Orchestrator features through the node API, in virtual time.
 
 use serde_json::{Value, json};
-use tenure::node::Simulation;
-use tenure::node::orchestrator::{RunNow, Stop, TaskContext};
+use tenure::orchestrator::{RunNow, Simulation, Stop, TaskContext};
 
 /// 2026-01-01T00:00:00Z.
 const START: u64 = 1_767_225_600_000;

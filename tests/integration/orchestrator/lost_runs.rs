@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tenure::base::{Clock, Status};
-use tenure::node::orchestrator::{Handler, OrchestratorOptions, Stop, TaskContext};
+use tenure::orchestrator::{Handler, OrchestratorOptions, Stop, TaskContext};
 use tenure::plug::{AcquireOutcome, Capabilities, LockService, ReportedHolder};
 
 use super::workers::{MINUTE, SECOND, START, Workers, no_ramp_up};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tenure::base::{Clock, Status};
 use tenure::ledger::schedules::Schedule;
-use tenure::node::orchestrator::{Orchestrator, OrchestratorOptions, RunNow, Stop, TaskContext};
+use tenure::orchestrator::{Orchestrator, OrchestratorOptions, RunNow, Stop, TaskContext};
 
 use super::workers::{MINUTE, SECOND, START, Workers, no_ramp_up};
 

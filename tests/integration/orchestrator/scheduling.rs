@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::json;
 use tenure::base::Status;
 use tenure::ledger::schedules::{RunScope, Schedule, Task};
-use tenure::node::Simulation;
-use tenure::node::orchestrator::{RunNow, Stop};
+use tenure::orchestrator::{RunNow, Simulation, Stop};
 
 /// 2026-01-01T00:00:00Z.
 const START: u64 = 1_767_225_600_000;

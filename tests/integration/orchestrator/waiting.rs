@@ -4,8 +4,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tenure::node::Simulation;
-use tenure::node::orchestrator::{RunNow, Stop, TaskContext};
+use tenure::orchestrator::{RunNow, Simulation, Stop, TaskContext};
 
 /// 2026-01-01T00:00:00Z.
 const START: u64 = 1_767_225_600_000;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tenure::base::rng::SeededRng;
 use tenure::base::{Clock, Config, VirtualClock};
-use tenure::node::orchestrator::{Handler, Orchestrator, OrchestratorOptions, RunNow, TaskContext};
 use tenure::node::{Env, Node};
+use tenure::orchestrator::{Handler, Orchestrator, OrchestratorOptions, RunNow, TaskContext};
 
 /// 2026-01-01T00:00:00Z.
 pub const START: u64 = 1_767_225_600_000;

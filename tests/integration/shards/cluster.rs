@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tenure::base::{Result, Status};
 use tenure::node::Node;
-use tenure::node::shards::{
+use tenure::replication::{
     CopyOutcome, CopyProgress, GroupStatus, LogPosition, NodeLoad, Replica, ReplicaHost,
     ReplicaPosition, ShardCommand, ShardCopy, ShardHost, ShardLoad, ShardOptions, ShardRange,
     Shards, Upstream,

@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use tenure::base::Status;
 use tenure::gate::{RouteDenial, Verdict};
 use tenure::node::Event;
-use tenure::node::shards::{Redirect, ShardOptions, Shards};
+use tenure::replication::{Redirect, ShardOptions, Shards};
 
 use super::cluster::{Cluster, Server};
 use crate::waiting::{LIMIT, scaled_ms, wait_until};

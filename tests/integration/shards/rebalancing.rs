@@ -1,7 +1,7 @@
 //! Automatic group repair, node decommission and load balancing.
 
 use serde_json::Value;
-use tenure::node::shards::{LoadWeights, ShardOptions};
+use tenure::replication::{LoadWeights, ShardOptions};
 
 use super::cluster::Cluster;
 use crate::waiting::{LIMIT, wait_until};

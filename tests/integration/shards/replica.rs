@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tenure::base::Status;
 use tenure::gate::{Permit, Verdict};
-use tenure::node::shards::{CallbackError, Replica, RouteCommand, ShardOptions};
+use tenure::replication::{CallbackError, Replica, RouteCommand, ShardOptions};
 
 use super::cluster::{Cluster, Server};
 use crate::waiting::{LIMIT, scaled_ms, wait_until};

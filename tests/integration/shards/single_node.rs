@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tenure::base::Status;
 use tenure::gate::{RouteDenial, Verdict};
 use tenure::node::Node;
-use tenure::node::shards::{ShardCommand, ShardOptions, Shards};
+use tenure::replication::{ShardCommand, ShardOptions, Shards};
 
 use super::cluster::MemoryHost;
 use crate::real_time::stall_tolerant;

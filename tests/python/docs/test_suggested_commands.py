@@ -89,8 +89,8 @@ def test_suggested_commands_exist() -> None:
         ("README.md", "group", "create"),
         ("deploy/tenure@.service", "node", "--config"),
         ("src/node/switchover.rs", "group", "switchover"),
-        ("src/ops/alerts.rs", "group", "alter"),
-        ("src/ops/page/work.js", "schedule", "resume"),
+        ("src/http/alerts.rs", "group", "alter"),
+        ("src/http/page/work.js", "schedule", "resume"),
     } <= {(file, *arguments[:2]) for file, arguments in found}
     assert [
         f"{file}: tenure {' '.join(arguments)}: {reason}"

@@ -21,10 +21,10 @@ from paths import ROOT
 if TYPE_CHECKING:
     from browser import Browser
 
-PAGE = ROOT / "src/ops/page"
+PAGE = ROOT / "src/http/page"
 SCENARIOS = ROOT / "tests/python/ops/scenarios.json"
 TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
-POLICY = re.findall(r'"(default-src [^"]+)"', (ROOT / "src/ops/page.rs").read_text())[0]
+POLICY = re.findall(r'"(default-src [^"]+)"', (ROOT / "src/http/page.rs").read_text())[0]
 SETUP_HINT = "run `scripts/setup.sh .venv browser`"
 
 

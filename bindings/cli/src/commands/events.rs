@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tenure::base::escape::escape;
 use tenure::ledger::HISTORY_WATCH_KEY;
-use tenure::ops::events::{ClusterEvent, MemberEvent, SeenEvents, events};
+use tenure::status::events::{ClusterEvent, MemberEvent, SeenEvents, events};
 
 use crate::context::Context;
 use crate::error::{Exit, Result};

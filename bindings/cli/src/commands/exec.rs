@@ -6,9 +6,9 @@ use std::time::Duration;
 use std::{iter, thread};
 
 use serde_json::{Map, Value, json};
-use tenure::admin::{Column, SqlValue, StatementResult, Statements};
 use tenure::base::{Status, interrupt};
 use tenure::node::Node;
+use tenure::statements::{Column, SqlValue, StatementResult, Statements};
 
 use crate::context::Context;
 use crate::error::{Error, Exit, Result};

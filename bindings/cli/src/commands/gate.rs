@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tenure::base::Key;
-use tenure::ledger::routes::group_of;
-use tenure::node::shards::ShardOptions;
+use tenure::ledger::replication::group_of;
 use tenure::node::{GateLease, Node};
+use tenure::replication::ShardOptions;
 
 use super::group;
 use crate::context::Context;

@@ -8,8 +8,8 @@ use serde_json::json;
 use tenure::base::interrupt::receive_within;
 use tenure::base::{Status, process};
 use tenure::node::Node;
-use tenure::ops::alerts::voter_counts;
-use tenure::ops::view::{MemberRow, StatusView};
+use tenure::status::alerts::voter_counts;
+use tenure::status::view::{MemberRow, StatusView};
 
 use super::status::Query;
 use crate::context::Context;

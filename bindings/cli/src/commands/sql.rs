@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::json;
-use tenure::admin::UserClass;
 use tenure::base::{Rng, SystemRng};
 use tenure::node::Node;
+use tenure::statements::UserClass;
 use tenure_sql::{Listener, ServerOptions, Verifier};
 
 use crate::context::Context;

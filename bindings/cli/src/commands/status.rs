@@ -12,9 +12,9 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tenure::base::escape::escape;
 use tenure::node::Node;
-use tenure::ops::alerts::AlertLevel;
-use tenure::ops::status::view_with_timeout;
-use tenure::ops::view::{GateRow, StatusView};
+use tenure::status::alerts::AlertLevel;
+use tenure::status::view::{GateRow, StatusView};
+use tenure::status::view_with_timeout;
 
 use super::{group, member};
 use crate::context::Context;

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use pgwire::api::Type;
 use rusqlite::{Connection, params};
-use tenure::admin::Table;
+use tenure::statements::Table;
 
 use super::{Context, types};
 

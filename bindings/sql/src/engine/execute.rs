@@ -10,7 +10,7 @@ use rusqlite::functions::{Context as Arguments, FunctionFlags};
 use rusqlite::limits::Limit;
 use rusqlite::types::{Value, ValueRef};
 use rusqlite::{Connection, ErrorCode, Statement, params_from_iter};
-use tenure::admin::{RowFilter, SqlValue, Table};
+use tenure::statements::{RowFilter, SqlValue, Table};
 
 use super::{Context, Interrupt, Plan, Row, Scan, catalog, types};
 use crate::error::{Result, SqlError, UNSUPPORTED, unsupported};

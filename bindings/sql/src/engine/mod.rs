@@ -36,7 +36,7 @@ use std::time::Instant;
 
 use pgwire::api::Type;
 use rusqlite::types::Value;
-use tenure::admin::Table;
+use tenure::statements::Table;
 
 use crate::error::{Result, SqlError};
 

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use pgwire::api::Type;
 use regex_lite::Regex;
 use rusqlite::types::Value;
-use tenure::admin::{ColumnType, SqlValue};
+use tenure::statements::{ColumnType, SqlValue};
 
 use super::catalog;
 use super::syntax::MAX_NAME_BYTES;

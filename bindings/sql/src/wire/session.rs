@@ -21,7 +21,7 @@ use pgwire::messages::response::{
 use pgwire::messages::startup::ParameterStatus;
 use pgwire::messages::{PgWireBackendMessage as Backend, PgWireFrontendMessage as Frontend};
 use rusqlite::types::Value;
-use tenure::admin::{RowFilter, Statements, TransactionState};
+use tenure::statements::{RowFilter, Statements, TransactionState};
 
 use super::channel::{Channel, protocol_violation};
 use super::clients::ClientEntry;

@@ -15,8 +15,8 @@ use pgwire::messages::startup::{Authentication, BackendKeyData, SecretKey};
 use pgwire::messages::{PgWireBackendMessage, PgWireFrontendMessage, ProtocolVersion};
 use pgwire::tokio::server::negotiate_tls;
 use socket2::{SockRef, TcpKeepalive};
-use tenure::admin::UserClass;
 use tenure::base::{Rng, SystemRng};
+use tenure::statements::UserClass;
 
 use super::channel::{Channel, block_on, protocol_violation};
 use super::clients::ClientEntry;

@@ -1,7 +1,7 @@
 //! Routes a statement to its executor by its first word.
 
 use pgwire::api::Type;
-use tenure::admin::{SqlState, Statements};
+use tenure::statements::{SqlState, Statements};
 
 use crate::engine::{Column, Context, Interrupt, Plan, is_listed, types};
 use crate::error::{Result, SqlError, UNSUPPORTED, unsupported};

@@ -11,8 +11,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use pgwire::api::auth::sasl::scram::{SCRAM_ITERATIONS, ScramSecret, gen_salted_password};
 use ring::{digest, hmac};
-use tenure::admin::UserClass;
 use tenure::base::permissions::{self, Protection};
+use tenure::statements::UserClass;
 
 /// Maximum size of the user file.
 const MAX_FILE_BYTES: u64 = 1 << 20;

@@ -16,7 +16,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::base::sync::lock;
 use crate::base::{Rng, SeededRng, SystemClock};
-use crate::membership::{
+use crate::gossip::{
     DetectorOptions, Directory, KeyRing, ListedHost, PeerChange, PeerState, sample_messages,
 };
 use crate::net::{DatagramSealer, Datagrams, UdpDatagrams};

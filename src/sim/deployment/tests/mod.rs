@@ -15,7 +15,7 @@ use crate::base::sync::lock;
 use crate::base::{Status, thread};
 use crate::ledger::schedules::{OrchestratorState, RunScope, Schedule, Task};
 use crate::node::LockOptions;
-use crate::node::orchestrator::Handler;
+use crate::orchestrator::Handler;
 
 // I-01, I-02, I-24, I-35, I-36, I-39, I-40.
 #[test]

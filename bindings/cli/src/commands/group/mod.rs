@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde_json::json;
-use tenure::node::shards::{
+use tenure::replication::{
     GroupChange, GroupSpec, GroupStatus, ReplicationMode, RouteCommand, ShardOptions, Shards,
     parse_ranges,
 };

@@ -1,7 +1,7 @@
 //! `tenure group status`, and the descriptions of groups that other commands share.
 
 use serde_json::{Value, json};
-use tenure::node::shards::{GroupStatus, ReplicaStatus, ReplicationMode};
+use tenure::replication::{GroupStatus, ReplicaStatus, ReplicationMode};
 
 use crate::error::{Exit, Result};
 use crate::name::{Name, escaped_json};

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tenure::ledger::schedules::{OrchQuery, OrchQueryResult, RunState, ScheduleInfo};
-use tenure::node::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
+use tenure::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
 
 use self::format::{Precision, ScheduleRow, definition_lines, report, timestamp};
 use super::once;

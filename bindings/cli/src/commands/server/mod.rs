@@ -5,7 +5,7 @@ mod roll;
 use std::time::Duration;
 
 use serde_json::json;
-use tenure::node::shards::{GroupStatus, RouteCommand, ShardOptions, Shards};
+use tenure::replication::{GroupStatus, RouteCommand, ShardOptions, Shards};
 
 use super::group::why_no_primary;
 use crate::context::Context;

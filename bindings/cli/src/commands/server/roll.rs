@@ -14,7 +14,7 @@ use std::{env, io};
 use rustix::fs::{Access, access};
 use serde_json::json;
 use tenure::base::{self, Status};
-use tenure::node::shards::{GroupStatus, HostStatus, NodeState, RouteCommand, Shards};
+use tenure::replication::{GroupStatus, HostStatus, NodeState, RouteCommand, Shards};
 
 use super::{evacuate_until_clear, missing_successor};
 use crate::error::{Error, Exit, Result};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use tenure::node::shards::{
+use tenure::replication::{
     Explanation, GroupStatus, HostStatus, MigrationStatus, MigrationSubject, NodeState,
     RangeStatus, ReplicaStatus, ShardRange, Shards, format_ranges,
 };

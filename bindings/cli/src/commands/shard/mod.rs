@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::json;
-use tenure::node::shards::{
+use tenure::replication::{
     Explanation, RouteCommand, ShardCommand, ShardOptions, Shards, format_ranges, parse_ranges,
 };
 

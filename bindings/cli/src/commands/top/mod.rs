@@ -14,7 +14,7 @@ use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event};
 use tenure::base::process;
 use tenure::node::Node;
-use tenure::ops::view::StatusView;
+use tenure::status::view::StatusView;
 
 use self::screen::Screen;
 use self::tables::View;
@@ -52,7 +52,7 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
 }
 
 fn read_status(node: &Node) -> StatusView {
-    escape_names(tenure::ops::status::view(node, true))
+    escape_names(tenure::status::view(node, true))
 }
 
 /// Polls the status on a thread, so that an unreachable cluster does not block key presses. The

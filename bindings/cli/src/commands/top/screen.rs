@@ -11,9 +11,9 @@ use ratatui::style::Style;
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{List, ListState};
 use tenure::base::escape::printable;
-use tenure::ops::alerts::AlertLevel;
-use tenure::ops::format_duration;
-use tenure::ops::view::{LockRow, StatusView};
+use tenure::status::alerts::AlertLevel;
+use tenure::status::format_duration;
+use tenure::status::view::{LockRow, StatusView};
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 use super::tables::{Table, View, shape};

@@ -2,10 +2,10 @@
 
 use std::fmt::Display;
 
-use tenure::node::shards::{GroupStatus, ReplicaStatus};
-use tenure::ops::alerts::AlertLevel;
-use tenure::ops::format_duration;
-use tenure::ops::view::{GateRow, LockRow, MemberRow, ScheduleRow, StatusView};
+use tenure::replication::{GroupStatus, ReplicaStatus};
+use tenure::status::alerts::AlertLevel;
+use tenure::status::format_duration;
+use tenure::status::view::{GateRow, LockRow, MemberRow, ScheduleRow, StatusView};
 
 use crate::commands::group::status::{lag, position};
 use crate::name::Name;

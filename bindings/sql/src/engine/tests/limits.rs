@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pgwire::api::Type;
 use rusqlite::types::Value;
-use tenure::admin::RowFilter;
+use tenure::statements::RowFilter;
 
 use super::{context, execute, interrupt, never, plan, rows};
 use crate::engine::{Plan, syntax};

@@ -6,7 +6,7 @@ mod postgresql;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tenure::admin::{RowFilter, SqlValue, Table};
+use tenure::statements::{RowFilter, SqlValue, Table};
 
 use super::{CancelToken, Context, Interrupt, Plan, Row};
 use crate::error::Result;

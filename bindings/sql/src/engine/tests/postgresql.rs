@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use pgwire::api::Type;
-use tenure::admin::{SqlValue, Table};
+use tenure::statements::{SqlValue, Table};
 
 use super::{execute, never, plan, rows};
 use crate::engine::types::output;

@@ -1,0 +1,152 @@
+//! [`Placement`]: chooses the nodes for a group's replicas.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::base::mutant::mutant;
+use crate::ledger::replication::row::{GroupRow, NodeRow, NodeState};
+use crate::ledger::replication::table::RouteTable;
+
+/// Replacement of one replica of a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replacement {
+    /// Name of the group.
+    pub group: String,
+    /// Node of the replica to remove.
+    pub replaces: String,
+    /// Node of the replica to add; empty if enough other replicas remain.
+    pub node: String,
+}
+
+/// Replica placement policy. Chooses active nodes that are below their group limit. Places a
+/// group's replicas in distinct zones if there are enough zones.
+pub struct Placement<'a> {
+    table: &'a RouteTable,
+    /// Nodes whose replicas must be replaced.
+    removed: BTreeSet<&'a str>,
+    /// Zones of all nodes that have not been decommissioned.
+    zones: BTreeSet<&'a str>,
+    /// Number of replicas per node, including the replicas that this `Placement` has planned.
+    load: BTreeMap<&'a str, u32>,
+}
+
+impl<'a> Placement<'a> {
+    /// Creates a placement that puts no replica on the nodes in `removed`.
+    pub fn new(table: &'a RouteTable, removed: impl IntoIterator<Item = &'a str>) -> Placement<'a> {
+        let present = table.nodes.values().filter(|node| node.state != NodeState::Decommissioned);
+        let zones = present.map(NodeRow::zone).filter(|zone| !zone.is_empty()).collect();
+        let mut load = BTreeMap::new();
+        for replica in table.groups.values().flat_map(|group| &group.replicas) {
+            *load.entry(replica.node.as_str()).or_default() += 1;
+        }
+        Placement { table, removed: removed.into_iter().collect(), zones, load }
+    }
+
+    fn is_retained(&self, name: &str) -> bool {
+        !self.removed.contains(name)
+            && self
+                .table
+                .nodes
+                .get(name)
+                .is_some_and(|node| matches!(node.state, NodeState::Active | NodeState::Evacuating))
+    }
+
+    fn load(&self, node: &NodeRow) -> u32 {
+        // A removed replica counts toward the load until the node has deleted its data.
+        self.load.get(node.name.as_str()).copied().unwrap_or(0) + node.drops.len() as u32
+    }
+
+    /// Returns whether a node can take one more replica.
+    pub fn has_capacity(&self, node: &NodeRow) -> bool {
+        node.spec.max_groups == 0 || self.load(node) < node.spec.max_groups
+    }
+
+    /// Returns whether a node may receive a replica of `group` without an operator's command. A new
+    /// replica replaces the node's data, so the node must have no data of its own.
+    pub fn is_spare_for(&self, node: &NodeRow, group: &GroupRow) -> bool {
+        let has_same_host = match node.spec.stores_shards() {
+            true => self.table.can_own_shards(group),
+            false => node.spec.only_group == group.name && self.table.owned(group.number) == 0,
+        };
+        has_same_host
+            && (!node.spec.has_data || mutant!("server-with-data-assigned"))
+            && !node.spec.is_draining
+            && !node.is_dropping(&group.name)
+    }
+
+    /// Returns whether the group's replicas must be in distinct zones.
+    pub fn is_zoned(&self, group: &GroupRow) -> bool {
+        self.zones.len() >= group.size as usize
+    }
+
+    /// Returns the best node for a new replica of `group`, given that its other replicas are on the
+    /// nodes in `other_nodes`.
+    pub fn choose(&self, group: &GroupRow, other_nodes: &[&str]) -> Option<&'a NodeRow> {
+        let replicas = other_nodes.iter().filter_map(|name| self.table.nodes.get(*name));
+        let used_zones: BTreeSet<&str> =
+            replicas.map(NodeRow::zone).filter(|zone| !zone.is_empty()).collect();
+        let is_zoned = self.is_zoned(group);
+        let fits = |node: &&NodeRow| {
+            node.state == NodeState::Active
+                && node.session.0 != 0
+                && !self.removed.contains(node.name.as_str())
+                && group.replica(&node.name).is_none()
+                && !other_nodes.contains(&node.name.as_str())
+                && !(is_zoned && used_zones.contains(node.zone()))
+                && self.has_capacity(node)
+                && self.is_spare_for(node, group)
+        };
+        // Choose the node with the fewest replicas relative to its weight. Ties are broken by name.
+        let relative_load = |node: &&NodeRow| {
+            u64::from(self.load(node)) * 1_000_000 / u64::from(node.spec.weight.max(1))
+        };
+        self.table.nodes.values().filter(fits).min_by_key(relative_load)
+    }
+
+    /// Records a new replica on a node.
+    pub fn add(&mut self, node: &'a NodeRow) {
+        *self.load.entry(&node.name).or_default() += 1;
+    }
+
+    /// Plans replacements for all replicas on the removed nodes. Returns the replacements and the
+    /// groups for which too few nodes remain.
+    pub fn plan_replacements(&mut self) -> (Vec<Replacement>, Vec<&'a GroupRow>) {
+        self.plan_replacements_in(self.table.groups.values())
+    }
+
+    /// Like [`Placement::plan_replacements`], but only for `groups`.
+    pub fn plan_replacements_in(
+        &mut self,
+        groups: impl Iterator<Item = &'a GroupRow>,
+    ) -> (Vec<Replacement>, Vec<&'a GroupRow>) {
+        let (mut changes, mut unplaceable) = (Vec::new(), Vec::new());
+        let is_removed = |name: &str| self.removed.contains(name);
+        let affected: Vec<&GroupRow> = groups
+            .filter(|group| group.replicas.iter().any(|replica| is_removed(&replica.node)))
+            .collect();
+        for group in affected {
+            let (mut other_nodes, mut to_replace) = (Vec::new(), Vec::new());
+            for replica in &group.replicas {
+                match self.is_retained(&replica.node) {
+                    true => other_nodes.push(replica.node.as_str()),
+                    false => to_replace.push(replica.node.as_str()),
+                }
+            }
+            for old_node in to_replace {
+                let mut node = "";
+                if other_nodes.len() < group.size as usize {
+                    let Some(chosen) = self.choose(group, &other_nodes) else {
+                        unplaceable.push(group);
+                        break;
+                    };
+                    node = &chosen.name;
+                    self.add(chosen);
+                    other_nodes.push(node);
+                }
+                let (group, replaces, node) =
+                    (group.name.clone(), old_node.to_owned(), node.to_owned());
+                changes.push(Replacement { group, replaces, node });
+            }
+        }
+        (changes, unplaceable)
+    }
+}

@@ -1,0 +1,120 @@
+//! The routing table: replica groups, the shards that they store, and migrations.
+//!
+//! The host database stores and replicates the data. The ledger decides which replica of a group
+//! becomes primary, and which group owns each shard. As in Kafka, each group has a set of *in-sync*
+//! replicas. The others are *learners* (unrelated to Raft learners).
+//!
+//! A primary holds the group's lock ([`group_lock_key`]), whose fencing token is its *epoch*. Every
+//! change that a primary proposes carries its epoch, so the ledger rejects changes from a deposed
+//! primary.
+//!
+//! This module is the ledger's side of failover and migration. `election` describes how a primary
+//! is chosen, and `replication::shard::migration` describes how shards move. A shard migration
+//! copies the data, *fences* the shards (pauses writes to them), and then *cuts over* (makes the
+//! target group their owner).
+//!
+//! Invariants after every operation:
+//! - A shard has at most one owner. A new migration of a shard can start only after the previous
+//!   one has cut over or been aborted.
+//! - The group's lock is granted only to the process that an election or a switchover has chosen.
+//! - A learner joins the in-sync set only when the primary admits it, or when the learner itself
+//!   becomes primary. There are two exceptions, which mark every replica as in sync: the first
+//!   election of a group that has no data, and a forced recovery (see `Routes::freeze`).
+//! - From `Fence` until `Cutover` or `Unfence`, a migrating shard stays fenced against writes, even
+//!   across a failover.
+//! - A group that owns shards cannot be deleted, nor can a node that has replicas.
+
+mod command;
+mod group;
+mod limits;
+mod op;
+mod row;
+mod state;
+mod table;
+#[cfg(test)]
+mod tests;
+
+pub use group::election::{ElectionBlocker, REPORT_WAIT_MS, UNSAFE_WAIT_MS};
+pub use group::placement::{Placement, Replacement};
+pub use group::position::{LogPosition, PositionHistory, ReplicaPosition};
+pub use group::progress::{GroupProgress, ReplicaProgress};
+pub use op::{
+    GroupChange, GroupSpec, PositionReport, PrimaryOp, ProgressPage, RouteCommand, RouteOp,
+    RouteOutcome, RoutePage, RouteQuery, RouteQueryResult, RouteRejection,
+};
+pub use row::{
+    AbortReason, CallbackError, ElectionBasis, FinishedMigration, GroupPhase, GroupReplica,
+    GroupRow, Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow, NodeSpec,
+    NodeState, PageCursor, PrimaryElect, ProcessIdentity, PromotionCause, ReplicationMode,
+    RouteRow, RouteSettings, ShardRange,
+};
+pub use state::{Routes, RoutesImage};
+pub use table::RouteTable;
+
+use crate::base::Key;
+use crate::base::ids::NODE_ID_MAX;
+
+/// Maximum number of shards.
+pub const SHARDS_MAX: u32 = 1 << 20;
+/// Maximum number of groups.
+pub const GROUPS_MAX: usize = 65_536;
+/// Maximum number of registered nodes.
+pub const NODES_MAX: usize = 65_536;
+/// Maximum number of migrations in progress.
+pub const MIGRATIONS_MAX: usize = 4_096;
+/// Maximum length of a group name, in bytes. The group's gate is named `g/` followed by the group
+/// name, so the limit leaves two bytes for that prefix.
+pub const GROUP_NAME_MAX: usize = NODE_ID_MAX - 2;
+/// Maximum number of replicas in a group.
+pub const REPLICAS_MAX: usize = 16;
+/// Maximum number of shard ranges in one migration.
+pub const RANGES_MAX: usize = 64;
+/// Maximum number of nodes in one command.
+pub const COMMAND_NODES_MAX: usize = 1_024;
+/// Maximum number of pending deletions per node. A deletion is pending from when the node leaves a
+/// group until the node has deleted that group's data. If a node at this limit leaves one more
+/// group, the node never deletes that group's data.
+pub const DROPS_MAX: usize = 1_024;
+/// Maximum number of groups in one position report or progress query.
+pub const REPORTS_MAX: usize = 64;
+/// Maximum number of callback errors in a node's registration.
+pub const CALLBACK_ERRORS_MAX: usize = 16;
+/// Maximum number of labels on a node.
+pub const NODE_LABELS_MAX: usize = 16;
+/// Maximum length of a node's address, a label name or a label value, in bytes.
+pub const NODE_TEXT_MAX: usize = 256;
+/// Maximum length of a note or an error message, in bytes.
+pub const NOTE_MAX: usize = 256;
+/// Number of finished migrations that the table retains.
+pub const HISTORY_MAX: usize = 256;
+
+/// Key prefix of the group locks.
+pub const GROUP_LOCK_PREFIX: &[u8] = b"tenure/group/";
+/// Watch key that fires on every change to the table. Watchers receive the table's revision in
+/// place of a fencing token.
+pub const ROUTES_WATCH_KEY: &[u8] = b"tenure/routes";
+
+/// Key prefix of the load report locks. A node publishes its load in the metadata of such a lock.
+pub const LOAD_LOCK_PREFIX: &[u8] = b"tenure/load/";
+/// Key of the lock that elects the rebalancer, the node that plans migrations automatically.
+pub const BALANCER_KEY: &[u8] = b"tenure/balance";
+
+/// Returns whether `key` is a group lock, a load report lock or the rebalancer's lock. The hosts
+/// that store replicas acquire these internal locks. Such hosts may be clients of the cluster
+/// rather than members.
+pub fn is_shard_host_lock(key: &Key) -> bool {
+    let name = key.as_bytes();
+    name.starts_with(GROUP_LOCK_PREFIX)
+        || name.starts_with(LOAD_LOCK_PREFIX)
+        || name == BALANCER_KEY
+}
+
+/// Returns the key of the lock held by a group's primary; `None` if `group` is not a valid name.
+pub fn group_lock_key(group: &str) -> Option<Key> {
+    Key::new(&[GROUP_LOCK_PREFIX, group.as_bytes()].concat()).ok()
+}
+
+/// Returns the name of the group that a lock belongs to; `None` if it is not a group lock.
+pub fn group_of(key: &Key) -> Option<&str> {
+    key.as_bytes().strip_prefix(GROUP_LOCK_PREFIX).and_then(|name| std::str::from_utf8(name).ok())
+}

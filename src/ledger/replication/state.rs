@@ -1,0 +1,689 @@
+//! [`Routes`]: the routing table's state machine, a component of the ledger.
+//!
+//! A *group* is a primary and its replicas. A *forced recovery* restarts the cluster from a state
+//! that lacks later log entries. The table is then *frozen*: until an operator confirms that the
+//! table is correct, the ledger accepts only corrections to it.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::super::component::{Component, ComponentContext, Eligibility, LockEffect, QueryContext};
+use super::super::history::HistoryEvent;
+use super::super::issued_leases::RequiredLock;
+use super::super::parts::split;
+use super::super::recovery::Recovery;
+use super::super::rejection::Rejection;
+use super::group::placement::Placement;
+use super::group::progress::GroupProgress;
+use super::op::{
+    PrimaryOp, ProgressPage, RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteQuery,
+    RouteQueryResult, RouteRejection,
+};
+use super::row::{
+    ElectionBasis, FinishedMigration, GroupPhase, GroupRow, Migration, MigrationKind,
+    MigrationOutcome, MigrationStep, NodeRow, PageCursor, ProcessIdentity, RouteRow, RouteSettings,
+    ShardRange,
+};
+use super::table::RouteTable;
+use super::{REPORTS_MAX, ROUTES_WATCH_KEY, group_lock_key, group_of, limits};
+use crate::base::codec::{self, Decode, Encode};
+use crate::base::mutant::mutant;
+use crate::base::{Key, Result, SessionId};
+
+/// Maximum number of entries in the change log.
+const CHANGE_LOG_MAX: usize = 4_096;
+/// Target size of a page, in bytes. The last row may take the page past this size, but the page
+/// still fits within a client's message size limit.
+const PAGE_BYTES: usize = 256 << 10;
+/// Maximum size of a response to `RouteQuery::Changes`, in bytes.
+const CHANGES_BYTES: usize = 512 << 10;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum RouteKey {
+    Settings,
+    Node(String),
+    Group(u32),
+    Migration(u64),
+    Finished(u64),
+    Shards(ShardRange),
+}
+
+/// The routing table, a log of its recent changes, and the replicas' positions.
+#[derive(Debug, Default)]
+pub struct Routes {
+    pub(super) table: RouteTable,
+    /// Reported positions, by group ID.
+    pub(super) progress: BTreeMap<u32, GroupProgress>,
+    /// Index of [`GroupProgress::timer_ms`], as (ledger time, group ID).
+    timers: BTreeSet<(u64, u32)>,
+    /// Change log for incremental reads: the revision and key of each changed row, oldest first.
+    changes: VecDeque<(u64, RouteKey)>,
+    /// `changes` contains every change after this revision.
+    compacted_rev: u64,
+}
+
+/// One snapshot part of [`Routes`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum RoutesImage {
+    /// Rows of the table.
+    Rows(Vec<RouteRow>),
+    /// Reported positions.
+    Progress(Vec<GroupProgress>),
+}
+
+/// The effects of an operation on other parts of the ledger.
+#[derive(Default)]
+pub(super) struct RouteEffects {
+    /// Group locks that the ledger may now be able to grant to a waiting replica.
+    group_locks: BTreeSet<Key>,
+    /// Group locks whose holder must give them up.
+    pub(super) revoked_locks: Vec<Key>,
+    pub(super) events: Vec<HistoryEvent>,
+}
+
+impl RouteEffects {
+    fn apply(self, cx: &mut ComponentContext<'_>) {
+        cx.lock_effects.extend(self.revoked_locks.into_iter().map(LockEffect::Revoke));
+        cx.lock_effects.extend(self.group_locks.into_iter().map(LockEffect::Recheck));
+        cx.history_events.extend(self.events);
+    }
+}
+
+/// Context of one operation on the table. Tracks the rows that the operation changes.
+pub(super) struct RouteChange<'a> {
+    pub(super) routes: &'a mut Routes,
+    /// Ledger time, in ms.
+    pub(super) now: u64,
+    /// The table's new revision if the operation changes anything.
+    pub(super) rev: u64,
+    changed: bool,
+    pub(super) effects: RouteEffects,
+}
+
+impl RouteChange<'_> {
+    pub(super) fn table(&self) -> &RouteTable {
+        &self.routes.table
+    }
+
+    pub(super) fn find_group(&self, name: &str) -> std::result::Result<GroupRow, RouteRejection> {
+        self.table().group(name).cloned().ok_or(RouteRejection::NoGroup)
+    }
+
+    /// Returns the reported positions of an existing group.
+    pub(super) fn progress(&mut self, group: u32) -> &mut GroupProgress {
+        let new = || GroupProgress { group, ..GroupProgress::default() };
+        self.routes.progress.entry(group).or_insert_with(new)
+    }
+
+    /// Sets or clears the time at which [`RouteChange::on_timer`] is called for a group.
+    pub(super) fn set_timer(&mut self, group: u32, timer_ms: Option<u64>) {
+        if let Some(old_ms) = std::mem::replace(&mut self.progress(group).timer_ms, timer_ms) {
+            self.routes.timers.remove(&(old_ms, group));
+        }
+        self.routes.timers.extend(timer_ms.map(|at_ms| (at_ms, group)));
+    }
+
+    fn log_change(&mut self, key: RouteKey) {
+        self.changed = true;
+        self.routes.changes.push_back((self.rev, key));
+        while self.routes.changes.len() > CHANGE_LOG_MAX {
+            if let Some((rev, _)) = self.routes.changes.pop_front() {
+                self.routes.compacted_rev = rev;
+            }
+        }
+    }
+
+    pub(super) fn settings(&mut self) -> &mut RouteSettings {
+        self.log_change(RouteKey::Settings);
+        &mut self.routes.table.settings
+    }
+
+    /// Sets the number of shards. All start unassigned.
+    pub(super) fn define(&mut self, shards: u32) {
+        let settings = RouteSettings { shards, ..*self.settings() };
+        self.routes.table.put(RouteRow::Settings(settings));
+    }
+
+    pub(super) fn put_node(&mut self, row: NodeRow) {
+        self.put_node_unversioned(NodeRow { rev: self.rev, ..row });
+    }
+
+    /// Like [`RouteChange::put_node`], but keeps the row's own revision.
+    pub(super) fn put_node_unversioned(&mut self, row: NodeRow) {
+        self.log_change(RouteKey::Node(row.name.clone()));
+        self.routes.table.put(RouteRow::Node(row));
+    }
+
+    pub(super) fn remove_node(&mut self, name: String) {
+        self.routes.table.nodes.remove(&name);
+        self.log_change(RouteKey::Node(name));
+    }
+
+    pub(super) fn put_group(&mut self, row: GroupRow) {
+        let table = self.table();
+        debug_assert!(
+            (1..=table.settings.last_group).contains(&row.number),
+            "the group ID must have been issued"
+        );
+        debug_assert!(
+            table.group(&row.name).is_none_or(|existing| existing.number == row.number),
+            "group names must be unique"
+        );
+        debug_assert!(!row.replicas.is_empty(), "a group must have a replica");
+        debug_assert!(
+            row.replicas.iter().all(|replica| table.nodes.contains_key(&replica.node)),
+            "replicas must be on registered nodes"
+        );
+        debug_assert!((1..=row.size).contains(&row.min_in_sync), "min_in_sync must be 1 to size");
+        self.log_change(RouteKey::Group(row.number));
+        if matches!(row.phase, GroupPhase::Elected(_)) {
+            self.effects.group_locks.extend(group_lock_key(&row.name));
+        }
+        self.progress(row.number).replicas.retain(|node, _| row.replica(node).is_some());
+        self.routes.table.put(RouteRow::Group(GroupRow { rev: self.rev, ..row }));
+    }
+
+    /// Records that a migration moves `ranges` into or out of a group. The row's revision does not
+    /// change, because the rebalancer (the node that plans migrations) bases several commands on
+    /// one table revision. A newer row revision would make the ledger reject the remaining
+    /// commands.
+    pub(super) fn record_migrated(&mut self, number: u32, ranges: &[ShardRange]) {
+        let Some(mut group) = self.table().groups.get(&number).cloned() else { return };
+        let span = |a: ShardRange, b: ShardRange| ShardRange {
+            first: a.first.min(b.first),
+            last: a.last.max(b.last),
+        };
+        let migrated = ranges.iter().copied().chain(group.migrated).reduce(span);
+        if std::mem::replace(&mut group.migrated, migrated) != migrated {
+            self.log_change(RouteKey::Group(group.number));
+            self.routes.table.put(RouteRow::Group(group));
+        }
+    }
+
+    pub(super) fn remove_group(&mut self, number: u32) {
+        debug_assert!(self.table().owned(number) == 0, "a deleted group must own no shards");
+        self.log_change(RouteKey::Group(number));
+        self.set_timer(number, None);
+        self.routes.progress.remove(&number);
+        self.routes.table.put(RouteRow::GroupDeleted(number));
+    }
+
+    pub(super) fn put_migration(&mut self, row: Migration) {
+        debug_assert!(
+            matches!(row.kind, MigrationKind::Shards { .. })
+                == matches!(
+                    row.step,
+                    MigrationStep::Copy | MigrationStep::Fence | MigrationStep::Cleanup
+                ),
+            "the step must belong to this kind of migration"
+        );
+        if let Some(existing) = self.table().migrations.get(&row.id) {
+            debug_assert!(existing.kind == row.kind, "a migration's kind must not change");
+            debug_assert!(existing.attempt <= row.attempt, "attempt numbers must not decrease");
+            debug_assert!(existing.is_abortable() || !row.is_abortable(), "a cutover is final");
+            debug_assert!(
+                existing.step != MigrationStep::Copy || row.is_abortable(),
+                "the shards must be fenced before the cutover"
+            );
+        }
+        self.log_change(RouteKey::Migration(row.id));
+        self.routes.table.put(RouteRow::Migration(Migration { rev: self.rev, ..row }));
+    }
+
+    pub(super) fn finish_migration(&mut self, row: Migration, end: MigrationOutcome) {
+        debug_assert!(self.table().migrations.contains_key(&row.id), "migration finished twice");
+        self.log_change(RouteKey::Migration(row.id));
+        self.log_change(RouteKey::Finished(row.id));
+        self.routes.table.migrations.remove(&row.id);
+        let row = Migration { rev: self.rev, ..row };
+        self.routes.table.add_to_history(FinishedMigration { row, end, ended_ms: self.now });
+    }
+
+    pub(super) fn set_owner(&mut self, range: ShardRange, group: u32) {
+        debug_assert!(self.table().groups.contains_key(&group), "a shard's owner must exist");
+        debug_assert!(range.last < self.table().settings.shards, "the shards must exist");
+        self.log_change(RouteKey::Shards(range));
+        self.routes.table.set_owner(range, group);
+    }
+
+    /// Returns the result of a successful operation.
+    pub(super) fn done(&self) -> RouteOutcome {
+        RouteOutcome::Done { rev: if self.changed { self.rev } else { self.routes.table.rev } }
+    }
+}
+
+impl Routes {
+    pub(in crate::ledger) fn table(&self) -> &RouteTable {
+        &self.table
+    }
+
+    /// Freezes the table after a forced recovery. The recovered table may lack changes that hosts
+    /// have already executed.
+    fn freeze(&mut self, recovery: Recovery) {
+        self.table.rev = recovery.advance(self.table.rev);
+        self.table.settings.frozen = true;
+        let rev = self.table.rev;
+        for node in self.table.nodes.values_mut() {
+            // In the lost changes, the node may have deleted data or rejoined a former group. Its
+            // pending deletions may thus be wrong, so discard them.
+            (node.spec.process, node.drops) = (ProcessIdentity::default(), Vec::new());
+        }
+        for group in self.table.groups.values_mut() {
+            (group.phase, group.round, group.rev) = (GroupPhase::Electing, rev, rev);
+            group.successor.clear();
+            // Discard an operator's choice of primary, because the chosen replica may no longer
+            // have the same data.
+            group.basis = match &group.basis {
+                ElectionBasis::FirstPrimary(_) => ElectionBasis::AllEmpty,
+                ElectionBasis::AcceptedLoss(_) => ElectionBasis::Unclean,
+                basis => basis.clone(),
+            };
+            // The in-sync set may be out of date, so the election needs a report from every
+            // replica. Marking all replicas as in sync and unproven has that effect.
+            for replica in &mut group.replicas {
+                (replica.in_sync, replica.unproven_rev) = (true, rev);
+            }
+        }
+        for progress in self.progress.values_mut() {
+            let (group, floor) = (progress.group, progress.floor);
+            // Any replica may have been promoted in the changes that were lost.
+            let winners = self.table.groups.get(&group).into_iter().flat_map(GroupRow::members);
+            *progress =
+                GroupProgress { group, floor, winners: winners.collect(), ..Default::default() };
+        }
+        self.timers.clear();
+        // The nodes' cached copies of the table may contain the lost changes. Force the nodes to
+        // read the whole table again.
+        self.changes.clear();
+        self.compacted_rev = rev;
+    }
+
+    /// Returns whether an operation must be rejected because the table is frozen.
+    fn is_frozen_for(&self, op: &RouteOp) -> bool {
+        let is_allowed = matches!(
+            op,
+            RouteOp::Command { command: RouteCommand::Confirm | RouteCommand::Assign { .. }, .. }
+        );
+        self.table.settings.frozen && !is_allowed
+    }
+
+    /// Runs an operation, and increments the revision if it changes a row.
+    fn change<R>(
+        &mut self,
+        now: u64,
+        action: impl FnOnce(&mut RouteChange<'_>) -> R,
+    ) -> (R, RouteEffects) {
+        let (rev, effects) = (self.table.rev + 1, RouteEffects::default());
+        let mut change = RouteChange { routes: self, now, rev, changed: false, effects };
+        let result = action(&mut change);
+        let RouteChange { changed, effects, .. } = change;
+        if changed {
+            self.table.rev = rev;
+        }
+        (result, effects)
+    }
+
+    /// Returns the current state of each row that changed after revision `since`.
+    fn changes_after(&self, since: u64, clock_ms: u64) -> RouteQueryResult {
+        if since < self.compacted_rev || since > self.table.rev {
+            return RouteQueryResult::Compacted;
+        }
+        let later = self.changes.iter().rev().take_while(|(rev, _)| *rev > since);
+        let keys: BTreeSet<&RouteKey> = later.map(|(_, key)| key).collect();
+        let (mut rows, mut length) = (Vec::new(), 0);
+        for row in keys.into_iter().flat_map(|key| self.rows_of(key)) {
+            length += codec::length(&row);
+            if length > CHANGES_BYTES {
+                return RouteQueryResult::Compacted;
+            }
+            rows.push(row);
+        }
+        RouteQueryResult::Rows(RoutePage { rev: self.table.rev, clock_ms, rows, next: None })
+    }
+
+    fn rows_of(&self, key: &RouteKey) -> Vec<RouteRow> {
+        let table = &self.table;
+        vec![match key {
+            RouteKey::Settings => RouteRow::Settings(table.settings),
+            RouteKey::Node(name) => table.nodes.get(name).map_or_else(
+                || RouteRow::NodeDeleted(name.clone()),
+                |row| RouteRow::Node(row.clone()),
+            ),
+            RouteKey::Group(number) => table
+                .groups
+                .get(number)
+                .map_or(RouteRow::GroupDeleted(*number), |row| RouteRow::Group(row.clone())),
+            RouteKey::Migration(id) => table
+                .migrations
+                .get(id)
+                .map_or(RouteRow::MigrationDeleted(*id), |row| RouteRow::Migration(row.clone())),
+            RouteKey::Finished(id) => {
+                let finished = table.history.iter().filter(|record| record.row.id == *id);
+                return finished.cloned().map(RouteRow::Finished).collect();
+            }
+            RouteKey::Shards(range) => {
+                let parts = table.parts(std::slice::from_ref(range));
+                return parts.map(|(part, group)| RouteRow::Shards(part, group)).collect();
+            }
+        }]
+    }
+
+    /// Returns all rows after the cursor, in a fixed order, each with its own cursor.
+    fn rows_after(
+        &self,
+        after: Option<&PageCursor>,
+    ) -> impl Iterator<Item = (RouteRow, PageCursor)> {
+        let table = &self.table;
+        let section = |cursor: &PageCursor| match cursor {
+            PageCursor::Node(_) => 1,
+            PageCursor::Group(_) => 2,
+            PageCursor::Migration(_) => 3,
+            PageCursor::Finished(_) => 4,
+            PageCursor::Shard(_) => 5,
+        };
+        let at = after.map_or(0, section);
+        let settings = (at == 0)
+            .then(|| (RouteRow::Settings(table.settings), PageCursor::Node(String::new())));
+        let node = match after {
+            Some(PageCursor::Node(name)) => name.as_str(),
+            _ => "",
+        };
+        let nodes = (at <= 1).then(|| {
+            use std::ops::Bound::{Excluded, Unbounded};
+            let rows = table.nodes.range::<str, _>((Excluded(node), Unbounded));
+            rows.map(|(name, row)| (RouteRow::Node(row.clone()), PageCursor::Node(name.clone())))
+        });
+        let group = match after {
+            Some(PageCursor::Group(number)) => number.saturating_add(1),
+            _ => 0,
+        };
+        let groups = (at <= 2).then(|| {
+            let rows = table.groups.range(group..);
+            rows.map(|(number, row)| (RouteRow::Group(row.clone()), PageCursor::Group(*number)))
+        });
+        let first_migration = match after {
+            Some(PageCursor::Migration(id)) => id.saturating_add(1),
+            _ => 0,
+        };
+        let migrations = (at <= 3).then(|| {
+            let rows = table.migrations.range(first_migration..);
+            rows.map(|(id, row)| (RouteRow::Migration(row.clone()), PageCursor::Migration(*id)))
+        });
+        // The history is ordered by finish time, not by ID.
+        let finished = match after {
+            Some(PageCursor::Finished(id)) => {
+                table.history.iter().position(|r| r.row.id == *id).map_or(0, |at| at + 1)
+            }
+            _ => 0,
+        };
+        let history = (at <= 4).then(|| {
+            let rows = table.history.iter().skip(finished);
+            rows.map(|row| (RouteRow::Finished(row.clone()), PageCursor::Finished(row.row.id)))
+        });
+        let shard = match after {
+            Some(PageCursor::Shard(shard)) => shard.saturating_add(1),
+            _ => 0,
+        };
+        let shards = table.ranges(shard).filter(|(_, group)| *group != 0);
+        let shards = shards
+            .map(|(range, group)| (RouteRow::Shards(range, group), PageCursor::Shard(range.last)));
+        settings
+            .into_iter()
+            .chain(nodes.into_iter().flatten())
+            .chain(groups.into_iter().flatten())
+            .chain(migrations.into_iter().flatten())
+            .chain(history.into_iter().flatten())
+            .chain(shards)
+    }
+
+    fn page(&self, after: Option<&PageCursor>, clock_ms: u64) -> RoutePage {
+        let mut page = RoutePage { rev: self.table.rev, clock_ms, ..RoutePage::default() };
+        let mut length = 0;
+        for (row, cursor) in self.rows_after(after) {
+            length += codec::length(&row);
+            page.rows.push(row);
+            if length >= PAGE_BYTES {
+                page.next = Some(cursor);
+                break;
+            }
+        }
+        page
+    }
+
+    /// Returns one message for each group that a `Decommission` command would leave with too few
+    /// nodes for its replicas. Does not execute the command.
+    fn rejections(&self, command: &RouteCommand) -> Vec<String> {
+        let RouteCommand::Decommission(nodes) = command else { return Vec::new() };
+        let mut placement = Placement::new(&self.table, nodes.iter().map(String::as_str));
+        let describe = |group: &GroupRow| {
+            format!("too few nodes remain for group {} ({} replicas)", group.name, group.size)
+        };
+        placement.plan_replacements().1.into_iter().map(describe).collect()
+    }
+}
+
+impl Component for Routes {
+    type Op = RouteOp;
+    type Outcome = RouteOutcome;
+    type Query = RouteQuery;
+    type QueryResult = RouteQueryResult;
+    type Image = RoutesImage;
+
+    fn check(op: &RouteOp) -> Result<()> {
+        limits::check_op(op)
+    }
+
+    fn is_idempotent(op: &RouteOp) -> bool {
+        // A retry would restart a migration that has finished in the meantime.
+        !matches!(
+            op,
+            RouteOp::Command {
+                command: RouteCommand::Migrate { .. } | RouteCommand::ChangeReplica { .. },
+                ..
+            } | RouteOp::Rebalance { .. }
+        )
+    }
+
+    fn grows_state(op: &RouteOp) -> bool {
+        // Failover and work in progress must be able to finish even when disk space is low.
+        match op {
+            RouteOp::Command { command, .. } => !matches!(
+                command,
+                RouteCommand::AlterGroup(_)
+                    | RouteCommand::DropGroup(_)
+                    | RouteCommand::Switchover { .. }
+                    | RouteCommand::Evacuate(_)
+                    | RouteCommand::Restore(_)
+                    | RouteCommand::Abort(_)
+                    | RouteCommand::AcceptLoss { .. }
+                    | RouteCommand::Confirm
+            ),
+            RouteOp::Join { .. } | RouteOp::Rebalance { .. } => true,
+            _ => false,
+        }
+    }
+
+    fn required_lock(op: &RouteOp) -> Option<&RequiredLock> {
+        match op {
+            RouteOp::Primary { lock, .. } | RouteOp::Rebalance { lock, .. } => Some(lock),
+            _ => None,
+        }
+    }
+
+    fn locks_read(&self, op: &RouteOp) -> Vec<Key> {
+        let group = match op {
+            RouteOp::Command { command: RouteCommand::Migrate { to, .. }, .. }
+            | RouteOp::Rebalance { command: RouteCommand::Migrate { to, .. }, .. } => {
+                Some(to.as_str())
+            }
+            RouteOp::Primary { step: PrimaryOp::Cutover { id, .. }, .. } => {
+                self.table.migrations.get(id).map(|row| self.table.group_name(row.target()))
+            }
+            RouteOp::OpenElection { group, .. } => Some(self.table.group_name(*group)),
+            _ => None,
+        };
+        group.and_then(group_lock_key).into_iter().collect()
+    }
+
+    fn apply(
+        &mut self,
+        op: &RouteOp,
+        cx: &mut ComponentContext<'_>,
+    ) -> std::result::Result<RouteOutcome, Rejection> {
+        if self.is_frozen_for(op) {
+            return Ok(RouteOutcome::Rejected(RouteRejection::Frozen));
+        }
+        let (now, rev) = (cx.now, self.table.rev);
+        let requester = cx.requester.as_ref().map(|(session, name)| (*session, name.as_str()));
+        let requester = requester.ok_or(Rejection::NoSession);
+        // The holder of the lock in `locks_read`.
+        let holder = cx.lock_holders.first().copied().flatten();
+        let is_alive = |session: SessionId| cx.ledger.is_session_alive(session, now);
+        let next_id = || cx.ledger.next_token().0;
+        let (result, effects) = self.change(now, |change| {
+            Ok(match op {
+                RouteOp::Join { spec, exited } => change.join(requester?, spec, *exited, &is_alive),
+                RouteOp::Leave(process) => change.leave(requester?.1, *process),
+                RouteOp::Dropped(group) => change.record_drop(requester?.1, group),
+                RouteOp::Report { process, seq, seen_rev, reports } => {
+                    change.report(requester?, *process, (*seq, *seen_rev), reports)
+                }
+                RouteOp::OpenElection { group, round } => {
+                    change.open_election(*group, *round, holder.is_some())
+                }
+                RouteOp::Command { command, expected } => {
+                    change.execute(command, *expected, holder.is_some(), &next_id)
+                }
+                RouteOp::Rebalance { command, expected, .. } => match cx.lock_check {
+                    Ok(()) => change.execute(command, Some(*expected), holder.is_some(), &next_id),
+                    Err(current) => Err(RouteRejection::NotPrimary { current }),
+                },
+                RouteOp::Primary { lock, step } => match (requester?, cx.lock_check) {
+                    (_, Err(current)) if !mutant!("stale-primary-accepted") => {
+                        Err(RouteRejection::NotPrimary { current })
+                    }
+                    ((session, _), _) => change.apply_primary_op(lock, session, step, holder),
+                },
+            })
+        });
+        debug_assert!(
+            matches!(result, Ok(Ok(_))) || self.table.rev == rev,
+            "a rejected operation must change nothing"
+        );
+        effects.apply(cx);
+        result.map(|outcome| outcome.unwrap_or_else(RouteOutcome::Rejected))
+    }
+
+    fn query(&self, query: &RouteQuery, cx: &QueryContext<'_>) -> RouteQueryResult {
+        match query {
+            RouteQuery::Page(after) => RouteQueryResult::Rows(self.page(after.as_ref(), cx.now)),
+            RouteQuery::Changes(since) => self.changes_after(*since, cx.now),
+            RouteQuery::Rejections(command) => RouteQueryResult::Messages(self.rejections(command)),
+            RouteQuery::Revision => self.changes_after(self.table.rev, cx.now),
+            RouteQuery::Progress(groups) => {
+                let groups = groups.iter().take(REPORTS_MAX).filter_map(|g| self.progress.get(g));
+                let (rev, groups) = (self.table.rev, groups.cloned().collect());
+                RouteQueryResult::Progress(ProgressPage { rev, clock_ms: cx.now, groups })
+            }
+        }
+    }
+
+    fn recover(&mut self, recovery: Recovery, _: &mut ComponentContext<'_>) {
+        self.freeze(recovery);
+    }
+
+    fn write_snapshot(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {
+        if self.table.rev == 0 {
+            return Ok(());
+        }
+        split(self.progress.values().cloned(), REPORTS_MAX, |part| {
+            out(RoutesImage::Progress(part))
+        })?;
+        let mut after = None;
+        loop {
+            let page = self.page(after.as_ref(), 0);
+            out(RoutesImage::Rows(page.rows))?;
+            match page.next {
+                Some(cursor) => after = Some(cursor),
+                None => return out(RoutesImage::Rows(vec![RouteRow::Revision(self.table.rev)])),
+            }
+        }
+    }
+
+    fn load_snapshot_part(&mut self, image: Self::Image) {
+        match image {
+            RoutesImage::Rows(rows) => rows.into_iter().for_each(|row| self.table.put(row)),
+            RoutesImage::Progress(groups) => {
+                for progress in groups {
+                    self.timers.extend(progress.timer_ms.map(|at_ms| (at_ms, progress.group)));
+                    self.progress.insert(progress.group, progress);
+                }
+            }
+        }
+        // Snapshots omit the change log, so lagging readers must read the whole table.
+        self.compacted_rev = self.table.rev;
+    }
+
+    fn eligibility(&self, lock: &Key, session: SessionId) -> Eligibility {
+        let Some(name) = group_of(lock) else { return Eligibility::Unrestricted };
+        match self.table.group(name).map(|group| &group.phase) {
+            Some(GroupPhase::Elected(elect)) if elect.session == session && session.0 != 0 => {
+                Eligibility::Chosen
+            }
+            _ => Eligibility::Excluded,
+        }
+    }
+
+    fn watch_revision(&self) -> Option<(&'static [u8], u64)> {
+        Some((ROUTES_WATCH_KEY, self.table.rev))
+    }
+
+    fn references_dead_session(&self, is_alive: &dyn Fn(SessionId) -> bool) -> bool {
+        self.table.nodes.values().any(|node| node.session.0 != 0 && !is_alive(node.session))
+    }
+
+    fn deadline(&self) -> Option<u64> {
+        self.timers.first().map(|(at_ms, _)| *at_ms)
+    }
+
+    fn expire(&mut self, limit: u32, cx: &mut ComponentContext<'_>) {
+        let (now, ledger) = (cx.now, cx.ledger);
+        let ((), effects) = self.change(now, |change| {
+            change.remove_dead_sessions(&|session| ledger.is_session_alive(session, now));
+            // Read the timers only now, because the removal can end an election and set a new
+            // timer.
+            let due = change.routes.timers.iter().take_while(|(at_ms, _)| *at_ms <= now);
+            let due: Vec<u32> = due.take(limit as usize).map(|(_, group)| *group).collect();
+            due.into_iter().for_each(|group| change.on_timer(group));
+        });
+        effects.apply(cx);
+    }
+
+    fn remove_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
+        let remove = |change: &mut RouteChange<'_>| change.remove_dead_sessions(&|s| s != session);
+        self.change(cx.now, remove).1.apply(cx);
+    }
+}
+
+impl RouteTable {
+    /// Dry run: returns the table that would result from a command, using the ledger's own rules.
+    /// `expected` is the revision on which the command is based, as in [`RouteOp::Command`].
+    /// `has_primary` is whether the target group of a shard migration has a primary.
+    ///
+    /// # Errors
+    /// The reason for which the ledger would reject the command.
+    pub fn dry_run(
+        &self,
+        command: &RouteCommand,
+        expected: Option<u64>,
+        has_primary: bool,
+        now_ms: u64,
+    ) -> std::result::Result<RouteTable, RouteRejection> {
+        let mut routes = Routes { table: self.clone(), ..Routes::default() };
+        let existing =
+            self.migrations.keys().chain(self.history.iter().map(|finished| &finished.row.id));
+        let next = existing.max().map_or(1, |latest| latest + 1);
+        let (outcome, _) = routes
+            .change(now_ms, |change| change.execute(command, expected, has_primary, &|| next));
+        outcome.map(|_| routes.table)
+    }
+}

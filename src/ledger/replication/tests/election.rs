@@ -1,0 +1,394 @@
+//! Tests of primary elections and of the floor (the highest position that all in-sync replicas have
+//! reported), run through the ledger. Each test has one group, `g1`.
+#![allow(clippy::unwrap_used, clippy::panic)]
+
+use super::fixture::{MAX_LOSS_MS, PROMOTION_TIMEOUT_MS, RoutesFixture, TTL_MS};
+use crate::ledger::replication::ReplicaPosition::{At, Empty, Resyncing, Unknown};
+use crate::ledger::replication::ReplicationMode::{Async, Sync};
+use crate::ledger::replication::*;
+use crate::ledger::{
+    ComponentQuery, ComponentResult, HistoryKind, Op, Outcome, Query, QueryResult, RenewalMode,
+    Spec,
+};
+
+const NODES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
+
+/// Bootstraps a group on the first `size` nodes. Its primary is `n1`.
+fn serving(mode: ReplicationMode, size: usize) -> RoutesFixture {
+    let mut c = RoutesFixture::new(NODES.len());
+    c.bootstrap(1, &NODES[..size], GroupSpec { mode, ..GroupSpec::default() });
+    c
+}
+
+impl RoutesFixture {
+    /// Returns a position in the epoch of the last promoted primary.
+    fn at(&self, offset: u64) -> LogPosition {
+        LogPosition { epoch: self.row(1).epoch.0, offset }
+    }
+
+    fn report_offsets(&mut self, offsets: &[(&str, u64)]) {
+        offsets.iter().for_each(|(node, offset)| self.report(1, node, At(self.at(*offset))));
+    }
+
+    /// Stops the primary `n1`, and opens an election.
+    fn lose_primary(&mut self) {
+        self.stop("n1");
+        self.open_election(1).unwrap();
+    }
+
+    /// Advances the clock past all election timers, and returns why there is still no winner.
+    fn blocker(&mut self) -> ElectionBlocker {
+        self.advance(UNSAFE_WAIT_MS + REPORT_WAIT_MS);
+        assert_eq!(self.row(1).phase, GroupPhase::Electing);
+        self.table().election_blocker(&self.row(1), &self.progress(1)).unwrap()
+    }
+
+    fn alter(&mut self, change: GroupChange) -> Result<u64, RouteRejection> {
+        self.execute(RouteCommand::AlterGroup(GroupChange { group: "g1".into(), ..change }))
+    }
+
+    /// Promotes the election's winner, which records a failover event. Returns that event's upper
+    /// bound on the time span of the lost writes, in ms.
+    fn reported_loss_ms(&mut self) -> Option<u64> {
+        self.promote(1);
+        let result = self.ledger.query(&Query::Component(ComponentQuery::History(0)));
+        let QueryResult::Component(ComponentResult::History(page)) = result else { panic!() };
+        match page.entries.last().unwrap().event.kind {
+            HistoryKind::Failover { max_loss_ms } => max_loss_ms,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+fn missing(nodes: &[&str]) -> ElectionBlocker {
+    ElectionBlocker::MissingReports(nodes.iter().map(|node| (*node).to_owned()).collect())
+}
+
+#[test]
+fn only_the_winner_acquires_the_lease() {
+    let mut c = RoutesFixture::new(3);
+    c.create(1, &["n1", "n2"], GroupSpec::default()).unwrap();
+    for node in ["n3", "n2", "n1"] {
+        assert!(matches!(c.campaign(1, node), Outcome::Queued { .. }), "{node}");
+    }
+    c.report(1, "n2", Empty);
+    assert_eq!(c.blocker(), missing(&["n1"]));
+    c.report(1, "n1", Empty);
+    assert_eq!(c.primary(1), "n1");
+    c.promote(1);
+    assert_eq!(c.row(1).in_sync(), 2);
+    assert_eq!(c.open_election(1), Err(RouteRejection::HasPrimary));
+    c.stop("n1");
+    assert_eq!(c.primary(1), "", "nobody may acquire a free lease before an election");
+}
+
+#[test]
+fn new_group_with_data_needs_a_first_primary_that_has_it() {
+    let mut c = RoutesFixture::new(3);
+    c.create(1, &["n1", "n2"], GroupSpec::default()).unwrap();
+    c.report(1, "n1", Empty);
+    c.report(1, "n2", At(LogPosition::default()));
+    assert_eq!(c.blocker(), ElectionBlocker::NeedsFirstPrimary(vec!["n2".into()]));
+    let (group, node) = (String::from("g1"), String::from("n3"));
+    let add = RouteCommand::ChangeReplica { group, node, replaces: String::new() };
+    assert_eq!(c.execute(add), Err(RouteRejection::NoPrimary));
+    let name = |node: &str| RouteCommand::Switchover { group: "g1".into(), node: node.into() };
+    c.execute(name("n1")).unwrap();
+    assert_eq!(c.blocker(), ElectionBlocker::EmptyFirstPrimary("n1".into()));
+    c.execute(name("n2")).unwrap();
+    c.promote(1);
+    assert_eq!((c.primary(1), c.row(1).in_sync()), ("n2", 1));
+}
+
+#[test]
+fn furthest_replica_wins_by_epoch_and_then_by_offset() {
+    let mut c = serving(Sync, 4);
+    c.lose_primary();
+    c.report(1, "n2", At(LogPosition { epoch: 0, offset: 99 }));
+    c.report_offsets(&[("n3", 5), ("n4", 6)]);
+    assert_eq!(c.elected(1), "n4");
+}
+
+#[test]
+fn election_waits_briefly_for_further_reports() {
+    let mut c = serving(Sync, 3);
+    c.lose_primary();
+    c.report_offsets(&[("n3", 5)]);
+    c.advance(REPORT_WAIT_MS - 1);
+    assert_eq!(c.elected(1), "");
+    assert_eq!(c.ledger.next_deadline(), Some(c.ledger.clock_ms() + 1));
+    c.advance(1);
+    assert_eq!(c.elected(1), "n3");
+    c.promote(1);
+    let in_sync: Vec<bool> = c.row(1).replicas.iter().map(|replica| replica.in_sync).collect();
+    assert_eq!(in_sync, [false, true, true], "min_in_sync keeps the replica that is running");
+}
+
+#[test]
+fn report_counts_only_if_the_replica_has_detached_in_this_election() {
+    let mut c = serving(Sync, 2);
+    let (position, old_round) = (At(c.at(5)), c.row(1).round);
+    c.lose_primary();
+    for detached_in in [None, Some(old_round)] {
+        c.send("n2", PositionReport { group: 1, position, detached_in, has_regressed: false });
+        assert_eq!(c.blocker(), missing(&["n1", "n2"]));
+    }
+}
+
+#[test]
+fn restart_voids_a_report_and_a_victory() {
+    let mut c = serving(Sync, 3);
+    c.lose_primary();
+    c.report_offsets(&[("n2", 5)]);
+    c.restart("n2");
+    assert_eq!(c.blocker(), missing(&["n1", "n2", "n3"]));
+    c.report_offsets(&[("n2", 4), ("n3", 5)]);
+    assert_eq!(c.elected(1), "n3");
+    c.restart("n3");
+    assert!(matches!(c.campaign(1, "n3"), Outcome::Queued { .. }));
+}
+
+#[test]
+fn unproven_replica_is_elected_only_after_all_in_sync_replicas_have_reported() {
+    for has_regressed in [false, true] {
+        let mut c = serving(Sync, 2);
+        let position = At(c.at(3));
+        match has_regressed {
+            true => c.send(
+                "n2",
+                PositionReport { group: 1, position, detached_in: None, has_regressed },
+            ),
+            false => c.restart("n2"),
+        }
+        c.lose_primary();
+        c.report(1, "n2", position);
+        assert_eq!(c.blocker(), missing(&["n1"]));
+        c.start("n1");
+        c.report(1, "n1", Unknown);
+        assert_eq!(c.blocker(), missing(&["n1"]), "n1 may have the latest writes");
+        c.report(1, "n1", Resyncing);
+        assert_eq!(c.elected(1), "n2");
+    }
+}
+
+#[test]
+fn floor_follows_the_slowest_in_sync_replica_in_the_current_epoch() {
+    let mut c = serving(Sync, 3);
+    let rev = c.table().rev;
+    c.report_offsets(&[("n1", 9), ("n2", 7)]);
+    c.report(1, "n3", At(LogPosition { epoch: 0, offset: 99 }));
+    assert_eq!(c.progress(1).floor, None);
+    c.report_offsets(&[("n3", 4)]);
+    assert_eq!((c.progress(1).floor, c.table().rev), (Some(c.at(4)), rev));
+    c.propose(1, PrimaryOp::Exclude { node: "n3".into() }).unwrap();
+    assert_eq!(c.progress(1).floor, Some(c.at(7)));
+    c.report_offsets(&[("n2", 1)]);
+    assert_eq!(c.progress(1).floor, Some(c.at(7)), "the floor must never fall");
+}
+
+#[test]
+fn replicas_behind_the_floor_are_elected_only_if_the_loss_is_accepted() {
+    let mut c = serving(Sync, 2);
+    let accept = RouteCommand::AcceptLoss { group: "g1".into(), node: "n2".into() };
+    assert_eq!(c.execute(accept.clone()), Err(RouteRejection::HasPrimary));
+    c.report_offsets(&[("n1", 9), ("n2", 9)]);
+    ["n1", "n2"].iter().for_each(|node| c.restart(node));
+    c.open_election(1).unwrap();
+    c.report_offsets(&[("n1", 8), ("n2", 3)]);
+    assert_eq!(c.blocker(), ElectionBlocker::BehindFloor(c.at(9)));
+    c.execute(accept).unwrap();
+    assert_eq!(c.reported_loss_ms(), None);
+    assert_eq!((c.primary(1), c.row(1).in_sync(), c.progress(1).floor), ("n2", 1, None));
+}
+
+#[test]
+fn accepted_loss_is_cancelled_once_a_regular_election_is_possible() {
+    let mut c = serving(Async, 3);
+    c.report_offsets(&[("n1", 9), ("n2", 3), ("n3", 3)]);
+    c.lose_primary();
+    c.execute(RouteCommand::AcceptLoss { group: "g1".into(), node: "n2".into() }).unwrap();
+    assert_eq!(c.blocker(), missing(&["n2"]));
+    c.start("n1");
+    c.report_offsets(&[("n1", 9), ("n3", 3), ("n2", 3)]);
+    assert_eq!((c.reported_loss_ms(), c.primary(1)), (Some(MAX_LOSS_MS), "n1"));
+}
+
+#[test]
+fn closing_primary_protects_its_last_writes() {
+    let mut c = serving(Async, 2);
+    c.propose(1, PrimaryOp::RaiseFloor { position: c.at(9), is_final: true }).unwrap();
+    c.lose_primary();
+    c.report_offsets(&[("n2", 8)]);
+    assert_eq!(c.blocker(), ElectionBlocker::BehindFloor(c.at(9)));
+    c.start("n1");
+    c.report_offsets(&[("n1", 9)]);
+    assert_eq!((c.reported_loss_ms(), c.primary(1)), (Some(0), "n1"));
+}
+
+#[test]
+fn unsafe_options_take_effect_only_after_a_wait() {
+    let unclean = GroupChange { unclean_election: Some(true), ..GroupChange::default() };
+    let trusting = GroupChange { trust_restarted_disks: Some(true), ..GroupChange::default() };
+    assert_eq!(serving(Async, 2).alter(trusting.clone()), Err(RouteRejection::InvalidSettings));
+    for (change, offset, winner) in [(&unclean, 6, "n2"), (&trusting, 7, "n2"), (&trusting, 6, "")]
+    {
+        let mut c = serving(Sync, 2);
+        c.alter(change.clone()).unwrap();
+        c.report_offsets(&[("n1", 5), ("n2", 7)]);
+        c.restart("n2");
+        c.lose_primary();
+        c.report_offsets(&[("n2", offset)]);
+        c.advance(UNSAFE_WAIT_MS - 1);
+        assert_eq!(c.elected(1), "");
+        c.advance(1);
+        assert_eq!(c.elected(1), winner, "{change:?} at {offset}");
+        assert!(winner.is_empty() || c.reported_loss_ms().is_none());
+    }
+}
+
+#[test]
+fn async_election_needs_half_of_the_replicas_and_reports_its_loss_bound() {
+    let mut c = serving(Async, 4);
+    c.lose_primary();
+    c.report_offsets(&[("n2", 5)]);
+    assert_eq!(c.blocker(), missing(&["n1", "n3", "n4"]));
+    c.report_offsets(&[("n3", 6)]);
+    c.advance(REPORT_WAIT_MS);
+    let position = c.at(6);
+    assert_eq!((c.reported_loss_ms(), c.primary(1)), (Some(MAX_LOSS_MS), "n3"));
+    assert_eq!((c.row(1).in_sync(), c.progress(1).floor), (2, Some(position)));
+}
+
+#[test]
+fn async_election_needs_the_old_members_until_a_change_is_confirmed() {
+    for (is_confirmed, winner) in [(false, ""), (true, "n2")] {
+        let mut c = serving(Async, 3);
+        let (group, replaces) = (String::from("g1"), String::from("n3"));
+        let id = c.execute(RouteCommand::ChangeReplica { group, node: String::new(), replaces });
+        c.propose(1, PrimaryOp::RemoveReplica(id.unwrap())).unwrap();
+        if is_confirmed {
+            let (holders, rev) = (c.row(1).members(), c.row(1).rev);
+            c.propose(1, PrimaryOp::ConfirmMembership { holders, rev }).unwrap();
+        }
+        c.lose_primary();
+        c.report_offsets(&[("n2", 5)]);
+        assert_eq!(c.elected(1), winner);
+    }
+}
+
+#[test]
+fn handover_is_rejected_after_the_switchover_was_cancelled() {
+    let mut c = serving(Sync, 2);
+    let request = || PrimaryOp::RequestSwitchover("n2".into());
+    let hand_over = |c: &RoutesFixture| PrimaryOp::HandOver {
+        position: c.at(5),
+        pause_us: 0,
+        rev: c.row(1).rev,
+    };
+    c.propose(1, request()).unwrap();
+    let late = hand_over(&c);
+    c.propose(1, PrimaryOp::CancelSwitchover("too slow".into())).unwrap();
+    assert_eq!(c.row(1).switchover_error, "too slow");
+    c.propose(1, request()).unwrap();
+    assert_eq!(c.propose(1, late), Err(RouteRejection::Changed { rev: c.row(1).rev }));
+    c.propose(1, hand_over(&c)).unwrap();
+    assert_eq!(c.elected(1), "n2");
+    assert_eq!(c.propose(1, request()), Err(RouteRejection::Stale), "n1 has handed over");
+}
+
+#[test]
+fn ledger_restored_at_any_step_of_an_election_behaves_identically() {
+    let steps: [fn(&mut RoutesFixture); 10] = [
+        |c| {
+            _ = c.alter(GroupChange { trust_restarted_disks: Some(true), ..GroupChange::default() })
+        },
+        |c| c.report_offsets(&[("n1", 9), ("n2", 7), ("n3", 8)]),
+        |c| ["n2", "n3"].iter().for_each(|node| c.restart(node)),
+        |c| _ = c.campaign(1, "n2"),
+        RoutesFixture::lose_primary,
+        |c| c.report_offsets(&[("n2", 7)]),
+        |c| c.advance(UNSAFE_WAIT_MS),
+        |c| c.advance(REPORT_WAIT_MS - 1),
+        |c| c.advance(1),
+        |c| c.promote(1),
+    ];
+    let state = |c: &RoutesFixture| {
+        (c.table(), c.progress(1), c.ledger.next_deadline(), c.ledger.state_hash().unwrap())
+    };
+    let (mut original, mut copies) = (serving(Sync, 3), Vec::new());
+    // Until it has passed, the first winner's deadline stays the lower bound in `next_deadline`.
+    original.advance(PROMOTION_TIMEOUT_MS);
+    for (index, step) in steps.into_iter().enumerate() {
+        copies.push(original.restored());
+        step(&mut original);
+        for copy in &mut copies {
+            step(copy);
+            assert_eq!(state(copy), state(&original), "after step {index}");
+        }
+    }
+    assert_eq!(original.row(1).serving(), Some("n2"));
+}
+
+#[test]
+fn election_after_a_forced_recovery_needs_every_replica_and_keeps_the_floor() {
+    let mut c = serving(Sync, 3);
+    c.propose(1, PrimaryOp::Exclude { node: "n3".into() }).unwrap();
+    c.report_offsets(&[("n1", 5), ("n2", 5)]);
+    c.ledger.recover(0, 1);
+    c.execute(RouteCommand::Confirm).unwrap();
+    ["n1", "n2"].iter().for_each(|node| c.start(node));
+    c.report_offsets(&[("n1", 5), ("n2", 5)]);
+    assert_eq!(c.blocker(), missing(&["n3"]), "n3 may have been primary in the lost entries");
+    assert_eq!(c.progress(1).floor, Some(c.at(5)));
+    c.start("n3");
+    c.report_offsets(&[("n3", 6)]);
+    assert_eq!(c.elected(1), "n3");
+}
+
+#[test]
+fn winner_that_is_not_promoted_in_time_loses_the_lease() {
+    let mut c = serving(Sync, 3);
+    c.lose_primary();
+    c.report_offsets(&[("n2", 5), ("n3", 5)]);
+    c.campaign(1, "n2");
+    // Neither other changes to the group nor a snapshot may clear the timer.
+    c.start("n1");
+    c.report_offsets(&[("n3", 5)]);
+    let mut c = c.restored();
+    c.advance(PROMOTION_TIMEOUT_MS - 1);
+    assert_eq!(c.open_election(1), Err(RouteRejection::HasPrimary));
+    c.advance(1);
+    assert_eq!(c.primary(1), "");
+    let (_, token) = c.primaries["g1"];
+    assert!(c.propose_as("n2", 1, token, PrimaryOp::Promoted { max_loss_ms: 0 }).is_err());
+    assert!(matches!(c.campaign(1, "n2"), Outcome::Queued { .. }));
+
+    c.open_election(1).unwrap();
+    c.report_offsets(&[("n3", 5)]);
+    c.advance(REPORT_WAIT_MS);
+    c.promote(1);
+    c.advance(2 * PROMOTION_TIMEOUT_MS);
+    assert_eq!(c.primary(1), "n3");
+}
+
+#[test]
+fn winner_that_keeps_renewing_and_ignores_the_revocation_is_replaced() {
+    let mut c = serving(Sync, 3);
+    c.lose_primary();
+    c.report_offsets(&[("n2", 5), ("n3", 5)]);
+    let spec = Spec { ttl_ms: 2_000, renew: RenewalMode::Gate, ..Spec::default() };
+    let key = group_lock_key("g1").unwrap();
+    c.apply(c.sessions["n2"], Op::Acquire { key, spec, wait_ms: None, req: 1 });
+    assert_eq!(c.primary(1), "n2");
+    // The ledger waits one session TTL and two lease TTLs for the holder to confirm.
+    for _ in 0..(PROMOTION_TIMEOUT_MS + u64::from(TTL_MS) + 6_000) / 1_000 {
+        c.advance(1_000);
+        for node in ["n2", "n3"] {
+            c.apply(c.sessions[node], Op::RenewSession);
+        }
+    }
+    c.open_election(1).unwrap();
+    c.report_offsets(&[("n3", 5)]);
+    c.promote(1);
+    assert_eq!(c.primary(1), "n3");
+}

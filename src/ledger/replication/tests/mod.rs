@@ -1,0 +1,5 @@
+//! Unit tests of `ledger::replication`.
+
+mod commands;
+mod election;
+mod fixture;

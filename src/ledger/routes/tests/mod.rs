@@ -1,5 +1,0 @@
-//! Unit tests of `ledger::routes`.
-
-mod commands;
-mod election;
-mod fixture;

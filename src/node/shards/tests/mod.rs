@@ -1,4 +1,0 @@
-//! Unit tests of `node::shards`.
-
-#[allow(clippy::unwrap_used, clippy::panic)]
-mod hints;

@@ -1,0 +1,413 @@
+//! The planner decides which runs to start. It runs on the *driver*, the node that assigns runs.
+//!
+//! A *proposal* asks the ledger to start or skip a run. A *claim* is a proposal to start the run
+//! for a *tick* (a scheduled fire time). A *worker* is a node that executes runs, and a *budget* is
+//! a named cluster-wide semaphore. A schedule has one *watermark* per target (such as a node): the
+//! time up to which that target's ticks have been started, buffered or skipped.
+//!
+//! The planner keeps an incrementally updated cache of the ledger's schedules, and a timer queue
+//! with the next evaluation time of each schedule. It proposes the starts that are due.
+//!
+//! Safety does not depend on the planner, because the ledger revalidates every proposal. Concurrent
+//! planners, a stale cache or a wrong clock only cause rejected proposals.
+//!
+//! If the cache shows that a start lacks a budget or a free worker, the start is queued instead of
+//! proposed. It is retried when a run finishes, a limit is raised or a worker registers. Each of
+//! these changes triggers a planning round.
+
+mod backlog;
+pub mod dag;
+pub mod misfire;
+pub mod parse;
+pub mod place;
+mod proposals;
+pub mod themis;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::base::SessionId;
+use crate::ledger::schedules::calendar::Calendar;
+use crate::ledger::schedules::{
+    OrchOp, OrchOutcome, OrchestratorState, Pause, RunBudget, Schedule, ScheduleEntry, SkipReason,
+    Worker,
+};
+
+use self::backlog::{AvailableCapacity, ProposalBacklog};
+use self::proposals::{
+    CachedSchedule, ScheduleProposals, TargetLookup, UNAVAILABLE_POLL_MS, schedule_proposals,
+};
+
+/// Backoff before retrying a rejected proposal, in ms. A change to the proposal's schedule cancels
+/// the backoff.
+const REJECTION_BACKOFF_MS: i64 = 250;
+/// Maximum number of schedules evaluated per planning round.
+const MAX_SCHEDULES_PER_ROUND: usize = 4_096;
+
+/// Changes to the orchestrator state since a given version.
+#[derive(Debug, Default)]
+pub struct LedgerChanges {
+    version: u64,
+    nominal_ms: i64,
+    paused: Option<Pause>,
+    workers: Vec<Worker>,
+    budgets: BTreeMap<String, RunBudget>,
+    removed: Vec<String>,
+    schedules: Vec<CachedSchedule>,
+}
+
+impl LedgerChanges {
+    /// Reads the changes after version `since`. `clock` is the ledger clock and `local_ms` is the
+    /// caller's monotonic clock, both in ms.
+    pub fn read(state: &OrchestratorState, clock: u64, since: u64, local_ms: u64) -> LedgerChanges {
+        if state.version() == since {
+            return LedgerChanges {
+                version: since,
+                nominal_ms: state.nominal_ms(),
+                ..LedgerChanges::default()
+            };
+        }
+        let (changed, removed) = state.changed_since(since);
+        LedgerChanges {
+            version: state.version(),
+            nominal_ms: state.nominal_ms(),
+            paused: state.paused().cloned(),
+            workers: state.workers().cloned().collect(),
+            budgets: state.budgets().clone(),
+            removed: removed.cloned().collect(),
+            schedules: changed
+                .map(|entry: &ScheduleEntry| CachedSchedule::read(state, entry, clock, local_ms))
+                .collect(),
+        }
+    }
+}
+
+/// Result of a planning round.
+#[derive(Debug, Default)]
+pub struct Plan {
+    /// Proposals, in the order in which they must be submitted.
+    pub ops: Vec<OrchOp>,
+    /// When to plan again if nothing changes earlier, in Unix ms.
+    pub next_ms: Option<i64>,
+}
+
+/// An assignment that the cache does not show yet: (schedule ID, definition, worker).
+type PendingAssignment = (String, Arc<Schedule>, SessionId);
+
+/// Caches the ledger's schedules and computes proposals from them.
+#[derive(Debug, Default)]
+pub struct Planner {
+    version: u64,
+    nominal_ms: i64,
+    paused: Option<Pause>,
+    workers: Vec<Worker>,
+    budgets: BTreeMap<String, RunBudget>,
+    schedules: BTreeMap<String, CachedSchedule>,
+    /// Schedule ID of each active run.
+    run_schedules: BTreeMap<u64, String>,
+    /// Timer queue: (next evaluation time, schedule ID). `timer_index` indexes the same entries by
+    /// ID.
+    timers: BTreeSet<(i64, String)>,
+    timer_index: BTreeMap<String, i64>,
+    /// Proposals blocked on a resource.
+    backlog: ProposalBacklog,
+    pending_assignments: Vec<PendingAssignment>,
+    /// Schedules whose proposal was rejected for lack of a resource that the cache shows as free.
+    /// They are re-evaluated on the next cache update.
+    stale_rejections: BTreeSet<String>,
+    /// Maximum number of starts per planning round.
+    max_starts: usize,
+}
+
+impl Planner {
+    /// Creates a planner with an empty cache.
+    pub fn new() -> Planner {
+        Planner { max_starts: usize::MAX, ..Planner::default() }
+    }
+
+    /// Returns the state version that the cache reflects.
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Limits the number of starts in each subsequent planning round.
+    pub fn set_max_starts(&mut self, limit: usize) {
+        self.max_starts = limit;
+    }
+
+    /// Returns the number of registered workers. A restarted worker counts once, even if its old
+    /// session has not expired yet.
+    pub fn workers(&self) -> usize {
+        self.workers.iter().map(|w| w.name.as_str()).collect::<BTreeSet<_>>().len()
+    }
+
+    /// Returns the number of blocked starts per resource: `worker`, `start` or `budget NAME`.
+    pub fn waiting(&self) -> BTreeMap<String, usize> {
+        self.backlog.counts()
+    }
+
+    /// Returns the planning time, in Unix ms: the later of `wall_ms` and the latest wall time at
+    /// which a driver has dispatched work.
+    pub fn now_ms(&self, wall_ms: i64) -> i64 {
+        wall_ms.max(self.nominal_ms)
+    }
+
+    /// Applies ledger changes to the cache.
+    pub fn apply(&mut self, changes: LedgerChanges) {
+        self.nominal_ms = changes.nominal_ms;
+        if changes.version == self.version {
+            return;
+        }
+        self.version = changes.version;
+        let paused = std::mem::replace(&mut self.paused, changes.paused);
+        (self.workers, self.budgets) = (changes.workers, changes.budgets);
+        for id in changes.removed {
+            self.remove_schedule(&id);
+        }
+        for mut cached in changes.schedules {
+            let id = cached.definition.id.clone();
+            let old = self.schedules.remove(&id);
+            self.unindex_runs(old.as_ref());
+            let (calendar, waiting_since) = match old {
+                Some(old) => {
+                    ((old.revision == cached.revision).then_some(old.calendar), old.waiting_since)
+                }
+                None => (None, BTreeMap::new()),
+            };
+            cached.waiting_since = waiting_since;
+            // The definition may come from a node with different time zone data, so parsing it may
+            // fail on this node. The schedule's ticks then wait for a driver that can parse the
+            // definition.
+            cached.calendar =
+                calendar.unwrap_or_else(|| Calendar::new(&cached.definition).ok().map(Arc::new));
+            self.pending_assignments.retain(|(schedule_id, ..)| *schedule_id != id);
+            self.run_schedules.extend(cached.runs.iter().map(|r| (r.run, id.clone())));
+            self.set_timer(&id, i64::MIN);
+            self.schedules.insert(id, cached);
+        }
+        for id in std::mem::take(&mut self.stale_rejections) {
+            if let Some(cached) = self.schedules.get_mut(&id) {
+                cached.backoff_until_ms = i64::MIN;
+                self.set_timer(&id, i64::MIN);
+            }
+        }
+        if paused != self.paused {
+            let all: Vec<String> = self.schedules.keys().cloned().collect();
+            all.iter().for_each(|id| self.set_timer(id, i64::MIN));
+        }
+    }
+
+    fn unindex_runs(&mut self, cached: Option<&CachedSchedule>) {
+        for run in cached.into_iter().flat_map(|c| &c.runs) {
+            self.run_schedules.remove(&run.run);
+        }
+    }
+
+    fn remove_schedule(&mut self, id: &str) {
+        let cached = self.schedules.remove(id);
+        self.unindex_runs(cached.as_ref());
+        self.backlog.remove(id);
+        self.pending_assignments.retain(|(schedule_id, ..)| schedule_id != id);
+        if let Some(at) = self.timer_index.remove(id) {
+            self.timers.remove(&(at, id.to_owned()));
+        }
+    }
+
+    /// Marks a schedule for evaluation in the next planning round.
+    pub fn invalidate(&mut self, id: &str) {
+        if self.schedules.contains_key(id) {
+            self.set_timer(id, i64::MIN);
+        }
+    }
+
+    /// Sets a schedule's next evaluation time to `at`, unless an earlier time is already set.
+    fn set_timer(&mut self, id: &str, at: i64) {
+        if let Some(before) = self.timer_index.get(id).copied() {
+            if before <= at {
+                return;
+            }
+            self.timers.remove(&(before, id.to_owned()));
+        }
+        self.timer_index.insert(id.to_owned(), at);
+        self.timers.insert((at, id.to_owned()));
+    }
+
+    /// Runs a planning round. `wall_ms` is the caller's wall clock, in Unix ms. `local_ms` must
+    /// come from the same clock as in [`LedgerChanges::read`].
+    pub fn plan(&mut self, wall_ms: i64, local_ms: u64, target_lookup: TargetLookup<'_>) -> Plan {
+        let now_ms = self.now_ms(wall_ms);
+        let mut capacity = AvailableCapacity::new(
+            std::mem::take(&mut self.workers),
+            self.budgets.clone(),
+            self.max_starts,
+        );
+        for (_, definition, worker) in &self.pending_assignments {
+            capacity.deduct(definition, *worker);
+        }
+        let (mut ops, mut seen) = (Vec::new(), BTreeSet::new());
+        while seen.len() < MAX_SCHEDULES_PER_ROUND {
+            let mut ids = self.pop_due(now_ms, MAX_SCHEDULES_PER_ROUND - seen.len());
+            ids.extend(self.backlog.ready(&capacity, &seen, now_ms));
+            if ids.is_empty() {
+                break;
+            }
+            let mut all = Vec::new();
+            for id in ids {
+                if !seen.insert(id.clone()) {
+                    continue;
+                }
+                let evaluated =
+                    self.evaluate(&id, &capacity.workers, (now_ms, local_ms), target_lookup);
+                if let Some(check_ms) = evaluated.next_check_ms {
+                    self.set_timer(&id, check_ms.max(now_ms + 1));
+                }
+                all.extend(evaluated.all.into_iter().map(|proposal| (proposal, evaluated.slots)));
+            }
+            // Sort by rank, then by longest wait. A rank combines priority with waiting time, so a
+            // waiting proposal eventually sorts before every new proposal. The sort must be stable:
+            // each proposal for a target advances that target's watermark, and the next proposal is
+            // valid only against the advanced watermark.
+            all.sort_by_key(|(proposal, _)| (proposal.rank, proposal.at_ms));
+            let mut started: BTreeMap<String, usize> = BTreeMap::new();
+            for (proposal, slots) in all {
+                if !proposal.is_start() || proposal.overlaps {
+                    ops.push(proposal.into_op());
+                    continue;
+                }
+                let started = started.entry(proposal.definition.id.clone()).or_default();
+                // The schedule is at its parallelism limit. It is re-evaluated when a run finishes.
+                if *started >= slots {
+                    continue;
+                }
+                if let Some(op) = self.backlog.allocate(proposal, &mut capacity, now_ms) {
+                    *started += 1;
+                    ops.push(op);
+                }
+            }
+        }
+        self.workers = capacity.workers;
+        let starts = self.backlog.waits_for_start_quota().then_some(now_ms + REJECTION_BACKOFF_MS);
+        Plan {
+            ops,
+            next_ms: self.timers.first().map(|(at, _)| *at).into_iter().chain(starts).min(),
+        }
+    }
+
+    /// Pops up to `limit` schedules whose evaluation time has arrived.
+    fn pop_due(&mut self, now_ms: i64, limit: usize) -> Vec<String> {
+        let mut ids = Vec::new();
+        while let Some((_, id)) =
+            self.timers.first().filter(|(at, _)| *at <= now_ms && ids.len() < limit).cloned()
+        {
+            self.timers.pop_first();
+            self.timer_index.remove(&id);
+            ids.push(id);
+        }
+        ids
+    }
+
+    /// Recomputes a schedule's proposals and next evaluation time, discarding its blocked
+    /// proposals.
+    fn evaluate(
+        &mut self,
+        id: &str,
+        workers: &[Worker],
+        now: (i64, u64),
+        target_lookup: TargetLookup<'_>,
+    ) -> ScheduleProposals {
+        self.backlog.remove(id);
+        let global_pause_ms = self.paused.as_ref().map(|p| p.until_ms);
+        self.schedules
+            .get_mut(id)
+            .map(|cached| schedule_proposals(cached, workers, global_pause_ms, now, target_lookup))
+            .unwrap_or_default()
+    }
+
+    /// Returns the schedule ID of a claim or assignment.
+    fn schedule_id_of(&self, op: &OrchOp) -> Option<String> {
+        match op {
+            OrchOp::Claim(claim) => Some(claim.schedule.clone()),
+            OrchOp::Assign { run, .. } => self.run_schedules.get(run).cloned(),
+            _ => None,
+        }
+    }
+
+    /// Stops planning the schedule that `op` belongs to until `backoff_ms` has passed. Returns the
+    /// schedule's ID.
+    fn back_off(&mut self, op: &OrchOp, now_ms: i64, backoff_ms: i64) -> Option<String> {
+        let id = self.schedule_id_of(op)?;
+        self.backlog.remove(&id);
+        self.schedules.get_mut(&id)?.backoff_until_ms = now_ms + backoff_ms;
+        self.set_timer(&id, now_ms + backoff_ms);
+        Some(id)
+    }
+
+    /// Handles the ledger's response to a proposal. Returns a follow-up proposal, if any.
+    pub fn on_response(
+        &mut self,
+        op: &OrchOp,
+        response: OrchOutcome,
+        wall_ms: i64,
+    ) -> Option<OrchOp> {
+        let now_ms = self.now_ms(wall_ms);
+        match (response, op) {
+            (OrchOutcome::StaleRevision { current: 0 }, OrchOp::Claim(claim)) => {
+                self.remove_schedule(&claim.schedule)
+            }
+            (OrchOutcome::Claimed { .. }, op) => self.record_assignment(op),
+            (OrchOutcome::Done | OrchOutcome::Busy { due: false, .. }, _) => {}
+            (OrchOutcome::Halted, OrchOp::Claim(claim)) => {
+                // Too many runs of this tick have failed on other targets, so skip the tick for
+                // this target.
+                return Some(OrchOp::Skip {
+                    schedule: claim.schedule.clone(),
+                    target: claim.target.clone(),
+                    revision: claim.revision,
+                    from_ms: self.watermark(&claim.schedule, &claim.target).unwrap_or(i64::MIN),
+                    upto_ms: claim.tick_ms,
+                    count: 1,
+                    reason: SkipReason::Halted,
+                    now_ms,
+                });
+            }
+            (OrchOutcome::NoEligibleNode | OrchOutcome::BudgetExhausted, op) => {
+                let id = self.back_off(op, now_ms, UNAVAILABLE_POLL_MS);
+                self.stale_rejections.extend(id);
+            }
+            (_, op) => drop(self.back_off(op, now_ms, REJECTION_BACKOFF_MS)),
+        }
+        None
+    }
+
+    /// Records an assignment so that planning accounts for it before the cache shows it.
+    fn record_assignment(&mut self, op: &OrchOp) {
+        let Some(id) = self.schedule_id_of(op) else { return };
+        let Some(cached) = self.schedules.get_mut(&id) else { return };
+        match op {
+            OrchOp::Claim(claim) => {
+                cached.waiting_since.remove(&claim.target);
+                self.pending_assignments.push((id, cached.definition.clone(), claim.worker));
+            }
+            OrchOp::Assign { run, worker, .. } => {
+                let definition = cached
+                    .runs
+                    .iter()
+                    .find(|r| r.run == *run)
+                    .map_or(&cached.definition, |r| &r.definition);
+                self.pending_assignments.push((id, definition.clone(), *worker));
+            }
+            _ => {}
+        }
+    }
+
+    /// Handles a proposal that got no response. After a backoff, the proposal is retried if the
+    /// cache shows that it is still due.
+    pub fn on_no_response(&mut self, op: &OrchOp, wall_ms: i64) {
+        self.back_off(op, self.now_ms(wall_ms), REJECTION_BACKOFF_MS);
+    }
+
+    /// Returns the cached watermark of a target.
+    fn watermark(&self, schedule: &str, target: &str) -> Option<i64> {
+        self.schedules.get(schedule)?.watermarks.get(target).copied()
+    }
+}

@@ -1,0 +1,477 @@
+//! Computes the proposals for one schedule: claims and skips for due ticks, and assignments for
+//! waiting runs. The input is the cached ledger state of the *planner*, which decides which runs to
+//! start. A *worker* is a node that executes runs.
+//!
+//! A *tick* is a scheduled fire time, and a *proposal* is an operation that the ledger may reject.
+//! A *claim* creates the run for a tick, and an *assignment* gives an existing run to a worker. A
+//! schedule has one *watermark* per target (such as a node): the time up to which that target's
+//! ticks have been started, buffered or skipped.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::base::SessionId;
+use crate::base::mutant::mutant;
+use crate::ledger::schedules::calendar::Calendar;
+use crate::ledger::schedules::{
+    Claim, OrchOp, OrchestratorState, OverlapPolicy, Pause, Run, RunScope, RunState, Schedule,
+    ScheduleEntry, SkipReason, WindowStatus, Worker,
+};
+
+use super::misfire::due_ticks;
+use super::place::PlacementRequest;
+
+/// Poll interval for a schedule that is waiting for nodes, targets or workers, in ms.
+pub(crate) const UNAVAILABLE_POLL_MS: i64 = 1_000;
+/// Placeholder for the worker until one is chosen.
+const UNASSIGNED: SessionId = SessionId(0);
+
+/// Looks up a schedule's targets, each with the names of its nodes. Returns `None` if the targets
+/// are not known yet. Once they are known, the caller must call
+/// [`super::Planner::invalidate`].
+pub type TargetLookup<'a> = &'a dyn Fn(&Schedule) -> Option<Vec<(String, Vec<String>)>>;
+
+/// The parts of a run that planning needs.
+#[derive(Clone, Debug)]
+pub(crate) struct CachedRun {
+    pub run: u64,
+    target: String,
+    /// True if the run is assigned to a worker.
+    running: bool,
+    /// Earliest start time of a waiting run on the local clock, in ms; `None` for other runs.
+    due_at: Option<u64>,
+    manual: bool,
+    force: bool,
+    since: u64,
+    /// The run's last worker, if the run's lease has expired at least once.
+    failed_worker: Option<SessionId>,
+    /// The definition against which the ledger validates the run.
+    pub definition: Arc<Schedule>,
+}
+
+impl CachedRun {
+    fn read(run: &Run, clock: u64, local_ms: u64) -> CachedRun {
+        CachedRun {
+            run: run.id,
+            target: run.target.clone(),
+            running: run.token.0 != 0,
+            due_at: (run.state == RunState::Due)
+                .then(|| local_ms + run.until.saturating_sub(clock)),
+            manual: run.manual,
+            force: run.force,
+            since: local_ms.saturating_sub(clock.saturating_sub(run.since)),
+            failed_worker: (run.lost > 0).then_some(run.worker),
+            definition: run.definition.clone(),
+        }
+    }
+}
+
+/// The parts of a schedule that planning needs.
+#[derive(Debug)]
+pub(crate) struct CachedSchedule {
+    pub definition: Arc<Schedule>,
+    pub revision: u64,
+    created_ms: i64,
+    paused: Option<Pause>,
+    pub watermarks: BTreeMap<String, i64>,
+    /// Ticks that were started before their time because a clock ran ahead, by target. They must
+    /// not start again when their time comes.
+    early: BTreeMap<String, BTreeSet<i64>>,
+    pub runs: Vec<CachedRun>,
+    pub calendar: Option<Arc<Calendar>>,
+    /// End of the backoff after a rejected proposal, in Unix ms.
+    pub backoff_until_ms: i64,
+    /// For each target, the time since which it has been waiting to start a run, in Unix ms. If a
+    /// waiting tick is missed, the next tick inherits this time. Otherwise each new tick would
+    /// reset the waiting time, and a frequent schedule would never gain priority by waiting.
+    pub waiting_since: BTreeMap<String, i64>,
+}
+
+impl CachedSchedule {
+    pub fn read(
+        state: &OrchestratorState,
+        entry: &ScheduleEntry,
+        clock: u64,
+        local_ms: u64,
+    ) -> CachedSchedule {
+        CachedSchedule {
+            definition: entry.definition.clone(),
+            revision: entry.revision,
+            created_ms: entry.created_ms,
+            paused: entry.paused.clone(),
+            watermarks: entry.watermarks.clone(),
+            early: state.early(&entry.definition.id),
+            runs: entry
+                .active
+                .iter()
+                .filter_map(|id| state.run(*id))
+                .map(|r| CachedRun::read(r, clock, local_ms))
+                .collect(),
+            calendar: None,
+            backoff_until_ms: i64::MIN,
+            waiting_since: BTreeMap::new(),
+        }
+    }
+
+    /// Returns how many more runs the schedule's parallelism limit allows.
+    fn slots(&self, workers: &[Worker]) -> usize {
+        let (parallel, percent) = match self.definition.scope {
+            Some(RunScope::EachNode { max_parallel, max_parallel_percent, .. }) => {
+                (max_parallel as usize, max_parallel_percent as usize)
+            }
+            Some(RunScope::EachTarget { max_parallel }) => (max_parallel as usize, 0),
+            Some(RunScope::Singleton) | None => (0, 0),
+        };
+        let mut limit = if parallel == 0 { usize::MAX } else { parallel };
+        if percent != 0 {
+            let eligible = workers.iter().filter(|w| w.is_eligible(&self.definition)).count();
+            limit = limit.min((eligible.saturating_mul(percent) / 100).max(1));
+        }
+        limit.saturating_sub(self.runs.iter().filter(|r| r.running).count())
+    }
+}
+
+/// A proposal that has no worker yet, or needs none.
+#[derive(Debug)]
+pub(crate) struct RunProposal {
+    /// Sort key, lowest first: `at_ms` minus one second per priority level. `at_ms` is the time at
+    /// which the proposal started to wait, so each second of waiting is worth one priority level.
+    /// The key does not depend on the current time, so the relative order of two proposals never
+    /// changes.
+    pub rank: i64,
+    pub at_ms: i64,
+    /// The definition against which the ledger validates the run.
+    pub definition: Arc<Schedule>,
+    target: String,
+    allowed_nodes: Option<Vec<String>>,
+    failed_worker: Option<SessionId>,
+    /// True if the tick overlaps an active run of its target. Such a claim needs no worker or
+    /// budget, because the ledger only applies the schedule's overlap policy to it.
+    pub overlaps: bool,
+    op: OrchOp,
+}
+
+impl RunProposal {
+    pub fn is_start(&self) -> bool {
+        matches!(self.op, OrchOp::Claim(_) | OrchOp::Assign { .. })
+    }
+
+    pub fn placement_request(&self) -> PlacementRequest<'_> {
+        PlacementRequest {
+            schedule: &self.definition,
+            target: &self.target,
+            allowed_nodes: self.allowed_nodes.as_deref(),
+            failed_worker: self.failed_worker,
+        }
+    }
+
+    pub fn assign_to(mut self, session: SessionId) -> OrchOp {
+        match &mut self.op {
+            OrchOp::Claim(claim) => claim.worker = session,
+            OrchOp::Assign { worker, .. } => *worker = session,
+            _ => {}
+        }
+        self.op
+    }
+
+    pub fn into_op(self) -> OrchOp {
+        self.op
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ScheduleProposals {
+    pub all: Vec<RunProposal>,
+    /// Maximum number of these proposals that may start a run now.
+    pub slots: usize,
+    /// When to re-evaluate the schedule if nothing changes earlier, in Unix ms.
+    pub next_check_ms: Option<i64>,
+}
+
+impl ScheduleProposals {
+    fn check_again_at(&mut self, at_ms: i64) {
+        self.next_check_ms = Some(self.next_check_ms.map_or(at_ms, |before| before.min(at_ms)));
+    }
+}
+
+/// Computes the proposals of a schedule as of `now_ms`.
+pub(crate) fn schedule_proposals(
+    cached: &mut CachedSchedule,
+    workers: &[Worker],
+    global_pause_ms: Option<i64>,
+    (now_ms, local_ms): (i64, u64),
+    target_lookup: TargetLookup<'_>,
+) -> ScheduleProposals {
+    let mut proposals = ScheduleProposals::default();
+    let Some(calendar) = cached.calendar.clone() else { return proposals };
+    let paused = [global_pause_ms, cached.paused.as_ref().map(|p| p.until_ms)]
+        .into_iter()
+        .flatten()
+        .max()
+        .filter(|until| *until > now_ms);
+    if let Some(until) = paused {
+        proposals.next_check_ms = (until != i64::MAX).then_some(until);
+        cached.waiting_since.clear();
+        return proposals;
+    }
+    if cached.backoff_until_ms > now_ms {
+        proposals.check_again_at(cached.backoff_until_ms);
+        return proposals;
+    }
+    cached.backoff_until_ms = i64::MIN;
+    let window = calendar.window_status(now_ms);
+    let Some(targets) = targets(&cached.definition, workers, target_lookup) else {
+        proposals.check_again_at(now_ms + UNAVAILABLE_POLL_MS);
+        return proposals;
+    };
+    proposals.slots = cached.slots(workers);
+    propose_assignments(cached, &targets, (now_ms, local_ms), window, &mut proposals);
+    let mut waiting_since = BTreeMap::new();
+    if cached.definition.enabled {
+        for target in targets {
+            waiting_since.extend(propose_ticks(
+                cached,
+                &calendar,
+                target,
+                now_ms,
+                window,
+                &mut proposals,
+            ));
+        }
+    }
+    cached.waiting_since = waiting_since;
+    if proposals.all.iter().any(RunProposal::is_start) {
+        if let WindowStatus::Open { until_ms } = window
+            && until_ms != i64::MAX
+        {
+            proposals.check_again_at(until_ms);
+        }
+        // The parallelism limit can depend on the worker count. Worker changes do not mark the
+        // schedule as changed, so poll.
+        if proposals.slots < proposals.all.len() {
+            proposals.check_again_at(now_ms + UNAVAILABLE_POLL_MS);
+        }
+    }
+    proposals
+}
+
+/// Proposes assignments for waiting runs: lost, postponed and manual runs, and runs created from
+/// buffered ticks.
+fn propose_assignments(
+    cached: &CachedSchedule,
+    targets: &[ScheduleTarget],
+    (now_ms, local_ms): (i64, u64),
+    window: WindowStatus,
+    proposals: &mut ScheduleProposals,
+) {
+    let mut busy: BTreeMap<&str, usize> = BTreeMap::new();
+    for run in cached.runs.iter().filter(|r| r.running) {
+        *busy.entry(&run.target).or_default() += 1;
+    }
+    for run in &cached.runs {
+        let Some(due_at) = run.due_at.filter(|_| run.manual || cached.definition.enabled) else {
+            continue;
+        };
+        if due_at > local_ms {
+            proposals.check_again_at(now_ms + (due_at - local_ms) as i64);
+            continue;
+        }
+        if let (false, WindowStatus::Outside { until_ms })
+        | (_, WindowStatus::Blackout { until_ms }) = (run.force, window)
+        {
+            proposals.check_again_at(until_ms);
+            continue;
+        }
+        // A run bound to a target must wait until that target is available again.
+        let target = targets.iter().find(|t| t.name == run.target);
+        if target.is_none() && !run.target.is_empty() {
+            proposals.check_again_at(now_ms + UNAVAILABLE_POLL_MS);
+            continue;
+        }
+        let busy = busy.entry(&run.target).or_default();
+        if *busy >= max_concurrent_runs(&run.definition) {
+            continue;
+        }
+        *busy += 1;
+        let at_ms = now_ms - local_ms.saturating_sub(run.since) as i64;
+        proposals.all.push(RunProposal {
+            rank: rank(&cached.definition, at_ms),
+            at_ms,
+            definition: run.definition.clone(),
+            target: run.target.clone(),
+            allowed_nodes: target.and_then(|t| t.allowed_nodes.clone()),
+            failed_worker: run.failed_worker,
+            overlaps: false,
+            op: OrchOp::Assign {
+                run: run.run,
+                revision: cached.revision,
+                worker: UNASSIGNED,
+                now_ms,
+                window,
+            },
+        });
+    }
+}
+
+/// Proposes claims and skips for a target's due ticks. If a claim is proposed that needs a worker,
+/// returns the target's name and the time since which the target has waited.
+fn propose_ticks(
+    cached: &CachedSchedule,
+    calendar: &Calendar,
+    target: ScheduleTarget,
+    now_ms: i64,
+    window: WindowStatus,
+    proposals: &mut ScheduleProposals,
+) -> Option<(String, i64)> {
+    let definition = &cached.definition;
+    let mut watermark = cached.watermarks.get(&target.name).copied();
+    let mut from = watermark.unwrap_or(i64::MIN).max(cached.created_ms).max(target.since_ms);
+    let skip = |watermark: Option<i64>, upto_ms: i64, count: u64, reason: SkipReason| {
+        let op = OrchOp::Skip {
+            schedule: definition.id.clone(),
+            target: target.name.clone(),
+            revision: cached.revision,
+            from_ms: watermark.unwrap_or(i64::MIN),
+            upto_ms,
+            count,
+            reason,
+            now_ms,
+        };
+        let (definition, name) = (definition.clone(), target.name.clone());
+        RunProposal {
+            rank: i64::MIN,
+            at_ms: upto_ms,
+            definition,
+            target: name,
+            allowed_nodes: None,
+            failed_worker: None,
+            overlaps: false,
+            op,
+        }
+    };
+    let mut end_ms = i64::MAX;
+    // Advance the watermark past the ticks that were started early. These skips have a count of 0,
+    // because nothing was missed. Then evaluate only up to the next tick that was started early, so
+    // that a skip range never includes a tick that ran.
+    if let Some(early) = cached.early.get(&target.name) {
+        while let Some(tick) =
+            calendar.next(from).filter(|tick| *tick <= now_ms && early.contains(tick))
+        {
+            proposals.all.push(skip(watermark, tick, 0, SkipReason::Misfire));
+            (watermark, from) = (Some(tick), tick);
+        }
+        let mut ahead = early.range(from.saturating_add(1)..);
+        end_ms = ahead
+            .find(|tick| calendar.next(**tick - 1) == Some(**tick))
+            .copied()
+            .unwrap_or(i64::MAX);
+    }
+    let due = due_ticks(definition, calendar, &target.name, from, end_ms, now_ms);
+    if let Some(at) = due.next_check_ms {
+        proposals.check_again_at(at);
+    }
+    if let Some((upto, count, reason)) = due.skip {
+        proposals.all.push(skip(watermark, upto, count, reason));
+        watermark = Some(upto);
+    }
+    let closed = match window {
+        WindowStatus::Open { .. } => None,
+        WindowStatus::Outside { .. } => Some(SkipReason::Window),
+        WindowStatus::Blackout { .. } => Some(SkipReason::Blackout),
+    };
+    if let Some(reason) = closed {
+        for tick_ms in due.start {
+            proposals.all.push(skip(watermark, tick_ms, 1, reason));
+            watermark = Some(tick_ms);
+        }
+        return None;
+    }
+    let tick_ms = due.start.first().copied()?;
+    // Only the latest due tick is subject to the overlap policy. Earlier due ticks wait until the
+    // target has no active run.
+    let active_runs = cached.runs.iter().filter(|r| r.target == target.name).count();
+    if due.start.len() > 1 && active_runs > 0 {
+        return None;
+    }
+    let overlaps = active_runs >= max_concurrent_runs(definition);
+    let waiting_since = cached
+        .waiting_since
+        .get(&target.name)
+        .copied()
+        .filter(|_| !overlaps)
+        .map_or(tick_ms, |since| since.max(cached.created_ms).min(tick_ms));
+    let claim = Claim {
+        schedule: definition.id.clone(),
+        target: target.name.clone(),
+        revision: cached.revision,
+        from_ms: watermark.unwrap_or(i64::MIN),
+        tick_ms: nominal(tick_ms, now_ms),
+        now_ms,
+        window,
+        worker: UNASSIGNED,
+    };
+    proposals.all.push(RunProposal {
+        rank: rank(definition, waiting_since),
+        at_ms: waiting_since,
+        definition: definition.clone(),
+        target: target.name.clone(),
+        allowed_nodes: target.allowed_nodes,
+        failed_worker: None,
+        overlaps,
+        op: OrchOp::Claim(Box::new(claim)),
+    });
+    (!overlaps).then_some((target.name, waiting_since))
+}
+
+/// Returns the maximum number of concurrent runs per target.
+fn max_concurrent_runs(definition: &Schedule) -> usize {
+    if let OverlapPolicy::Allow(n) = definition.overlap { n as usize } else { 1 }
+}
+
+fn rank(definition: &Schedule, at_ms: i64) -> i64 {
+    at_ms.saturating_sub(i64::from(definition.priority) * 1_000)
+}
+
+/// Returns the tick's identity. The identity must be the scheduled time, on which all nodes agree.
+/// Using the current time is a deliberate bug that only mutation tests enable.
+fn nominal(tick_ms: i64, now_ms: i64) -> i64 {
+    if mutant!("tick-from-wall-clock") { now_ms } else { tick_ms }
+}
+
+struct ScheduleTarget {
+    name: String,
+    allowed_nodes: Option<Vec<String>>,
+    since_ms: i64,
+}
+
+fn targets(
+    definition: &Schedule,
+    workers: &[Worker],
+    target_lookup: TargetLookup<'_>,
+) -> Option<Vec<ScheduleTarget>> {
+    Some(match definition.scope {
+        Some(RunScope::EachNode { .. }) => {
+            let mut nodes: BTreeMap<&str, i64> = BTreeMap::new();
+            for worker in workers.iter().filter(|w| w.is_eligible(definition)) {
+                nodes.entry(&worker.name).or_insert(worker.since_ms);
+            }
+            let target = |(name, since_ms): (&str, i64)| ScheduleTarget {
+                name: name.to_owned(),
+                allowed_nodes: Some(vec![name.to_owned()]),
+                since_ms,
+            };
+            nodes.into_iter().map(target).collect()
+        }
+        Some(RunScope::EachTarget { .. }) => target_lookup(definition)?
+            .into_iter()
+            .map(|(name, nodes)| ScheduleTarget {
+                name,
+                allowed_nodes: Some(nodes),
+                since_ms: i64::MIN,
+            })
+            .collect(),
+        Some(RunScope::Singleton) | None => {
+            vec![ScheduleTarget { name: String::new(), allowed_nodes: None, since_ms: i64::MIN }]
+        }
+    })
+}

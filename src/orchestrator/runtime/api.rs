@@ -1,0 +1,400 @@
+//! The orchestrator's public API for handlers, schedules, runs and budgets.
+//!
+//! A *tick* is a scheduled fire time. It starts one *run* for each *target* of the schedule, such
+//! as a node or a replica group; a *singleton* schedule has no targets and starts one run per tick.
+//! A *worker* is a node that executes runs. A *budget* is a named cluster-wide semaphore, whose
+//! units a run holds while it executes.
+
+use crate::base::sync::lock;
+use crate::engine::LedgerReader;
+use std::sync::Arc;
+
+use super::{Handler, Orchestrator, OrchestratorCore};
+use crate::base::{Error, Result, Status};
+use crate::ledger::schedules::calendar::Calendar;
+use crate::ledger::schedules::{
+    self, OrchOp, OrchOutcome, OrchQuery, OrchQueryResult, OrchestratorState, RunScope, Schedule,
+    ScheduleInfo, is_name,
+};
+use crate::orchestrator::planner::{parse, themis};
+
+/// Maximum number of fire times per response.
+const LIST_MAX: usize = 100_000;
+
+/// Options for a manually triggered run.
+#[derive(Clone, Debug, Default, serde::Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct RunNow {
+    /// Node or target name; empty for a singleton.
+    pub target: String,
+    /// Idempotency key: requests with the same key and target create one run. Empty for none.
+    pub key: String,
+    /// If set, the run may start outside the schedule's windows, the periods in which runs normally
+    /// start. Blackouts (periods in which no run may start), pauses, overlap limits, budgets and
+    /// locks still apply.
+    pub force: bool,
+    /// Scheduled time to record as the run's tick, in Unix ms. `None` means the current time.
+    pub tick_ms: Option<i64>,
+    /// Overrides the schedule's parameters, if set.
+    pub params: Option<String>,
+}
+
+impl OrchestratorCore {
+    /// Describes the unsafe options that are enabled.
+    pub(super) fn unsafe_options(&self) -> Vec<String> {
+        let mut enabled = Vec::new();
+        if self.options.lock_only {
+            enabled.push(match &*lock(&self.locks) {
+                Some(_) => "lock_only: nodes coordinate only through a lock, so a tick can run \
+                     on several nodes"
+                    .to_owned(),
+                None => "lock_only without a lock: every node runs every tick".to_owned(),
+            });
+        }
+        if self.options.wall_offset_ms != 0 {
+            enabled.push(format!(
+                "wall_offset_ms={}: the wall clock is deliberately skewed",
+                self.options.wall_offset_ms
+            ));
+        }
+        enabled
+    }
+}
+
+impl Orchestrator {
+    pub(super) fn core(&self) -> Result<&Arc<OrchestratorCore>> {
+        self.0.core.check()?;
+        Ok(&self.0.core)
+    }
+
+    /// Returns the error for a schedule that does not exist.
+    fn unknown_schedule_error(&self, id: &str) -> Error {
+        let hint = self.0.core.engine().similar_schedule(id);
+        Error::invalid("schedule", format_args!("{id:?} does not exist{hint}"))
+    }
+
+    /// Poisons the orchestrator's node. Language bindings call this after catching a panic.
+    pub fn poison_node(&self, reason: &str) {
+        self.0.core.session.poison_node(reason);
+    }
+
+    /// Returns the name of the orchestrator's session.
+    pub fn node(&self) -> &str {
+        self.0.core.session.name()
+    }
+
+    /// Registers the handler for a task kind, replacing any previous handler. Running tasks are
+    /// unaffected.
+    ///
+    /// # Errors
+    /// [`Status::InvalidArgument`] if `kind` is not a valid name; [`Status::Misuse`] on a client,
+    /// which cannot run tasks.
+    pub fn register(&self, kind: &str, handler: Handler) -> Result<()> {
+        let core = self.core()?;
+        if !core.is_worker {
+            return Err(Error::new(
+                Status::Misuse,
+                "cannot register a handler on a client: only cluster members run tasks",
+            ));
+        }
+        if !is_name(kind) {
+            return Err(Error::invalid(
+                "kind",
+                format_args!("{kind:?} must be 1 to 128 printable ASCII characters without spaces"),
+            ));
+        }
+
+        lock(&core.handlers).insert(kind.to_owned(), handler);
+        core.wake.raise();
+        Ok(())
+    }
+
+    /// Returns the task kinds that have a handler on this node.
+    pub fn handlers(&self) -> Vec<String> {
+        lock(&self.0.core.handlers).keys().cloned().collect()
+    }
+
+    /// Creates or replaces a schedule and returns its revision. Writing an identical definition
+    /// keeps the current revision.
+    ///
+    /// `expected` makes the write conditional on the current revision. `Some(0)` requires that the
+    /// schedule does not exist, and `None` writes unconditionally.
+    ///
+    /// # Errors
+    /// [`Status::InvalidArgument`], naming the field; [`Status::Conflict`], with the current
+    /// revision, if `expected` does not match.
+    pub fn put(&self, schedule: &Schedule, expected: Option<u64>) -> Result<u64> {
+        self.core()?;
+        // Validate the schedule here. An in-memory ledger has no log, so its operations skip the
+        // validation that log entries get.
+        schedule.validate()?;
+        self.check_lock(schedule)?;
+        let revision = self.write(schedule, expected)?;
+        self.warn_if_no_eligible_worker(schedule);
+        Ok(revision)
+    }
+
+    /// Logs a warning if no registered worker can execute the schedule, for example because a task
+    /// kind is misspelled.
+    fn warn_if_no_eligible_worker(&self, schedule: &Schedule) {
+        let (local_kinds, definition) = (self.handlers(), schedule.clone());
+        if schedule.tasks.iter().all(|task| local_kinds.contains(&task.kind)) {
+            return;
+        }
+        if let Ok(Some(reason)) = self
+            .0
+            .core
+            .engine()
+            .with_schedules(move |state, _| state.unschedulable_reason(&definition))
+        {
+            tracing::warn!(
+                schedule = schedule.id,
+                "{reason}; ticks will wait for an eligible worker"
+            );
+        }
+    }
+
+    fn write(&self, schedule: &Schedule, expected: Option<u64>) -> Result<u64> {
+        let core = self.core()?;
+        core.report_time();
+        let op = OrchOp::Define {
+            schedule: Box::new(schedule.clone()),
+            expected,
+            now_ms: core.cluster_time_ms(),
+        };
+        match core.execute(op)? {
+            OrchOutcome::Written { revision } => Ok(revision),
+            other => Err(other.into()),
+        }
+    }
+
+    /// As [`Orchestrator::put`], for a schedule in JSON.
+    ///
+    /// # Errors
+    /// As [`Orchestrator::put`]; [`Status::InvalidArgument`] for malformed JSON.
+    pub fn put_json(&self, json: &str, expected: Option<u64>) -> Result<u64> {
+        self.put(&parse::schedule(json)?, expected)
+    }
+
+    /// Removes a schedule and its history, and cancels its runs.
+    ///
+    /// # Errors
+    /// [`Status::InvalidArgument`] if the schedule does not exist; [`Status::Conflict`] as for
+    /// [`Orchestrator::put`].
+    pub fn remove(&self, id: &str, expected: Option<u64>) -> Result<()> {
+        match self.core()?.execute(OrchOp::Remove { schedule: id.to_owned(), expected })? {
+            OrchOutcome::Done => Ok(()),
+            OrchOutcome::NotFound => Err(self.unknown_schedule_error(id)),
+            other => Err(other.into()),
+        }
+    }
+
+    /// Enables or disables a schedule. Ticks that pass while it is disabled never run.
+    ///
+    /// # Errors
+    /// As [`Orchestrator::remove`].
+    pub fn enable(&self, id: &str, enabled: bool) -> Result<()> {
+        // Compare-and-swap loop: retry if another writer changes the schedule after the read.
+        loop {
+            let ScheduleInfo { definition: mut schedule, revision, .. } = self.schedule(id)?;
+            if schedule.enabled == enabled {
+                return Ok(());
+            }
+            schedule.enabled = enabled;
+            match self.write(&schedule, Some(revision)) {
+                Err(e) if e.status() == Status::Conflict => {}
+                other => return other.map(drop),
+            }
+        }
+    }
+
+    /// Returns a schedule and its current state.
+    ///
+    /// # Errors
+    /// [`Status::InvalidArgument`] if it does not exist.
+    pub fn schedule(&self, id: &str) -> Result<ScheduleInfo> {
+        match self.query(OrchQuery::Schedule(id.to_owned()))? {
+            OrchQueryResult::Schedule(info) => Ok(*info),
+            _ => Err(self.unknown_schedule_error(id)),
+        }
+    }
+
+    /// Executes a query.
+    ///
+    /// # Errors
+    /// The common errors.
+    pub fn query(&self, query: OrchQuery) -> Result<OrchQueryResult> {
+        self.core()?.engine().query_orchestrator(query)
+    }
+
+    /// Triggers a manual run and returns its ID. Can be called on any node.
+    ///
+    /// # Errors
+    /// [`Status::InvalidArgument`] if the schedule does not exist, or if a target is specified for
+    /// a singleton schedule.
+    pub fn run_now(&self, id: &str, options: &RunNow) -> Result<u64> {
+        let core = self.core()?;
+        if !options.target.is_empty()
+            && matches!(self.schedule(id)?.definition.scope, None | Some(RunScope::Singleton))
+        {
+            let message = format_args!("schedule {id:?} is a singleton and has no targets");
+            return Err(Error::invalid("target", message));
+        }
+        let op = OrchOp::Trigger {
+            schedule: id.to_owned(),
+            target: options.target.clone(),
+            key: options.key.clone(),
+            tick_ms: options.tick_ms,
+            force: options.force,
+            params: options.params.clone(),
+            now_ms: core.cluster_time_ms(),
+        };
+        match core.execute(op)? {
+            OrchOutcome::Triggered { run, .. } => Ok(run),
+            OrchOutcome::NotFound => Err(self.unknown_schedule_error(id)),
+            other => Err(other.into()),
+        }
+    }
+
+    /// Triggers a run for each tick in `from_ms..=to_ms` (Unix ms) and returns the run IDs.
+    /// Repeating the call does not duplicate a run that is active or still in the history.
+    ///
+    /// # Errors
+    /// As [`Orchestrator::run_now`]; [`Status::InvalidArgument`] for more than 10 000 ticks.
+    pub fn backfill(&self, id: &str, target: &str, from_ms: i64, to_ms: i64) -> Result<Vec<u64>> {
+        let calendar = Calendar::new(&self.schedule(id)?.definition)?;
+        let mut ticks = Vec::new();
+        let mut at = from_ms.saturating_sub(1);
+        while let Some(tick) = calendar.next(at).filter(|t| *t <= to_ms) {
+            if ticks.len() == 10_000 {
+                return Err(Error::invalid("range", "more than 10000 ticks"));
+            }
+            ticks.push(tick);
+            at = tick;
+        }
+        let options = |tick: i64| RunNow {
+            target: target.to_owned(),
+            key: format!("backfill/{tick}"),
+            tick_ms: Some(tick),
+            ..RunNow::default()
+        };
+        ticks.into_iter().map(|tick| self.run_now(id, &options(tick))).collect()
+    }
+
+    /// Requests cancellation of a run. Can be called on any node. A run that is waiting for a
+    /// worker is cancelled immediately.
+    ///
+    /// # Errors
+    /// [`Status::InvalidArgument`] if no active run has this ID.
+    pub fn cancel(&self, run: u64, reason: &str) -> Result<()> {
+        let core = self.core()?;
+        match core.execute(OrchOp::Cancel {
+            run,
+            reason: schedules::truncate_message(reason),
+            now_ms: core.cluster_time_ms(),
+        })? {
+            OrchOutcome::Done => Ok(()),
+            OrchOutcome::NotFound => {
+                Err(Error::invalid("run", format_args!("no active run with ID {run}")))
+            }
+            other => Err(other.into()),
+        }
+    }
+
+    /// Pauses a schedule, or all schedules if `id` is `None`, until `until_ms` (Unix ms; `i64::MAX`
+    /// for indefinitely). No run starts during the pause. Runs in progress continue.
+    ///
+    /// # Errors
+    /// [`Status::InvalidArgument`] if the schedule does not exist.
+    pub fn pause(&self, id: Option<&str>, note: &str, until_ms: i64) -> Result<()> {
+        self.execute_simple(
+            OrchOp::Pause {
+                schedule: id.map(str::to_owned),
+                note: schedules::truncate_message(note),
+                until_ms,
+            },
+            id,
+        )
+    }
+
+    /// Lifts a pause. The schedule's misfire policy determines whether the ticks missed during the
+    /// pause still run.
+    ///
+    /// # Errors
+    /// As [`Orchestrator::pause`].
+    pub fn unpause(&self, id: Option<&str>) -> Result<()> {
+        self.execute_simple(OrchOp::Unpause { schedule: id.map(str::to_owned) }, id)
+    }
+
+    /// Rewinds the watermarks that lie in the future, for one schedule or for all schedules if `id`
+    /// is `None`. A target's *watermark* is the time up to which its ticks have been started,
+    /// buffered or skipped.
+    ///
+    /// Use this if a wall clock ran ahead and caused future ticks to be started or skipped. Without
+    /// a reset, the schedule stays idle until real time passes those ticks. After the reset, those
+    /// ticks run at their scheduled times. Ticks that were already started run a second time.
+    ///
+    /// # Errors
+    /// [`Status::InvalidArgument`] if the schedule does not exist.
+    pub fn reset(&self, id: Option<&str>) -> Result<()> {
+        self.execute_simple(OrchOp::Reset { schedule: id.map(str::to_owned) }, id)
+    }
+
+    /// Sets the limit of a budget, which is a cluster-wide semaphore; 0 removes the budget.
+    ///
+    /// # Errors
+    /// [`Status::InvalidArgument`] if the name is invalid.
+    pub fn set_budget(&self, name: &str, limit: u32) -> Result<()> {
+        self.execute_simple(OrchOp::Budget { name: name.to_owned(), limit }, None)
+    }
+
+    fn execute_simple(&self, op: OrchOp, id: Option<&str>) -> Result<()> {
+        match self.core()?.execute(op)? {
+            OrchOutcome::Done => Ok(()),
+            OrchOutcome::NotFound => Err(self.unknown_schedule_error(id.unwrap_or_default())),
+            other => Err(other.into()),
+        }
+    }
+
+    /// Returns up to `count` fire times of a schedule after `after_ms`, in Unix ms. `None` means
+    /// the current time.
+    ///
+    /// # Errors
+    /// [`Status::InvalidArgument`] if the schedule does not exist.
+    pub fn next_fires(&self, id: &str, after_ms: Option<i64>, count: usize) -> Result<Vec<i64>> {
+        if count > LIST_MAX {
+            return Err(Error::invalid(
+                "count",
+                format_args!("{count} exceeds the limit of {LIST_MAX}"),
+            ));
+        }
+        let core = self.core()?;
+        let calendar = Calendar::new(&self.schedule(id)?.definition)?;
+        let mut at = after_ms.unwrap_or_else(|| core.cluster_time_ms());
+        let mut fires = Vec::new();
+        while let Some(tick) = calendar.next(at).filter(|_| fires.len() < count) {
+            fires.push(tick);
+            at = tick;
+        }
+        Ok(fires)
+    }
+
+    /// Returns a warning for each schedule whose run lock (the optional lock around a run) may
+    /// expire mid-run. Checks only schedules that were written in the format of the ThemisDB
+    /// database. The list is always empty on a client, which has no copy of the ledger.
+    pub(super) fn short_ttl_warnings(&self) -> Vec<String> {
+        let collect = |state: &OrchestratorState, _| {
+            state.changed_since(0).0.filter_map(themis::short_ttl_warning).collect()
+        };
+        self.0.core.engine().with_schedules(collect).unwrap_or_default()
+    }
+
+    /// Returns the history digest: a hash of all run starts and outcomes so far, which also depends
+    /// on their order.
+    ///
+    /// # Errors
+    /// The common errors.
+    pub fn history_digest(&self) -> Result<u64> {
+        self.core()?.engine().with_schedules(|state, _| state.history_digest())
+    }
+}

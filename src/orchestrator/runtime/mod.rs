@@ -1,0 +1,672 @@
+//! The per-node orchestrator runtime: dispatches scheduled work and executes its tasks.
+//!
+//! A *tick* is a scheduled fire time, and a *run* executes a schedule's tasks for one tick. A
+//! *worker* is a node that executes runs. An *attempt* is one assignment of a run to a worker, with
+//! its own lease and fencing token. A *try* is one invocation of a task's handler within an
+//! attempt.
+//!
+//! Nodes elect one *driver*, which dispatches work, by competing for a lock. The driver sends the
+//! ledger a *proposal* for each run that should start. The lock only avoids redundant proposals.
+//! The ledger validates every proposal, so two concurrent drivers cannot start a tick twice; see
+//! [`crate::ledger::schedules`].
+//!
+//! An orchestrator has two threads. The main thread dispatches work and manages this node's
+//! attempts. The renewal thread only renews run leases. Neither blocks on the ledger: responses
+//! arrive on other threads, which wake the main thread.
+
+mod api;
+mod clock_report;
+mod context;
+mod driver;
+mod group_targets;
+mod host;
+mod json;
+mod metrics;
+mod phase;
+mod run_lock;
+mod runner;
+mod simulation;
+mod themis_api;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::Duration;
+
+pub use self::simulation::Simulation;
+pub use api::RunNow;
+pub use context::{Stop, TaskContext, TaskResult};
+pub use host::TargetList;
+
+pub use crate::ledger::schedules::{
+    FoldPolicy, GapPolicy, MisfirePolicy, OverlapPolicy, PlacementPolicy, RetryPolicy, RunScope,
+    RunState, Schedule, Task, TaskDependency, Throttle, ThrottleWindow, TimeWindow,
+    WindowClosePolicy,
+};
+
+use self::clock_report::WallClockReport;
+use self::driver::ScheduleDriver;
+use self::host::TargetDirectory;
+use self::metrics::OrchestratorMetrics;
+use self::phase::HostResult;
+use self::run_lock::RunLockService;
+use self::runner::AttemptState;
+use self::themis_api::ChangeRateLimiter;
+use crate::base::clock::NS_PER_MS;
+use crate::base::histogram::DurationSummary;
+use crate::base::interrupt::{is_interrupted, receive_within};
+use crate::base::sync::lock;
+use crate::base::thread::{self, JoinHandle};
+use crate::base::{Config, Error, Result, SessionId, Status, Token, process};
+use crate::engine::Engine;
+use crate::ledger::schedules::{OrchOp, OrchOutcome, check_labels};
+use crate::node::Node;
+use crate::node::planner_election::{PlannerElection, Proposal, propose};
+use crate::node::session::Session;
+use crate::node::subsystems::NodeSubsystem;
+use crate::node::wake::{Deadline, WakeSignal};
+
+/// Maximum sleep of the orchestrator's threads. Bounds the delay in noticing a wall clock step.
+const MAX_SLEEP: Duration = Duration::from_secs(1);
+
+/// Host callback that returns a schedule's targets, or an error message. Each target comes with the
+/// names of the nodes that hold the target.
+pub type HostTopology = dyn Fn(&Schedule) -> std::result::Result<TargetList, String> + Send + Sync;
+/// Host precondition for starting a run. Receives the schedule and the target. Returns `None` to
+/// allow the start, or the reason to postpone it.
+pub type Precondition = dyn Fn(&Schedule, &str) -> Option<String> + Send + Sync;
+
+/// Advances a virtual clock by the given duration, stopping early once the condition is true.
+pub(crate) type ClockAdvancer = dyn Fn(Duration, &dyn Fn() -> bool) + Send + Sync;
+
+/// Handler for one task kind.
+#[derive(Clone)]
+pub enum Handler {
+    /// A function that may block. Runs on its own thread or, with [`crate::node::Env::manual`],
+    /// inside [`Orchestrator::step`]. A panic fails the try.
+    Blocking(Arc<dyn Fn(&TaskContext) -> TaskResult + Send + Sync>),
+    /// A function that must return immediately. Runs on the orchestrator's main thread. The task
+    /// completes when any thread calls [`TaskContext::finish`].
+    Deferred(Arc<dyn Fn(TaskContext) + Send + Sync>),
+}
+
+impl std::fmt::Debug for Handler {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(if matches!(self, Handler::Blocking(_)) { "Blocking" } else { "Deferred" })
+    }
+}
+
+/// Options of an orchestrator.
+#[derive(Clone, Debug, serde::Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct OrchestratorOptions {
+    /// Labels of this node, matched against a schedule's `requires`.
+    pub labels: BTreeMap<String, String>,
+    /// Version of this node, compared with a schedule's `min_version`.
+    pub version: u32,
+    /// Maximum number of concurrent runs on this node; 0 for no limit.
+    pub capacity: u32,
+    /// Allows this node to become the driver, which dispatches work.
+    pub drive: bool,
+    /// Length of the ramp-up after this node becomes the driver. During ramp-up the driver starts
+    /// at most [`OrchestratorOptions::ramp_starts`] runs per second per worker.
+    #[serde(rename = "ramp_up_ms", deserialize_with = "json::milliseconds")]
+    pub ramp_up: Duration,
+    /// Maximum starts per second per worker during ramp-up.
+    #[serde(skip)]
+    pub ramp_starts: u32,
+    /// Unsafe option for hosts that migrate from the ThemisDB database's own orchestrator: **a tick
+    /// can run on several nodes**.
+    ///
+    /// The orchestrator keeps its own schedules and ticks in memory. Nodes coordinate only through
+    /// the lock service of [`Orchestrator::set_distributed_lock`], which defaults to this session's
+    /// locks.
+    pub lock_only: bool,
+    /// Offset added to this orchestrator's wall clock to simulate clock skew, in ms. A nonzero
+    /// value is reported as an unsafe option.
+    pub wall_offset_ms: i64,
+}
+
+impl Default for OrchestratorOptions {
+    fn default() -> OrchestratorOptions {
+        OrchestratorOptions {
+            labels: BTreeMap::new(),
+            version: 0,
+            capacity: 0,
+            drive: true,
+            ramp_up: Duration::from_secs(30),
+            ramp_starts: 10,
+            lock_only: false,
+            wall_offset_ms: 0,
+        }
+    }
+}
+
+/// Worker registration state. A registration is identified by (session, number of task kinds).
+/// Handlers are never removed, so the number changes whenever the set of task kinds changes.
+#[derive(Default)]
+struct WorkerRegistration {
+    confirmed: (SessionId, usize),
+    /// The registration request in flight, if any.
+    in_flight: Option<(SessionId, usize)>,
+}
+
+/// Result of a try, queued for the main thread: (run, token, task, result).
+type TaskCompletion = (u64, Token, usize, TaskResult);
+
+pub(crate) struct OrchestratorCore {
+    session: Session,
+    options: OrchestratorOptions,
+    /// Whether this node can dispatch and execute runs. False on clients.
+    is_worker: bool,
+    manual: bool,
+    clock_advancer: OnceLock<Arc<ClockAdvancer>>,
+    handlers: Mutex<BTreeMap<String, Handler>>,
+    preconditions: Mutex<Vec<Arc<Precondition>>>,
+    /// Number of precondition checks in progress.
+    precondition_checks: Arc<AtomicU32>,
+    targets: Mutex<TargetDirectory>,
+    registration: Mutex<WorkerRegistration>,
+    clock_report: Mutex<WallClockReport>,
+    election: Mutex<PlannerElection<ScheduleDriver>>,
+    /// Ramp-up counter: (BOOTTIME second, starts in that second). It outlives the driver, so the
+    /// rate limit holds even if this node is elected twice within a second.
+    starts_in_second: Mutex<(u64, u64)>,
+    /// Attempts by (run, token). An ordered map keeps simulation runs deterministic.
+    runs: Mutex<BTreeMap<(u64, u64), AttemptState>>,
+    /// Attempts of this session that must not start here. Some have already finished on this node.
+    /// The others were assigned before this orchestrator was opened, so a previous orchestrator on
+    /// the same session may have started them. The leases of those earlier attempts are left to
+    /// expire.
+    excluded_attempts: Mutex<BTreeSet<(u64, u64)>>,
+    /// Whether this orchestrator has set the session's `has_orchestrator` flag and must clear it.
+    claims_session: AtomicBool,
+    task_results: Mutex<Vec<TaskCompletion>>,
+    /// Lock service for the optional lock around each run.
+    locks: Mutex<Option<Arc<RunLockService>>>,
+    /// Results of precondition checks and lock calls, queued for the main thread.
+    host_results: Mutex<Vec<((u64, u64), HostResult)>>,
+    change_limiter: Mutex<ChangeRateLimiter>,
+    /// This node's session ID, and the version of the ledger's schedule state, when this node last
+    /// read its assigned runs.
+    seen: Mutex<(SessionId, u64)>,
+    metrics: Mutex<OrchestratorMetrics>,
+    wake: Arc<WakeSignal>,
+    renewals: Arc<WakeSignal>,
+    closed: AtomicBool,
+}
+
+/// A session's orchestrator handle. Thread-safe; clones refer to the same orchestrator.
+///
+/// Dropping the last clone closes the orchestrator without waiting. Its runs are signaled to stop.
+/// If a run continues regardless, its lease is left to expire.
+#[derive(Clone)]
+pub struct Orchestrator(Arc<OpenOrchestrator>);
+
+pub(crate) struct OpenOrchestrator {
+    core: Arc<OrchestratorCore>,
+    /// In `lock_only` mode, the private in-memory node that stores the schedules.
+    private_node: Option<Node>,
+    threads: Mutex<Vec<JoinHandle>>,
+}
+
+impl std::fmt::Debug for Orchestrator {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Orchestrator")
+            .field("node", &self.0.core.session.name())
+            .finish_non_exhaustive()
+    }
+}
+
+impl OrchestratorCore {
+    /// Clears the session's `has_orchestrator` flag, so that another orchestrator can be opened on
+    /// the session.
+    fn release_session(&self) {
+        if self.claims_session.swap(false, SeqCst) {
+            self.session.state.has_orchestrator.store(false, SeqCst);
+        }
+    }
+}
+
+impl Drop for OrchestratorCore {
+    fn drop(&mut self) {
+        self.release_session();
+    }
+}
+
+impl Drop for OpenOrchestrator {
+    fn drop(&mut self) {
+        if !self.core.closed.swap(true, SeqCst) {
+            self.core.deregister();
+        }
+        self.core.stop_all(Stop::Closing);
+        self.core.wake.stop();
+        self.core.renewals.stop();
+    }
+}
+
+impl NodeSubsystem for OpenOrchestrator {
+    fn close(self: Arc<Self>, timeout: Duration) -> Result<()> {
+        Orchestrator(self).close(timeout)
+    }
+
+    fn start_lags(&self) -> Option<DurationSummary> {
+        let metrics = lock(&self.core.metrics);
+        Some(metrics.lags.summary(metrics.lag_sum_ms))
+    }
+}
+
+impl Node {
+    /// Opens an orchestrator on the node's default session.
+    ///
+    /// # Errors
+    /// See [`Session::orchestrator`].
+    pub fn orchestrator(&self, options: OrchestratorOptions) -> Result<Orchestrator> {
+        let manual = lock(&self.0.keeper).is_none();
+        self.session().orchestrator(options, manual)
+    }
+}
+
+impl Session {
+    /// Opens an orchestrator that uses this session's name. If `manual` is set, it starts no
+    /// threads and the caller drives it with [`Orchestrator::step`].
+    ///
+    /// # Errors
+    /// - [`Status::InvalidArgument`] for invalid options, or for `lock_only` with `manual`.
+    /// - [`Status::Misuse`] if the node is backed by a lock service, or if this session already has
+    ///   an open orchestrator. Neither restriction applies with `lock_only`.
+    /// - [`Status::Io`] if a thread cannot be spawned.
+    /// - The common errors.
+    pub fn orchestrator(&self, options: OrchestratorOptions, manual: bool) -> Result<Orchestrator> {
+        self.context.check()?;
+        check_labels(&options.labels)?;
+        options.check()?;
+        let orchestrator = if options.lock_only {
+            self.open_lock_only(options, manual)
+        } else {
+            self.open_orchestrator(options, manual, None)
+        }?;
+        if orchestrator.0.core.is_worker && !manual {
+            let subsystem: Weak<OpenOrchestrator> = Arc::downgrade(&orchestrator.0);
+            self.context.subsystems.add(subsystem);
+        }
+        Ok(orchestrator)
+    }
+
+    /// Opens a `lock_only` orchestrator. It stores its schedules in a private in-memory ledger.
+    /// During each run, it holds a lock under this session.
+    fn open_lock_only(&self, options: OrchestratorOptions, manual: bool) -> Result<Orchestrator> {
+        if manual {
+            return Err(Error::invalid(
+                "lock_only",
+                "cannot be used in manual mode, because run locks need threads",
+            ));
+        }
+        let mut config = Config::new();
+        config.set("node_id", self.name())?;
+        let private_node = Node::open(&config)?;
+        let orchestrator =
+            private_node.session().open_orchestrator(options, false, Some(private_node))?;
+        orchestrator.set_distributed_lock(Some(self.lock_service()))?;
+        Ok(orchestrator)
+    }
+
+    fn open_orchestrator(
+        &self,
+        options: OrchestratorOptions,
+        manual: bool,
+        private_node: Option<Node>,
+    ) -> Result<Orchestrator> {
+        self.context.engine.check_can_store("schedules")?;
+        // Clients can read and write schedules, but only members can see which runs are due.
+        let is_worker = !self.context.engine.is_client();
+        // Two orchestrators on one session would both start the runs assigned to that session.
+        if is_worker && self.state.has_orchestrator.swap(true, SeqCst) {
+            return Err(Error::new(
+                Status::Misuse,
+                format!("cannot open an orchestrator: {} already has one", self.name()),
+            ));
+        }
+        let session = self.id();
+        let inherited = self
+            .context
+            .engine
+            .with_schedules(move |state, _| {
+                state.runs_of(session).map(|r| (r.id, r.token.0)).collect()
+            })
+            .unwrap_or_default();
+        let wake = Arc::<WakeSignal>::default();
+        let core = Arc::new(OrchestratorCore {
+            session: self.clone(),
+            options,
+            is_worker,
+            manual,
+            clock_advancer: OnceLock::new(),
+            handlers: Mutex::default(),
+            preconditions: Mutex::default(),
+            precondition_checks: Arc::default(),
+            targets: Mutex::default(),
+            registration: Mutex::default(),
+            clock_report: Mutex::default(),
+            election: Mutex::new(PlannerElection::new(self.clone(), wake.clone(), manual)),
+            starts_in_second: Mutex::default(),
+            runs: Mutex::default(),
+            excluded_attempts: Mutex::new(inherited),
+            claims_session: AtomicBool::new(is_worker),
+            task_results: Mutex::default(),
+            locks: Mutex::default(),
+            host_results: Mutex::default(),
+            change_limiter: Mutex::default(),
+            seen: Mutex::new((SessionId(0), u64::MAX)),
+            metrics: Mutex::default(),
+            wake,
+            renewals: Arc::default(),
+            closed: AtomicBool::new(false),
+        });
+        // A client neither dispatches nor executes runs, so it needs no threads.
+        let needs_threads = !manual && !core.is_client();
+        let weak = Arc::downgrade(&core);
+        self.context.subsystems.listen(Box::new(move |session| wake_if_relevant(&weak, session)));
+        let mut threads = Vec::new();
+        if needs_threads {
+            let (weak, wake) = (Arc::downgrade(&core), core.wake.clone());
+            threads.push(process::spawn("tenure-orch", move || {
+                run_loop(&weak, &wake, |core| Duration::from_nanos(core.step()).min(MAX_SLEEP))
+            })?);
+            let (weak, wake) = (Arc::downgrade(&core), core.renewals.clone());
+            threads.push(process::spawn("tenure-lease", move || {
+                run_loop(&weak, &wake, |core| {
+                    Duration::from_nanos(core.renew_step()).min(MAX_SLEEP)
+                });
+            })?);
+        }
+        Ok(Orchestrator(Arc::new(OpenOrchestrator {
+            core,
+            private_node,
+            threads: Mutex::new(threads),
+        })))
+    }
+}
+
+/// Wakes the orchestrator if a ledger change concerns its session. A `session` of 0 marks a change
+/// that concerns the driver, and wakes every orchestrator. Returns false once the orchestrator has
+/// been dropped.
+fn wake_if_relevant(core: &Weak<OrchestratorCore>, session: SessionId) -> bool {
+    let Some(core) = core.upgrade() else { return false };
+    if session.0 == 0 || session == core.session.id() {
+        core.wake.raise();
+    }
+    true
+}
+
+/// Loop of both orchestrator threads. Holds a strong reference only during a step, so that a
+/// sleeping thread does not keep the orchestrator alive.
+fn run_loop(
+    core: &Weak<OrchestratorCore>,
+    wake: &WakeSignal,
+    step: impl Fn(&Arc<OrchestratorCore>) -> Duration,
+) {
+    loop {
+        let next = {
+            let Some(core) = core.upgrade() else { return };
+            if core.session.context.check().is_err() {
+                return;
+            }
+            step(&core)
+        };
+        if !wake.wait(next) {
+            return;
+        }
+    }
+}
+
+impl OrchestratorCore {
+    fn engine(&self) -> &Engine {
+        &self.session.context.engine
+    }
+
+    fn is_client(&self) -> bool {
+        self.engine().is_client()
+    }
+
+    /// Returns the raw wall clock, in Unix ms. Scheduling uses [`Self::cluster_time_ms`].
+    fn wall_ms(&self) -> i64 {
+        let now_ms = i64::try_from(self.clock().realtime_ns() / NS_PER_MS).unwrap_or(i64::MAX);
+        now_ms.saturating_add(self.options.wall_offset_ms)
+    }
+
+    fn local_ms(&self) -> u64 {
+        self.clock().monotonic_ns() / NS_PER_MS
+    }
+
+    fn random(&self) -> u64 {
+        self.session.context.with_rng(|rng| rng.next_u64())
+    }
+
+    fn check(&self) -> Result<()> {
+        self.session.context.check()?;
+        if self.is_closed() {
+            return Err(Error::new(Status::Closed, "the orchestrator is closed"));
+        }
+        Ok(())
+    }
+
+    fn execute(&self, op: OrchOp) -> Result<OrchOutcome> {
+        self.execute_as(SessionId(0), op)
+    }
+
+    fn execute_as(&self, session: SessionId, op: OrchOp) -> Result<OrchOutcome> {
+        self.session.context.check()?;
+        OrchOp::parse_response(self.engine().execute_op(session, op)?)
+    }
+
+    fn submit(&self, op: OrchOp) {
+        self.engine().submit_op(SessionId(0), op, Box::new(|_| {}));
+    }
+
+    /// Submits an operation on behalf of `session` (0 for none). `done` receives the response once,
+    /// on any thread, possibly before this call returns. `done` is not called if the orchestrator
+    /// has been dropped by then.
+    fn submit_with_callback(
+        self: &Arc<Self>,
+        session: SessionId,
+        op: OrchOp,
+        done: impl FnOnce(&Arc<OrchestratorCore>, Result<OrchOutcome>) + Send + 'static,
+    ) {
+        let weak = Arc::downgrade(self);
+        propose(self.engine(), session, op, move |response| {
+            if let Some(core) = weak.upgrade() {
+                done(&core, response);
+            }
+        });
+    }
+
+    /// Runs one iteration of the main thread. Returns the time until the next iteration, in ns.
+    fn step(self: &Arc<Self>) -> u64 {
+        if !self.is_worker {
+            return u64::MAX;
+        }
+        self.report_time_if_due();
+        self.register_worker();
+        let work = self.run_step();
+        let drive = self.drive_step();
+        // Immediately start any run that the driver has just assigned to this node.
+        let work = work.min(self.run_step());
+        self.renewals.raise();
+        work.min(drive)
+    }
+
+    fn is_closed(&self) -> bool {
+        self.closed.load(SeqCst)
+    }
+
+    /// Registers this node as a worker, unless the registration already covers its current session
+    /// and handlers.
+    fn register_worker(self: &Arc<Self>) {
+        let kinds: Vec<String> = lock(&self.handlers).keys().cloned().collect();
+        let current = (self.session.id(), kinds.len());
+        if current.0.0 == 0 || kinds.is_empty() || self.is_closed() {
+            return;
+        }
+        {
+            let mut registration = lock(&self.registration);
+            if registration.confirmed == current || registration.in_flight.is_some() {
+                return;
+            }
+            registration.in_flight = Some(current);
+        }
+        let op = OrchOp::Join {
+            kinds,
+            labels: self.options.labels.clone(),
+            version: self.options.version,
+            capacity: self.options.capacity,
+            now_ms: self.wall_ms(),
+        };
+        self.submit_with_callback(current.0, op, move |core, response| {
+            core.on_register_response(current, response)
+        });
+    }
+
+    fn on_register_response(
+        self: &Arc<Self>,
+        registration: (SessionId, usize),
+        response: Result<OrchOutcome>,
+    ) {
+        lock(&self.registration).in_flight = None;
+        match response {
+            Ok(OrchOutcome::Done) => {
+                lock(&self.registration).confirmed = registration;
+                self.wake.raise();
+                if self.is_closed() {
+                    // The orchestrator closed while the registration was in flight.
+                    self.deregister();
+                }
+            }
+            Ok(other) => tracing::warn!(
+                node = self.session.name(),
+                ?other,
+                "the ledger rejected the worker registration"
+            ),
+            Err(error) => {
+                tracing::warn!(node = self.session.name(), %error, "cannot register as a worker");
+                if self.is_closed() && !self.session.state.has_orchestrator.load(SeqCst) {
+                    // The registration may have committed despite the error.
+                    self.deregister();
+                }
+            }
+        }
+    }
+
+    /// Resigns as driver and deregisters as a worker, without waiting.
+    fn deregister(&self) {
+        if !self.is_worker || self.session.context.check().is_err() {
+            return;
+        }
+        lock(&self.election).resign();
+        let session = self.session.id();
+        if session.0 != 0 {
+            self.session.state.deregister(session, OrchOp::Leave.into(), Box::new(drop));
+        }
+    }
+
+    fn definition_of(&self, id: &str) -> Option<Arc<Schedule>> {
+        let id = id.to_owned();
+        self.engine()
+            .with_schedules(move |state, _| state.schedule(&id).map(|e| e.definition.clone()))
+            .ok()
+            .flatten()
+    }
+}
+
+impl Orchestrator {
+    /// Runs one iteration of a `manual` orchestrator: dispatches due work, starts and finishes
+    /// runs, and sends lease renewals. Returns the time until the next call is due.
+    ///
+    /// Blocking handlers run inside this call. Ledger responses that arrive later are handled by
+    /// the next call.
+    pub fn step(&self) -> Duration {
+        let core = &self.0.core;
+        let mut next = core.step();
+        // A task that finished in this iteration may unblock the next task.
+        while !lock(&core.task_results).is_empty() || !lock(&core.host_results).is_empty() {
+            next = core.step();
+        }
+        Duration::from_nanos(next.min(core.renew_step()))
+    }
+
+    /// Sets the function that advances virtual time when a handler sleeps. Only the first call has
+    /// an effect.
+    pub(crate) fn set_clock_advancer(&self, clock_advancer: Arc<ClockAdvancer>) {
+        let _ = self.0.core.clock_advancer.set(clock_advancer);
+    }
+
+    /// Closes the orchestrator: stops accepting work and signals its runs to stop. Records the
+    /// outcome of each run that stops within `timeout`. Idempotent.
+    ///
+    /// # Errors
+    /// - [`Status::Timeout`] if handlers did not stop in time. Their runs are lost when their
+    ///   leases expire.
+    /// - [`Status::WouldDeadlock`] if called from a blocking handler or a callback. The
+    ///   orchestrator stays open.
+    pub fn close(&self, timeout: Duration) -> Result<()> {
+        let core = &self.0.core;
+        crate::node::delivery::check_may_block()?;
+        if runner::is_in_handler(core) {
+            let message = "cannot close the orchestrator from one of its handlers: the call would \
+                 deadlock; close it from another thread";
+            return Err(Error::new(Status::WouldDeadlock, message));
+        }
+        if core.closed.swap(true, SeqCst) {
+            return Ok(());
+        }
+        let deadline = Deadline::after(timeout);
+        let session = core.session.id();
+        if core.is_worker && session.0 != 0 && core.session.context.check().is_ok() {
+            if core.manual {
+                let _ = core.execute_as(session, OrchOp::Leave);
+            } else {
+                let (sender, receiver) = std::sync::mpsc::channel();
+                core.session.state.deregister(
+                    session,
+                    OrchOp::Leave.into(),
+                    Box::new(move |_| _ = sender.send(())),
+                );
+                // Signal the runs before waiting for the response to `Leave`. Without a quorum,
+                // that wait uses up the whole timeout.
+                core.stop_all(Stop::Closing);
+                let _ = receive_within(&receiver, deadline.remaining());
+            }
+        }
+        let mut running = core.stop_all(Stop::Closing);
+        let should_stop = || deadline.remaining().is_zero() || is_interrupted();
+        while running > 0 && !should_stop() && core.session.context.check().is_ok() {
+            if self.0.core.manual {
+                self.step();
+            } else {
+                core.wake.raise();
+            }
+            running = lock(&core.runs).len();
+            if running > 0 {
+                thread::sleep(Duration::from_millis(2));
+            }
+        }
+        lock(&core.election).resign();
+        core.wake.stop();
+        core.renewals.stop();
+        for thread in std::mem::take(&mut *lock(&self.0.threads)) {
+            if !thread.is_current() {
+                // A panic in that thread has already been logged.
+                let _ = thread.join();
+            }
+        }
+        core.release_session();
+        if let Some(private_node) = &self.0.private_node {
+            private_node.close(deadline.remaining())?;
+        }
+        if running == 0 {
+            Ok(())
+        } else {
+            Err(Error::new(Status::Timeout, format!("{running} runs did not stop in time")))
+        }
+    }
+}

@@ -1,0 +1,585 @@
+//! State machine of an attempt on this node.
+//!
+//! An *attempt* is one assignment of a run to a node, under a lease that the node must renew.
+//! *Preconditions* are host callbacks that can postpone the run. The *run lock* is an optional lock
+//! held around the run; see `run_lock`.
+//!
+//! ```text
+//! Confirming -> CheckingPreconditions -> AcquiringLock -> Running -> Stopping -> ReleasingLock
+//!     -> Reporting
+//! ```
+//!
+//! An attempt skips the phases that it does not need. An attempt that loses its lease is dropped
+//! without reporting an outcome.
+
+use std::sync::Arc;
+
+use super::context::Stop;
+use super::run_lock::{RunLockGuard, RunLockService};
+use crate::base::clock::NS_PER_MS;
+use crate::ledger::schedules::{AttemptOutcome, Schedule};
+
+/// Retry interval for an unacknowledged operation, in ns.
+pub(super) const RESEND_NS: u64 = 300 * NS_PER_MS;
+/// Timeout for host callbacks, in ns.
+pub(super) const CALLBACK_TIMEOUT_NS: u64 = 5_000 * NS_PER_MS;
+/// Delay before retrying a run that a precondition has postponed, in ms.
+pub(super) const POSTPONE_MS: u32 = 5_000;
+
+/// Outcome of an attempt, as reported to the ledger.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct RunOutcome {
+    pub(super) end: AttemptOutcome,
+    pub(super) message: String,
+}
+
+#[derive(Default)]
+pub(super) enum RunPhase {
+    /// Waiting for the ledger to acknowledge the first lease renewal, which confirms that this node
+    /// still owns the attempt. No host code runs before the acknowledgement.
+    Confirming,
+    /// Waiting for the host's preconditions.
+    CheckingPreconditions {
+        /// When the check started, in BOOTTIME ns.
+        since_ns: u64,
+    },
+    /// Waiting for the lock service to grant the run lock.
+    AcquiringLock,
+    /// Tasks are executing. An attempt that is stopped before any task starts also passes through
+    /// this phase on its way to [`RunPhase::Stopping`].
+    Running { lock: Option<RunLockGuard> },
+    /// The handlers have been signaled to stop.
+    Stopping {
+        lock: Option<RunLockGuard>,
+        /// Start of the grace period, the time that handlers get to stop, in BOOTTIME ns.
+        since_ns: u64,
+    },
+    /// The attempt has finished, and its run lock is being released.
+    ReleasingLock { end: RunOutcome },
+    /// The outcome is being written to the ledger.
+    Reporting {
+        end: RunOutcome,
+        /// When the outcome was last sent, in BOOTTIME ns.
+        sent_ns: Option<u64>,
+    },
+    /// Terminal state.
+    #[default]
+    Finished,
+}
+
+/// Result of a precondition check or a run lock call.
+pub(super) enum HostResult {
+    /// All preconditions passed.
+    PreconditionsPassed,
+    LockAcquired(RunLockGuard),
+    LockReleased,
+    /// The attempt finishes with this outcome without running any task.
+    Rejected(RunOutcome),
+}
+
+/// Progress of an attempt's tasks.
+pub(super) enum RunProgress {
+    /// No task is running, and none will start.
+    Finished(RunOutcome),
+    Unfinished {
+        /// Tasks that can start now.
+        ready: Vec<usize>,
+        /// Time until the next time limit or retry backoff expires, in ns.
+        next_ns: u64,
+    },
+}
+
+/// Inputs to a state transition.
+pub(super) struct PhaseInputs<'a> {
+    pub(super) run: u64,
+    pub(super) schedule: &'a Schedule,
+    /// Current time, in BOOTTIME ns.
+    pub(super) now_ns: u64,
+    pub(super) stop: Stop,
+    /// The holder's conservative estimate of the remaining lease time, in ns.
+    pub(super) lease_remaining_ns: u64,
+    /// Set once the ledger has acknowledged the first renewal.
+    pub(super) confirmed: bool,
+    /// Time until the first renewal must be sent or resent, in ns.
+    pub(super) renewal_due_ns: u64,
+    /// Whether the host has registered preconditions.
+    pub(super) has_preconditions: bool,
+    /// Lock service for run locks, if configured.
+    pub(super) locks: Option<&'a Arc<RunLockService>>,
+    pub(super) result: Option<HostResult>,
+    /// Task progress. Used only in the phases that run tasks.
+    pub(super) progress: RunProgress,
+}
+
+/// Side effect of a transition. The caller executes it with no mutex held.
+pub(super) enum RunAction {
+    /// Run the next transition immediately.
+    Continue,
+    /// Run the next transition after this many ns, or when the thread is woken.
+    Wait(u64),
+    /// Send the first renewal.
+    Confirm,
+    CheckPreconditions,
+    AcquireLock(Arc<RunLockService>),
+    ReleaseLock(RunLockGuard),
+    /// Leave the lock to handlers that are still running.
+    AbandonLock(RunLockGuard),
+    StartTasks {
+        tasks: Vec<usize>,
+        /// Time until the next transition is due, in ns.
+        next_ns: u64,
+    },
+    /// Send the outcome to the ledger.
+    Report {
+        end: RunOutcome,
+        /// Whether this is a retransmission.
+        is_retry: bool,
+    },
+    /// Remove an attempt that never ran host code. If the ledger still assigns the attempt to this
+    /// node, the node restarts the attempt from `Confirming`.
+    Discard,
+    /// Remove the attempt and never start it again.
+    Retire,
+}
+
+impl RunPhase {
+    /// Returns whether handlers may be running.
+    pub(super) fn runs_tasks(&self) -> bool {
+        matches!(self, RunPhase::Running { .. } | RunPhase::Stopping { .. })
+    }
+
+    /// Returns whether the attempt has finished and no longer owns the run.
+    pub(super) fn is_finished(&self) -> bool {
+        matches!(
+            self,
+            RunPhase::ReleasingLock { .. } | RunPhase::Reporting { .. } | RunPhase::Finished
+        )
+    }
+
+    /// Returns the run lock, if tasks are running under one.
+    pub(super) fn lock_mut(&mut self) -> Option<&mut RunLockGuard> {
+        match self {
+            RunPhase::Running { lock } | RunPhase::Stopping { lock, .. } => lock.as_mut(),
+            _ => None,
+        }
+    }
+
+    /// Returns the next phase and the action to execute. If a run lock is granted after the attempt
+    /// has finished, the lock's guard is dropped, which releases the lock.
+    pub(super) fn next(self, mut inputs: PhaseInputs<'_>) -> (RunPhase, RunAction) {
+        let (now_ns, stop, result) = (inputs.now_ns, inputs.stop, inputs.result.take());
+        match self {
+            RunPhase::Confirming if inputs.confirmed => {
+                if inputs.has_preconditions && stop == Stop::No {
+                    return (
+                        RunPhase::CheckingPreconditions { since_ns: now_ns },
+                        RunAction::CheckPreconditions,
+                    );
+                }
+                after_preconditions(inputs)
+            }
+            RunPhase::Confirming if stop == Stop::Lost => (RunPhase::Finished, RunAction::Discard),
+            RunPhase::Confirming if inputs.renewal_due_ns == 0 => {
+                (RunPhase::Confirming, RunAction::Confirm)
+            }
+            RunPhase::Confirming => (RunPhase::Confirming, RunAction::Wait(inputs.renewal_due_ns)),
+            RunPhase::CheckingPreconditions { since_ns } => match result {
+                Some(HostResult::Rejected(end)) => finish_attempt(end, None, stop),
+                Some(_) => after_preconditions(inputs),
+                None if stop != Stop::No => (RunPhase::Running { lock: None }, RunAction::Continue),
+                None => {
+                    let remaining_ns =
+                        CALLBACK_TIMEOUT_NS.saturating_sub(now_ns.saturating_sub(since_ns));
+                    if remaining_ns == 0 {
+                        return finish_attempt(precondition_timeout(), None, stop);
+                    }
+                    let next_ns = remaining_ns.min(inputs.lease_remaining_ns.max(1));
+                    (RunPhase::CheckingPreconditions { since_ns }, RunAction::Wait(next_ns))
+                }
+            },
+            RunPhase::AcquiringLock => match result {
+                Some(HostResult::LockAcquired(lock)) => {
+                    (RunPhase::Running { lock: Some(lock) }, RunAction::Continue)
+                }
+                Some(HostResult::Rejected(end)) => finish_attempt(end, None, stop),
+                _ => (
+                    RunPhase::AcquiringLock,
+                    RunAction::Wait(inputs.lease_remaining_ns.max(NS_PER_MS)),
+                ),
+            },
+            RunPhase::Running { lock } if stop != Stop::No => stopping(lock, now_ns, inputs),
+            RunPhase::Running { lock } => match inputs.progress {
+                RunProgress::Finished(end) => finish_attempt(end, lock, stop),
+                RunProgress::Unfinished { ready, next_ns } if ready.is_empty() => {
+                    (RunPhase::Running { lock }, RunAction::Wait(next_ns))
+                }
+                RunProgress::Unfinished { ready: tasks, next_ns } => {
+                    (RunPhase::Running { lock }, RunAction::StartTasks { tasks, next_ns })
+                }
+            },
+            RunPhase::Stopping { lock, since_ns } => stopping(lock, since_ns, inputs),
+            // Report the outcome even if the release failed: the lock will expire.
+            RunPhase::ReleasingLock { end } if result.is_some() => {
+                (RunPhase::Reporting { end, sent_ns: None }, RunAction::Continue)
+            }
+            RunPhase::ReleasingLock { end } => (
+                RunPhase::ReleasingLock { end },
+                RunAction::Wait(inputs.lease_remaining_ns.max(NS_PER_MS)),
+            ),
+            RunPhase::Reporting { .. } if stop == Stop::Lost => {
+                (RunPhase::Finished, RunAction::Retire)
+            }
+            RunPhase::Reporting { end, sent_ns } => {
+                let wait_ns =
+                    sent_ns.map_or(0, |sent_ns| (sent_ns + RESEND_NS).saturating_sub(now_ns));
+                if wait_ns > 0 {
+                    return (RunPhase::Reporting { end, sent_ns }, RunAction::Wait(wait_ns));
+                }
+                let report = RunAction::Report { end: end.clone(), is_retry: sent_ns.is_some() };
+                (RunPhase::Reporting { end, sent_ns: Some(now_ns) }, report)
+            }
+            RunPhase::Finished => (RunPhase::Finished, RunAction::Retire),
+        }
+    }
+}
+
+/// Transition after the preconditions pass: acquires the run lock if one is required.
+fn after_preconditions(inputs: PhaseInputs<'_>) -> (RunPhase, RunAction) {
+    match inputs.locks {
+        Some(locks) if inputs.stop == Stop::No => {
+            (RunPhase::AcquiringLock, RunAction::AcquireLock(locks.clone()))
+        }
+        _ => (RunPhase::Running { lock: None }, RunAction::Continue),
+    }
+}
+
+/// Transition for an attempt whose handlers were signaled to stop. The attempt finishes when the
+/// handlers have stopped or the grace period expires.
+fn stopping(
+    lock: Option<RunLockGuard>,
+    since_ns: u64,
+    inputs: PhaseInputs<'_>,
+) -> (RunPhase, RunAction) {
+    if let RunProgress::Finished(end) = inputs.progress {
+        return finish_attempt(end, lock, inputs.stop);
+    }
+    let grace_ns = u64::from(inputs.schedule.grace_ms) * NS_PER_MS;
+    let remaining_ns = grace_ns.saturating_sub(inputs.now_ns.saturating_sub(since_ns));
+    if remaining_ns > 0 {
+        // No task can start now, and a handler that stops wakes the thread, so sleep until the
+        // grace period ends. Normally, also wake up when the lease expires. A lost lease is the
+        // exception: its remaining time is 0, so waiting for that time would be a busy loop.
+        let lease_ns =
+            if inputs.stop == Stop::Lost { u64::MAX } else { inputs.lease_remaining_ns.max(1) };
+        return (
+            RunPhase::Stopping { lock, since_ns },
+            RunAction::Wait(remaining_ns.min(lease_ns)),
+        );
+    }
+    let reason = inputs.stop.as_str();
+    tracing::error!(
+        schedule = inputs.schedule.id,
+        run = inputs.run,
+        reason,
+        "a handler did not stop within the grace period; its token will be fenced"
+    );
+    let message = format!("did not stop within the grace period ({reason})");
+    let phase = match inputs.stop {
+        // A stuck run is not retried. At a shutdown, let the lease expire instead, as in a crash.
+        Stop::Lost | Stop::Closing => RunPhase::Finished,
+        _ => {
+            let end = RunOutcome { end: AttemptOutcome::Stuck, message };
+            RunPhase::Reporting { end, sent_ns: None }
+        }
+    };
+    (phase, lock.map_or(RunAction::Continue, RunAction::AbandonLock))
+}
+
+/// Transition for a finished attempt. The run lock is released before the outcome is reported. A
+/// lost attempt reports nothing. It drops its lock guard, which releases the lock in the
+/// background.
+fn finish_attempt(
+    end: RunOutcome,
+    lock: Option<RunLockGuard>,
+    stop: Stop,
+) -> (RunPhase, RunAction) {
+    match lock {
+        _ if stop == Stop::Lost => (RunPhase::Finished, RunAction::Retire),
+        Some(lock) => (RunPhase::ReleasingLock { end }, RunAction::ReleaseLock(lock)),
+        None => (RunPhase::Reporting { end, sent_ns: None }, RunAction::Continue),
+    }
+}
+
+/// Returns the outcome for a precondition timeout.
+fn precondition_timeout() -> RunOutcome {
+    RunOutcome {
+        end: AttemptOutcome::Postponed { retry_ms: POSTPONE_MS },
+        message: "a precondition timed out".to_owned(),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, clippy::panic)]
+mod tests {
+    use std::sync::Mutex;
+    use std::sync::mpsc::{Receiver, Sender, channel};
+    use std::time::Duration;
+
+    use super::super::run_lock::RunLockOutcome;
+    use super::*;
+    use crate::base::Result;
+    use crate::engine::lock_service::plug::{
+        AcquireOutcome, Capabilities, LockService, ReportedHolder,
+    };
+
+    const S: u64 = 1_000 * NS_PER_MS;
+
+    /// Lock service that grants every lock and reports each release.
+    struct ReportingLocks(Mutex<Sender<u64>>);
+
+    impl LockService for ReportingLocks {
+        fn node_id(&self) -> Result<String> {
+            Ok("here".to_owned())
+        }
+
+        fn capabilities(&self) -> Capabilities {
+            Capabilities { ttl_max: Duration::from_secs(3_600), ..Capabilities::default() }
+        }
+
+        fn try_acquire(&self, _: &[u8], _: Duration, _: Duration) -> Result<AcquireOutcome> {
+            Ok(AcquireOutcome::Acquired { token: 7 })
+        }
+
+        fn release(&self, _: &[u8], token: u64, _: Duration) -> Result<bool> {
+            self.0.lock().unwrap().send(token).unwrap();
+            Ok(true)
+        }
+
+        fn holder(&self, _: &[u8], _: Duration) -> Result<Option<ReportedHolder>> {
+            Ok(None)
+        }
+    }
+
+    /// Test harness: an attempt's phase and the inputs to its next transitions.
+    struct PhaseHarness {
+        phase: RunPhase,
+        schedule: Schedule,
+        now_ns: u64,
+        stop: Stop,
+        confirmed: bool,
+        has_preconditions: bool,
+        locks: Arc<RunLockService>,
+        released: Receiver<u64>,
+    }
+
+    impl PhaseHarness {
+        /// Starts in `phase`, with preconditions and a lock service configured.
+        fn from(phase: RunPhase) -> PhaseHarness {
+            let (send, released) = channel();
+            let workers = crate::base::worker_pool::WorkerPool::unbounded("test");
+            let service = Arc::new(ReportingLocks(Mutex::new(send)));
+            let locks = RunLockService::new(service, workers).unwrap();
+            PhaseHarness {
+                phase,
+                schedule: Schedule { grace_ms: 2_000, ..Schedule::default() },
+                now_ns: 100 * S,
+                stop: Stop::No,
+                confirmed: true,
+                has_preconditions: true,
+                locks: Arc::new(locks),
+                released,
+            }
+        }
+
+        fn lock(&self) -> RunLockGuard {
+            match self.locks.acquire("run", Duration::from_secs(60), Duration::MAX, self.now_ns) {
+                RunLockOutcome::Acquired(held) => held,
+                _ => panic!("the lock is not free"),
+            }
+        }
+
+        fn step(&mut self, result: Option<HostResult>, progress: RunProgress) -> RunAction {
+            let inputs = PhaseInputs {
+                run: 1,
+                schedule: &self.schedule,
+                now_ns: self.now_ns,
+                stop: self.stop,
+                lease_remaining_ns: if self.stop == Stop::Lost { 0 } else { 10 * S },
+                confirmed: self.confirmed,
+                renewal_due_ns: 0,
+                has_preconditions: self.has_preconditions,
+                locks: Some(&self.locks),
+                result,
+                progress,
+            };
+            let (phase, action) = std::mem::take(&mut self.phase).next(inputs);
+            self.phase = phase;
+            action
+        }
+
+        fn poll(&mut self) -> RunAction {
+            self.step(None, unfinished_with(&[]))
+        }
+
+        fn deliver(&mut self, result: HostResult) -> RunAction {
+            self.step(Some(result), unfinished_with(&[]))
+        }
+
+        /// Waits for the background release and returns whether it happened.
+        fn is_released(&self) -> bool {
+            self.released.recv_timeout(*crate::waiting::LIMIT) == Ok(7)
+        }
+    }
+
+    fn unfinished_with(ready: &[usize]) -> RunProgress {
+        RunProgress::Unfinished { ready: ready.to_vec(), next_ns: 5 * S }
+    }
+
+    fn end(end: AttemptOutcome) -> RunOutcome {
+        RunOutcome { end, message: String::new() }
+    }
+
+    fn finished(outcome: AttemptOutcome) -> RunProgress {
+        RunProgress::Finished(end(outcome))
+    }
+
+    #[test]
+    fn attempt_passes_all_phases_and_resends_its_outcome() {
+        let mut harness = PhaseHarness::from(RunPhase::Confirming);
+        harness.confirmed = false;
+        assert!(matches!(harness.poll(), RunAction::Confirm));
+        harness.confirmed = true;
+        assert!(matches!(harness.poll(), RunAction::CheckPreconditions));
+        assert!(matches!(harness.poll(), RunAction::Wait(CALLBACK_TIMEOUT_NS)));
+        assert!(matches!(
+            harness.deliver(HostResult::PreconditionsPassed),
+            RunAction::AcquireLock(_)
+        ));
+        let acquired = HostResult::LockAcquired(harness.lock());
+        assert!(matches!(harness.deliver(acquired), RunAction::Continue));
+        let RunAction::StartTasks { tasks, .. } = harness.step(None, unfinished_with(&[0, 2]))
+        else {
+            panic!("no task was started");
+        };
+        assert_eq!(tasks, [0, 2]);
+        assert!(matches!(harness.poll(), RunAction::Wait(next) if next == 5 * S));
+        assert!(!harness.phase.is_finished());
+
+        let done = harness.step(None, finished(AttemptOutcome::Succeeded));
+        assert!(matches!(done, RunAction::ReleaseLock(_)) && harness.phase.is_finished());
+        assert!(matches!(harness.poll(), RunAction::Wait(_)), "the lock is released first");
+        assert!(matches!(harness.deliver(HostResult::LockReleased), RunAction::Continue));
+        assert!(matches!(harness.poll(), RunAction::Report { is_retry: false, .. }));
+        assert!(matches!(harness.poll(), RunAction::Wait(RESEND_NS)));
+        harness.now_ns += RESEND_NS;
+        let RunAction::Report { end: sent, is_retry: true } = harness.poll() else {
+            panic!("the outcome was not resent");
+        };
+        assert_eq!(sent, end(AttemptOutcome::Succeeded));
+        // Another attempt may own the run by now.
+        harness.stop = Stop::Lost;
+        assert!(matches!(harness.poll(), RunAction::Retire));
+    }
+
+    #[test]
+    fn unneeded_phases_are_skipped() {
+        let mut harness = PhaseHarness::from(RunPhase::Confirming);
+        harness.has_preconditions = false;
+        assert!(matches!(harness.poll(), RunAction::AcquireLock(_)));
+        let mut harness = PhaseHarness::from(RunPhase::Confirming);
+        harness.stop = Stop::Cancelled;
+        assert!(matches!(harness.poll(), RunAction::Continue));
+        assert!(matches!(harness.phase, RunPhase::Running { lock: None }));
+    }
+
+    #[test]
+    fn attempt_rejected_by_ledger_never_starts() {
+        let mut harness = PhaseHarness::from(RunPhase::Confirming);
+        (harness.confirmed, harness.stop) = (false, Stop::Lost);
+        assert!(matches!(harness.poll(), RunAction::Discard));
+    }
+
+    #[test]
+    fn lost_attempt_releases_its_lock() {
+        let mut harness = PhaseHarness::from(RunPhase::AcquiringLock);
+        harness.stop = Stop::Lost;
+        assert!(matches!(harness.poll(), RunAction::Wait(NS_PER_MS)));
+        let acquired = HostResult::LockAcquired(harness.lock());
+        assert!(matches!(harness.deliver(acquired), RunAction::Continue));
+        assert!(matches!(harness.step(None, finished(AttemptOutcome::Failed)), RunAction::Retire));
+        assert!(matches!(harness.phase, RunPhase::Finished) && harness.is_released());
+    }
+
+    #[test]
+    fn lock_granted_after_finish_is_released() {
+        let mut harness = PhaseHarness::from(RunPhase::Reporting {
+            end: end(AttemptOutcome::Failed),
+            sent_ns: None,
+        });
+        let acquired = HostResult::LockAcquired(harness.lock());
+        assert!(
+            matches!(harness.deliver(acquired), RunAction::Report { .. }) && harness.is_released()
+        );
+    }
+
+    #[test]
+    fn cancellation_does_not_wait_for_preconditions() {
+        let mut harness = PhaseHarness::from(RunPhase::CheckingPreconditions { since_ns: 100 * S });
+        harness.stop = Stop::Cancelled;
+        assert!(matches!(harness.poll(), RunAction::Continue));
+        assert!(matches!(
+            harness.step(None, finished(AttemptOutcome::Cancelled)),
+            RunAction::Continue
+        ));
+        // The late precondition result is ignored.
+        let RunAction::Report { end: sent, .. } = harness.deliver(HostResult::PreconditionsPassed)
+        else {
+            panic!("the outcome was not reported");
+        };
+        assert_eq!(sent, end(AttemptOutcome::Cancelled));
+    }
+
+    #[test]
+    fn failed_or_slow_precondition_postpones_the_run() {
+        let postponed = AttemptOutcome::Postponed { retry_ms: POSTPONE_MS };
+        let mut harness = PhaseHarness::from(RunPhase::CheckingPreconditions { since_ns: 100 * S });
+        assert!(matches!(
+            harness.deliver(HostResult::Rejected(end(postponed))),
+            RunAction::Continue
+        ));
+        assert!(matches!(&harness.phase, RunPhase::Reporting { end, .. } if end.end == postponed));
+
+        let mut harness = PhaseHarness::from(RunPhase::CheckingPreconditions { since_ns: 100 * S });
+        harness.now_ns += CALLBACK_TIMEOUT_NS - 1;
+        assert!(matches!(harness.poll(), RunAction::Wait(1)));
+        harness.now_ns += 1;
+        assert!(matches!(harness.poll(), RunAction::Continue));
+        assert!(matches!(&harness.phase, RunPhase::Reporting { end, .. } if end.end == postponed));
+    }
+
+    #[test]
+    fn handler_that_outlasts_grace_period_is_stuck() {
+        let mut harness = PhaseHarness::from(RunPhase::Confirming);
+        harness.phase = RunPhase::Running { lock: Some(harness.lock()) };
+        harness.stop = Stop::TimedOut;
+        assert!(matches!(harness.poll(), RunAction::Wait(left) if left == 2 * S));
+        harness.now_ns += 2 * S - 1;
+        assert!(matches!(harness.poll(), RunAction::Wait(1)) && !harness.phase.is_finished());
+        harness.now_ns += 1;
+        assert!(matches!(harness.poll(), RunAction::AbandonLock(_)));
+        let RunPhase::Reporting { end, .. } = &harness.phase else {
+            panic!("the outcome is not reported")
+        };
+        assert_eq!(end.end, AttemptOutcome::Stuck);
+        assert_eq!(end.message, "did not stop within the grace period (timed_out)");
+    }
+
+    // Regression test: the main thread used to spin until the handler returned.
+    #[test]
+    fn lost_attempt_with_running_handler_does_not_spin() {
+        let mut harness = PhaseHarness::from(RunPhase::Running { lock: None });
+        harness.stop = Stop::Lost;
+        let unfinished = RunProgress::Unfinished { ready: Vec::new(), next_ns: 0 };
+        assert!(matches!(harness.step(None, unfinished), RunAction::Wait(left) if left == 2 * S));
+    }
+}

@@ -1,0 +1,448 @@
+//! Optional distributed lock around each run, compatible with the maintenance orchestrator of the
+//! ThemisDB database. A run is skipped if someone else holds the run's lock.
+//!
+//! A lock prevents concurrent runs, not repeated ones. Once a node has finished the run for a
+//! *tick* (a scheduled fire time) and released the lock, another node can acquire the lock for the
+//! same tick. If the lock is the only coordination (`lock_only`), a tick can run on several nodes
+//! in turn; docs/reference/orchestrator.md explains this.
+
+use std::collections::{HashMap, HashSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use super::context::RunAttempt;
+use super::phase::{HostResult, RunOutcome};
+use super::{Orchestrator, OrchestratorCore};
+use crate::base::clock::holder_ttl;
+use crate::base::sync::lock;
+use crate::base::worker_pool::WorkerPool;
+use crate::base::{Error, Result, Status, Token};
+use crate::engine::lock_service::plug::{
+    AcquireOutcome, Capabilities, LockService, ReportedHolder,
+};
+use crate::ledger::schedules::{AttemptOutcome, Schedule};
+use crate::node::options::{LockOptions, Renew, TTL_MAX, TTL_MIN};
+use crate::node::session::Session;
+use crate::orchestrator::planner::themis;
+
+/// Timeout for lock service calls.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Retry delay when the state of the lock cannot be determined, in ms.
+const RETRY_MS: u32 = 5_000;
+
+/// Wraps the lock service for run locks. Serializes calls per key, and never tries to acquire a
+/// lock that this node already holds.
+pub(super) struct RunLockService {
+    service: Arc<dyn LockService>,
+    caps: Capabilities,
+    workers: Arc<WorkerPool>,
+    keys: Mutex<HashMap<String, Arc<Mutex<()>>>>,
+    held: Mutex<HashSet<String>>,
+}
+
+pub(super) enum RunLockOutcome {
+    Acquired(RunLockGuard),
+    /// The lock is held. The service may not report the holder.
+    HeldBy(Option<ReportedHolder>),
+    Unknown(Error),
+}
+
+fn ns(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
+}
+
+impl RunLockService {
+    pub(super) fn new(
+        service: Arc<dyn LockService>,
+        workers: Arc<WorkerPool>,
+    ) -> Result<RunLockService> {
+        let caps = service.capabilities();
+        caps.check()?;
+        Ok(RunLockService {
+            service,
+            caps,
+            workers,
+            keys: Mutex::default(),
+            held: Mutex::default(),
+        })
+    }
+
+    fn key_mutex(&self, key: &str) -> Arc<Mutex<()>> {
+        lock(&self.keys).entry(key.to_owned()).or_default().clone()
+    }
+
+    /// Acquires a lock for `duration`, starting at `now_ns`. If the service can renew locks, the
+    /// TTL is at most `lease`, so that the lock of a crashed worker expires with its run.
+    pub(super) fn acquire(
+        self: &Arc<Self>,
+        key: &str,
+        duration: Duration,
+        lease: Duration,
+        now_ns: u64,
+    ) -> RunLockOutcome {
+        let key_mutex = self.key_mutex(key);
+        let _guard = lock(&key_mutex);
+        let ttl = if self.caps.renew { duration.min(lease) } else { duration };
+        let ttl = self.caps.round_ttl(ttl).min(self.caps.ttl_max);
+        let is_held_locally = lock(&self.held).contains(key);
+        let result = if is_held_locally {
+            Ok(AcquireOutcome::Held { token: 0 })
+        } else {
+            self.service.try_acquire(key.as_bytes(), ttl, CALL_TIMEOUT)
+        };
+        match result {
+            Ok(AcquireOutcome::Acquired { token }) => {
+                lock(&self.held).insert(key.to_owned());
+                RunLockOutcome::Acquired(RunLockGuard {
+                    locks: self.clone(),
+                    key: key.to_owned(),
+                    token,
+                    state: GuardState::Held,
+                    ttl_ns: ns(ttl),
+                    needed_until_ns: now_ns.saturating_add(ns(duration)),
+                    renewals: Arc::new(Mutex::new(Renewals {
+                        confirmed_ns: Some(now_ns),
+                        is_in_flight: false,
+                    })),
+                    renewed_ns: now_ns,
+                })
+            }
+            Ok(AcquireOutcome::Held { .. }) => {
+                let holder = self.service.holder(key.as_bytes(), CALL_TIMEOUT).ok().flatten();
+                RunLockOutcome::HeldBy(holder)
+            }
+            Err(error) => RunLockOutcome::Unknown(error),
+        }
+    }
+
+    fn release(&self, key: &str, token: u64, state: GuardState) {
+        let key_mutex = self.key_mutex(key);
+        let _guard = lock(&key_mutex);
+        if state == GuardState::Held {
+            lock(&self.held).remove(key);
+        } else if lock(&self.held).contains(key) {
+            // A later run holds the lock. A service without tokens would release that run's lock.
+            return;
+        }
+        let release = || self.service.release(key.as_bytes(), token, CALL_TIMEOUT);
+        match catch_unwind(AssertUnwindSafe(release)) {
+            Ok(Ok(true)) => {}
+            Ok(Ok(false)) => tracing::debug!(key, "the run lock expired before the run finished"),
+            Ok(Err(error)) => {
+                tracing::warn!(key, %error, "cannot release the run lock; it will expire")
+            }
+            Err(_) => tracing::error!(key, "the lock service panicked"),
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum GuardState {
+    Held,
+    Abandoned,
+    Released,
+}
+
+/// A held run lock. Dropping the guard releases the lock in the background.
+pub(super) struct RunLockGuard {
+    locks: Arc<RunLockService>,
+    key: String,
+    token: u64,
+    state: GuardState,
+    ttl_ns: u64,
+    /// Time until which the lock is needed, in BOOTTIME ns.
+    needed_until_ns: u64,
+    /// When the last request that extends the lock was sent, in BOOTTIME ns.
+    renewed_ns: u64,
+    renewals: Arc<Mutex<Renewals>>,
+}
+
+#[derive(Clone, Copy)]
+struct Renewals {
+    /// When the last successful request was sent, in BOOTTIME ns; `None` if the lock is lost.
+    confirmed_ns: Option<u64>,
+    is_in_flight: bool,
+}
+
+impl RunLockGuard {
+    /// Renews the lock after each third of its TTL, while the run needs the lock beyond its current
+    /// expiry. Renews in the background, or inline if `manual` is set. Returns the time until the
+    /// next call is due, in ns, or `None` if the renewals have failed and the lock may be free.
+    pub(super) fn renew_if_due(&mut self, now_ns: u64, manual: bool) -> Option<u64> {
+        let renewals = *lock(&self.renewals);
+        let confirmed_ns = renewals.confirmed_ns?;
+        if !self.locks.caps.renew || self.needed_until_ns <= confirmed_ns + self.ttl_ns {
+            return Some(u64::MAX);
+        }
+        let deadline_ns = confirmed_ns + holder_ttl(self.ttl_ns);
+        if now_ns >= deadline_ns {
+            return None;
+        }
+        let retry_ns = self.ttl_ns / 30;
+        let due_ns = (confirmed_ns + self.ttl_ns / 3).max(self.renewed_ns + retry_ns);
+        if now_ns < due_ns {
+            return Some(deadline_ns.min(due_ns) - now_ns);
+        }
+        if !renewals.is_in_flight {
+            self.renew(now_ns, manual);
+        }
+        Some(retry_ns.min(deadline_ns - now_ns))
+    }
+
+    fn renew(&mut self, now_ns: u64, manual: bool) {
+        self.renewed_ns = now_ns;
+        let ttl_ns = self.needed_until_ns.saturating_sub(now_ns).min(self.ttl_ns);
+        let ttl = self.locks.caps.round_ttl(Duration::from_nanos(ttl_ns));
+        let (locks, key, token) = (self.locks.clone(), self.key.clone(), self.token);
+        let renewals = self.renewals.clone();
+        lock(&renewals).is_in_flight = true;
+        let renew = move || {
+            let key_mutex = locks.key_mutex(&key);
+            let _guard = lock(&key_mutex);
+            match locks.service.renew(key.as_bytes(), token, ttl, CALL_TIMEOUT) {
+                Ok(true) => lock(&renewals).confirmed_ns = Some(now_ns),
+                Ok(false) => {
+                    tracing::warn!(key, "the run lock expired during the run");
+                    lock(&renewals).confirmed_ns = None;
+                }
+                Err(error) => tracing::warn!(key, %error, "cannot renew the run lock"),
+            }
+            lock(&renewals).is_in_flight = false;
+        };
+        if manual {
+            renew();
+        } else if let Err(error) = self.locks.workers.submit(Box::new(renew)) {
+            lock(&self.renewals).is_in_flight = false;
+            tracing::warn!(key = self.key, %error, "cannot renew the run lock");
+        }
+    }
+
+    /// Stops renewing the lock. It expires, or is released once the attempt's handlers are gone.
+    pub(super) fn abandon(mut self, attempt: &RunAttempt) {
+        self.state = GuardState::Abandoned;
+        lock(&self.locks.held).remove(&self.key);
+        attempt.abandoned_lock.get_or_init(|| self);
+    }
+
+    fn release(mut self) {
+        self.locks.release(&self.key, self.token, self.state);
+        self.state = GuardState::Released;
+    }
+}
+
+impl Drop for RunLockGuard {
+    fn drop(&mut self) {
+        if self.state == GuardState::Released {
+            return;
+        }
+        let (locks, key, token, state) =
+            (self.locks.clone(), self.key.clone(), self.token, self.state);
+        let release = move || locks.release(&key, token, state);
+        if let Err(error) = self.locks.workers.submit(Box::new(release)) {
+            tracing::warn!(key = self.key, %error, "cannot release the run lock; it will expire");
+        }
+    }
+}
+
+fn rejected(end: AttemptOutcome, message: String) -> HostResult {
+    HostResult::Rejected(RunOutcome { end, message })
+}
+
+/// Returns the run lock TTL: `lock_ttl_ms` if set, otherwise the length of the schedule's window
+/// plus 30 s, as in ThemisDB. A schedule not in ThemisDB's format counts as having a 24-hour
+/// window.
+fn ttl_of(schedule: &Schedule) -> Duration {
+    Duration::from_millis(u64::try_from(themis::ttl_of(schedule)).unwrap_or(0))
+}
+
+impl OrchestratorCore {
+    /// Runs a blocking call on the thread pool and queues its result for the main thread.
+    pub(super) fn run_blocking(
+        self: &Arc<Self>,
+        key: (u64, u64),
+        call: impl FnOnce() -> HostResult + Send + 'static,
+    ) {
+        let core: Weak<OrchestratorCore> = Arc::downgrade(self);
+        let body = move || {
+            let result = catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| {
+                rejected(AttemptOutcome::Failed, "the lock service panicked".to_owned())
+            });
+            if let Some(core) = core.upgrade() {
+                lock(&core.host_results).push((key, result));
+                core.wake.raise();
+            }
+        };
+        if self.manual {
+            return body();
+        }
+        if let Err(error) = self.session.context.workers.submit(Box::new(body)) {
+            let result = rejected(
+                AttemptOutcome::Postponed { retry_ms: RETRY_MS },
+                format!("cannot start a thread for the pre-run checks: {error}"),
+            );
+            lock(&self.host_results).push((key, result));
+            self.wake.raise();
+        }
+    }
+
+    /// Starts acquiring a run lock asynchronously.
+    pub(super) fn acquire_lock(
+        self: &Arc<Self>,
+        key: (u64, u64),
+        locks: Arc<RunLockService>,
+        attempt: &RunAttempt,
+    ) {
+        let (schedule, target) = (attempt.schedule.clone(), attempt.target.clone());
+        let lease = Duration::from_millis(schedule.lease_ms.into());
+        let (is_retry, now_ns) = (attempt.number > 1, self.now().boottime_ns);
+        self.run_blocking(key, move || {
+            let id = schedule.id.as_str();
+            let name = if target.is_empty() { id.to_owned() } else { format!("{id}/{target}") };
+            match locks.acquire(&name, ttl_of(&schedule), lease, now_ns) {
+                RunLockOutcome::Acquired(held) => HostResult::LockAcquired(held),
+                // The lock was freed just after the request.
+                RunLockOutcome::HeldBy(None) if is_retry && locks.caps.linearizable_reads => {
+                    let end = AttemptOutcome::Postponed { retry_ms: RETRY_MS };
+                    rejected(end, "waiting for the run lock".to_owned())
+                }
+                // The lock of a lost attempt can outlast that attempt's lease by a few seconds.
+                RunLockOutcome::HeldBy(Some(ReportedHolder { remaining: Some(left), .. }))
+                    if is_retry && left <= lease =>
+                {
+                    let end = AttemptOutcome::Postponed { retry_ms: left.as_millis() as u32 };
+                    rejected(end, "waiting for the run lock to expire".to_owned())
+                }
+                RunLockOutcome::HeldBy(holder) => {
+                    let node = holder.map_or_else(|| "<unknown>".to_owned(), |holder| holder.node);
+                    tracing::debug!("schedule {id} skipped — lock held by peer {node}");
+                    rejected(
+                        AttemptOutcome::Skipped,
+                        format!("Skipped: distributed lock held by peer {node}"),
+                    )
+                }
+                RunLockOutcome::Unknown(error) => {
+                    tracing::warn!(
+                        schedule = id,
+                        %error,
+                        "cannot acquire the run lock; postponing the run"
+                    );
+                    rejected(
+                        AttemptOutcome::Postponed { retry_ms: RETRY_MS },
+                        format!("cannot acquire the run lock: {error}"),
+                    )
+                }
+            }
+        });
+    }
+
+    /// Starts releasing a run lock. The run's outcome is reported after the release completes.
+    pub(super) fn release_lock(self: &Arc<Self>, key: (u64, u64), held: RunLockGuard) {
+        self.run_blocking(key, move || {
+            held.release();
+            HostResult::LockReleased
+        });
+    }
+}
+
+impl Orchestrator {
+    /// Rejects a schedule if its run lock needs a longer TTL than this node's lock service allows
+    /// and the service cannot renew locks.
+    pub(super) fn check_lock(&self, schedule: &Schedule) -> Result<()> {
+        let Some(locks) = lock(&self.0.core.locks).clone() else { return Ok(()) };
+        let (ttl, max_ttl) = (ttl_of(schedule), locks.caps.ttl_max);
+        if !themis::has_ttl(schedule) || locks.caps.renew || ttl <= max_ttl {
+            return Ok(());
+        }
+        let (ttl, max_ttl) = (ttl.as_millis(), max_ttl.as_millis());
+        Err(Error::invalid(
+            "lock_ttl_ms",
+            format_args!(
+                "runs need a lock TTL of {ttl} ms, but the lock service's maximum is {max_ttl} ms"
+            ),
+        ))
+    }
+
+    /// Sets or removes the service that provides a lock around each run on this node. Runs in
+    /// progress keep their locks.
+    ///
+    /// Unless [`super::OrchestratorOptions::lock_only`] is set, the ledger still ensures that each
+    /// tick starts only once, and the lock is an additional requirement. If the lock is already
+    /// held, the run is skipped and its tick is not retried.
+    ///
+    /// # Errors
+    /// [`Status::InvalidArgument`] if the service's capabilities are inconsistent;
+    /// [`Status::Closed`].
+    pub fn set_distributed_lock(&self, service: Option<Arc<dyn LockService>>) -> Result<()> {
+        self.0.core.check()?;
+        let workers = self.0.core.session.context.workers.clone();
+        let locks =
+            service.map(|service| RunLockService::new(service, workers)).transpose()?.map(Arc::new);
+        *lock(&self.0.core.locks) = locks;
+        Ok(())
+    }
+}
+
+/// Adapts a session's locks to `LockService`.
+struct SessionLockService(Session);
+
+impl Session {
+    /// Returns this session's locks as a [`LockService`], for
+    /// [`Orchestrator::set_distributed_lock`]. Its tokens are fencing tokens.
+    pub fn lock_service(&self) -> Arc<dyn LockService> {
+        Arc::new(SessionLockService(self.clone()))
+    }
+}
+
+impl LockService for SessionLockService {
+    fn node_id(&self) -> Result<String> {
+        Ok(self.0.name().to_owned())
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        Capabilities {
+            fencing: true,
+            renew: true,
+            linearizable_reads: true,
+            ttl_min: TTL_MIN,
+            ttl_max: TTL_MAX,
+            ..Capabilities::default()
+        }
+    }
+
+    fn try_acquire(&self, key: &[u8], ttl: Duration, _timeout: Duration) -> Result<AcquireOutcome> {
+        let options = LockOptions { ttl, renew: Renew::Manual, ..LockOptions::default() };
+        match self.0.try_acquire_token(key, &options) {
+            Ok(token) => Ok(AcquireOutcome::Acquired { token: token.0 }),
+            Err(e) if matches!(e.status(), Status::Busy | Status::LockDelay) => {
+                Ok(AcquireOutcome::Held { token: e.token() })
+            }
+            Err(e) => Err(e),
+        }
+    }
+
+    fn release(&self, key: &[u8], token: u64, _timeout: Duration) -> Result<bool> {
+        match self.0.release(key, Token(token)) {
+            Ok(()) => Ok(true),
+            Err(e) if e.status() == Status::NotHolder => Ok(false),
+            Err(e) => Err(e),
+        }
+    }
+
+    fn renew(&self, key: &[u8], token: u64, ttl: Duration, _timeout: Duration) -> Result<bool> {
+        match self.0.renew(key, Token(token), ttl) {
+            Ok(_) => Ok(true),
+            Err(e) if e.status() == Status::NotHolder => Ok(false),
+            Err(e) => Err(e),
+        }
+    }
+
+    fn holder(&self, key: &[u8], _timeout: Duration) -> Result<Option<ReportedHolder>> {
+        let holder = self.0.holder(key)?;
+        Ok(holder.map(|h| ReportedHolder {
+            node: h.node,
+            token: h.token.0,
+            remaining: Some(h.remaining),
+        }))
+    }
+}

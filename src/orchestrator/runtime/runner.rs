@@ -1,0 +1,665 @@
+//! Executes the attempts assigned to this node: starts their handlers, enforces their time limits,
+//! renews their leases and reports their outcomes.
+//!
+//! A *worker* is a node that executes runs. An *attempt* is one assignment of a run to a worker,
+//! with its own lease and fencing token. A *try* is one invocation of a task's handler within an
+//! attempt.
+//!
+//! # Run leases
+//!
+//! A worker must stop relying on its lease before the ledger can reassign the run. The worker does
+//! not know when the ledger granted the lease, and its copy of the ledger may be stale. The worker
+//! therefore sends a renewal, which gives the lease a known start time, and waits for the
+//! acknowledgement before running any host code. The worker then renews every TTL / 3.
+//!
+//! The worker measures the lease from the time it *sent* the last acknowledged renewal, and
+//! shortens the TTL by a margin for clock drift. The ledger measures the full TTL from that
+//! renewal's log entry. The entry is written after the renewal was sent, so the local lease expires
+//! first. Handlers then see `Stop::Lost`. If a handler keeps running, a fence can reject its
+//! writes, because its token is stale.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+
+use super::context::{RunAttempt, Stop, TaskContext, TaskResult};
+use super::phase::{
+    CALLBACK_TIMEOUT_NS, HostResult, PhaseInputs, RESEND_NS, RunAction, RunOutcome, RunPhase,
+    RunProgress,
+};
+use super::{Handler, OrchestratorCore};
+use crate::base::clock::NS_PER_MS;
+use crate::base::sync::lock;
+use crate::base::{Clock, Moment, Token};
+use crate::ledger::schedules::{
+    self, AttemptOutcome, OrchOp, OrchOutcome, RunState, Schedule, TaskRecord, WindowClosePolicy,
+};
+use crate::ledger::{ComponentOutcome, Outcome};
+use crate::orchestrator::planner::dag::{
+    DagDecision, TaskStage, advance, backoff_ms, should_retry,
+};
+
+#[derive(Default)]
+struct TaskProgress {
+    tries: u32,
+    /// Earliest time of the next try after a failure, in BOOTTIME ns.
+    retry_ns: Option<u64>,
+    /// Start of the current try, in BOOTTIME ns.
+    started_ns: u64,
+    checkpoint: Vec<u8>,
+}
+
+pub(super) struct AttemptState {
+    attempt: Arc<RunAttempt>,
+    phase: RunPhase,
+    stages: Vec<TaskStage>,
+    tasks: Vec<TaskProgress>,
+    /// Error message of the first failed task.
+    message: String,
+    closes_ms: i64,
+}
+
+impl Drop for AttemptState {
+    fn drop(&mut self) {
+        if let RunPhase::Running { lock: Some(held) }
+        | RunPhase::Stopping { lock: Some(held), .. } = std::mem::take(&mut self.phase)
+        {
+            held.abandon(&self.attempt);
+        }
+    }
+}
+
+impl AttemptState {
+    /// Signals the attempt to stop if a time limit has expired, its window has closed, or a task
+    /// has failed under `halt_on_failure`. Returns the time until the next check, in ns.
+    fn check_limits(&self, now: Moment, wall_ms: i64) -> u64 {
+        let (attempt, definition) = (&self.attempt, &self.attempt.schedule);
+        let mut next = attempt.remaining_ns(now);
+        if definition.max_runtime_ms != 0 {
+            let bound = definition.max_runtime_ms.saturating_mul(NS_PER_MS);
+            let remaining = bound.saturating_sub(attempt.elapsed_ns(now));
+            if remaining == 0 {
+                attempt.signal_stop(Stop::TimedOut);
+            }
+            next = next.min(remaining.max(1));
+        }
+        for (index, task) in self.tasks.iter().enumerate() {
+            let bound = definition.tasks[index].max_runtime_ms.saturating_mul(NS_PER_MS);
+            if bound != 0 && self.stages[index] == TaskStage::Running {
+                let remaining =
+                    bound.saturating_sub(now.boottime_ns.saturating_sub(task.started_ns));
+                if remaining == 0 {
+                    attempt.signal_stop(Stop::TimedOut);
+                }
+                next = next.min(remaining.max(1));
+            }
+        }
+        if self.closes_ms != i64::MAX && definition.on_window_close != WindowClosePolicy::Finish {
+            let remaining = self.closes_ms.saturating_sub(wall_ms);
+            if remaining <= 0 {
+                attempt.signal_stop(Stop::WindowClosed);
+            }
+            next = next.min((remaining.max(1) as u64).saturating_mul(NS_PER_MS));
+        }
+        if definition.halt_on_failure && self.stages.contains(&TaskStage::Finished(false)) {
+            attempt.signal_stop(Stop::Halted);
+        }
+        next
+    }
+
+    fn begin_try(&mut self, task: usize, now: Moment) {
+        let state = &mut self.tasks[task];
+        (state.retry_ns, state.tries, state.started_ns) = (None, state.tries + 1, now.boottime_ns);
+        self.stages[task] = TaskStage::Running;
+    }
+
+    /// Advances the dependency graph of the run's tasks. `limit_ns` is the time until the next time
+    /// limit expires.
+    fn progress(&mut self, stop: Stop, limit_ns: u64, now: Moment) -> RunProgress {
+        let mut ready = match advance(&self.attempt.schedule, &mut self.stages, stop != Stop::No) {
+            DagDecision::Finished(ok) => return RunProgress::Finished(self.outcome(stop, ok)),
+            DagDecision::Start(tasks) => tasks,
+        };
+        ready.retain(|task| self.tasks[*task].retry_ns.is_none_or(|at| at <= now.boottime_ns));
+        let backoffs = self.tasks.iter().enumerate().filter(|(at, _)| !ready.contains(at));
+        let next_retry_ns = backoffs
+            .filter_map(|(_, task)| task.retry_ns)
+            .filter(|at| *at > now.boottime_ns)
+            .map(|at| at - now.boottime_ns)
+            .min();
+        RunProgress::Unfinished { ready, next_ns: limit_ns.min(next_retry_ns.unwrap_or(u64::MAX)) }
+    }
+
+    /// Returns the attempt's outcome once no task is running and none will start.
+    fn outcome(&self, stop: Stop, ok: bool) -> RunOutcome {
+        let end = match stop {
+            _ if ok => AttemptOutcome::Succeeded,
+            // No task has started, so requeue the run for another node.
+            Stop::Closing if self.tasks.iter().all(|task| task.tries == 0) => {
+                AttemptOutcome::Postponed { retry_ms: 0 }
+            }
+            Stop::Closing => AttemptOutcome::Interrupted,
+            Stop::Cancelled => AttemptOutcome::Cancelled,
+            Stop::TimedOut => AttemptOutcome::TimedOut,
+            Stop::WindowClosed
+                if self.attempt.schedule.on_window_close == WindowClosePolicy::Checkpoint =>
+            {
+                AttemptOutcome::WindowClosed
+            }
+            Stop::WindowClosed => AttemptOutcome::Cancelled,
+            Stop::No | Stop::Halted | Stop::Lost => AttemptOutcome::Failed,
+        };
+        let reason = if ok { "" } else { stop.as_str() };
+        let message = if self.message.is_empty() { reason } else { &self.message };
+        RunOutcome { end, message: message.to_owned() }
+    }
+}
+
+/// A run assigned to this node, as read from the ledger.
+pub(super) struct AssignedRun {
+    run: u64,
+    token: Token,
+    attempt: u32,
+    schedule: Arc<Schedule>,
+    target: String,
+    tick_ms: i64,
+    params: Option<String>,
+    tasks: Vec<TaskRecord>,
+    closes_ms: i64,
+    cancelling: bool,
+}
+
+type AttemptTable = BTreeMap<(u64, u64), AttemptState>;
+
+impl OrchestratorCore {
+    /// Advances all attempts. Returns the time until the next call is due, in ns.
+    pub(super) fn run_step(self: &Arc<Self>) -> u64 {
+        self.reconcile_runs();
+        self.process_task_results();
+        // Results for attempts that no longer exist are dropped. Dropping a result releases any run
+        // lock that it contains.
+        let mut host_results: BTreeMap<(u64, u64), HostResult> =
+            std::mem::take(&mut *lock(&self.host_results)).into_iter().collect();
+        let now = self.now();
+        let keys: Vec<(u64, u64)> = lock(&self.runs).keys().copied().collect();
+        let mut next = u64::MAX;
+        for key in keys {
+            next = next.min(self.advance_attempt(key, host_results.remove(&key), now));
+        }
+        next.min(self.renew_run_locks(now))
+    }
+
+    /// Renews the run locks, and stops the attempts that have lost theirs. Returns the time until
+    /// the next call is due, in ns.
+    fn renew_run_locks(&self, now: Moment) -> u64 {
+        let mut next = u64::MAX;
+        for running in lock(&self.runs).values_mut() {
+            let Some(held) = running.phase.lock_mut() else { continue };
+            match held.renew_if_due(now.boottime_ns, self.manual) {
+                Some(due_ns) => next = next.min(due_ns),
+                None => running.attempt.signal_stop(Stop::Lost),
+            }
+        }
+        next
+    }
+
+    /// Reconciles local attempts with the ledger: adopts new assignments, and stops attempts that
+    /// were cancelled or lost.
+    fn reconcile_runs(self: &Arc<Self>) {
+        let session = self.session.id();
+        let seen = *lock(&self.seen);
+        let assigned = self.engine().with_schedules(move |state, _| {
+            let version = (session, state.version());
+            if version == seen {
+                return None;
+            }
+            let assigned = state.runs_of(session).map(|r| AssignedRun {
+                run: r.id,
+                token: r.token,
+                attempt: r.attempt,
+                schedule: r.definition.clone(),
+                target: r.target.clone(),
+                tick_ms: r.tick_ms,
+                params: r.params.clone(),
+                tasks: r.tasks.clone(),
+                closes_ms: r.closes_ms,
+                cancelling: r.state == RunState::Cancelling,
+            });
+            Some((version, assigned.collect::<Vec<_>>()))
+        });
+        let Ok(Some((version, assigned))) = assigned else { return };
+        *lock(&self.seen) = version;
+        let (mut runs, mut excluded) = (lock(&self.runs), lock(&self.excluded_attempts));
+        excluded.retain(|key| assigned.iter().any(|run| (run.run, run.token.0) == *key));
+        for (key, running) in runs.iter() {
+            if !running.phase.is_finished()
+                && !assigned.iter().any(|run| (run.run, run.token.0) == *key)
+            {
+                running.attempt.signal_stop(Stop::Lost);
+            }
+        }
+        for run in assigned {
+            if excluded.contains(&(run.run, run.token.0)) {
+                continue;
+            }
+            match runs.get(&(run.run, run.token.0)) {
+                Some(running) if run.cancelling => running.attempt.signal_stop(Stop::Cancelled),
+                Some(_) => {}
+                None => {
+                    let running = self.adopt(run);
+                    runs.insert((running.attempt.run, running.attempt.token.0), running);
+                }
+            }
+        }
+    }
+
+    /// Removes a finished attempt and remembers its key. The ledger or this node's copy of it may
+    /// still list the attempt as assigned, and `reconcile_runs` would otherwise start it again.
+    fn retire(&self, runs: &mut AttemptTable, key: (u64, u64)) {
+        runs.remove(&key);
+        lock(&self.excluded_attempts).insert(key);
+    }
+
+    fn adopt(&self, assigned: AssignedRun) -> AttemptState {
+        let stage = |record: &TaskRecord| {
+            if record.ended == Some(true) { TaskStage::Finished(true) } else { TaskStage::Waiting }
+        };
+        let stages = assigned.tasks.iter().map(stage).collect();
+        let tasks = assigned
+            .tasks
+            .into_iter()
+            .map(|record| TaskProgress { checkpoint: record.checkpoint, ..TaskProgress::default() })
+            .collect();
+        let attempt = RunAttempt::new(
+            (assigned.run, assigned.token, assigned.attempt),
+            assigned.schedule,
+            assigned.target,
+            assigned.tick_ms,
+            assigned.params,
+        );
+        if assigned.cancelling {
+            attempt.signal_stop(Stop::Cancelled);
+        }
+        AttemptState {
+            attempt: Arc::new(attempt),
+            phase: RunPhase::Confirming,
+            stages,
+            tasks,
+            message: String::new(),
+            closes_ms: assigned.closes_ms,
+        }
+    }
+
+    /// Processes the results that handlers have reported.
+    fn process_task_results(self: &Arc<Self>) {
+        let results = std::mem::take(&mut *lock(&self.task_results));
+        for (run, token, task, result) in results {
+            let now_ns = self.now().boottime_ns;
+            let mut runs = lock(&self.runs);
+            let Some(running) = runs.get_mut(&(run, token.0)) else { continue };
+            let definition = running.attempt.schedule.clone();
+            let tries = running.tasks[task].tries;
+            match result {
+                Err(message)
+                    if running.attempt.stop() == Stop::No
+                        && should_retry(&definition.tasks[task], tries, &message) =>
+                {
+                    let delay_ms = backoff_ms(&definition.tasks[task], tries, self.random());
+                    running.tasks[task].retry_ns = Some(now_ns + delay_ms * NS_PER_MS);
+                    running.stages[task] = TaskStage::Waiting;
+                    tracing::info!(
+                        schedule = definition.id,
+                        task = definition.tasks[task].name(),
+                        tries,
+                        message,
+                        "retrying a failed task"
+                    );
+                }
+                result => {
+                    let ok = result.is_ok();
+                    running.stages[task] = TaskStage::Finished(ok);
+                    if let Err(message) = result
+                        && running.message.is_empty()
+                    {
+                        running.message = format!("{}: {message}", definition.tasks[task].name());
+                    }
+                    let is_multi_task = definition.tasks.len() > 1;
+                    drop(runs);
+                    // For a single-task run, `Finish` already carries the result.
+                    if is_multi_task {
+                        self.submit(OrchOp::FinishTask { run, token, task: task as u16, ok });
+                    }
+                }
+            }
+        }
+    }
+
+    /// Advances an attempt's state machine until it has to wait. Returns the time until the next
+    /// transition is due, in ns.
+    fn advance_attempt(
+        self: &Arc<Self>,
+        key: (u64, u64),
+        mut result: Option<HostResult>,
+        now: Moment,
+    ) -> u64 {
+        while let Some((attempt, action)) = self.next_action(key, result.take(), now) {
+            let lease_remaining_ns = attempt.remaining_ns(now).max(1);
+            match action {
+                RunAction::Continue => {}
+                RunAction::Wait(next_ns) => return next_ns,
+                RunAction::Confirm => {
+                    self.confirm(&attempt, now);
+                    // An in-memory ledger has already responded, so the loop can continue. With any
+                    // other ledger, wait for the response.
+                    if !attempt.is_confirmed() {
+                        return RESEND_NS;
+                    }
+                }
+                RunAction::CheckPreconditions => {
+                    self.check_preconditions(key, &attempt.schedule, &attempt.target);
+                    return CALLBACK_TIMEOUT_NS.min(lease_remaining_ns);
+                }
+                RunAction::AcquireLock(locks) => {
+                    self.acquire_lock(key, locks, &attempt);
+                    return lease_remaining_ns;
+                }
+                RunAction::ReleaseLock(held) => {
+                    self.release_lock(key, held);
+                    return u64::MAX;
+                }
+                RunAction::AbandonLock(held) => held.abandon(&attempt),
+                RunAction::StartTasks { tasks, next_ns } => {
+                    self.start_tasks(key, &tasks);
+                    return next_ns;
+                }
+                RunAction::Report { end, is_retry } => {
+                    if !is_retry {
+                        lock(&self.metrics).durations.record(attempt.elapsed_ns(now) / NS_PER_MS);
+                    }
+                    self.report(key, end);
+                    return RESEND_NS;
+                }
+                RunAction::Discard => drop(lock(&self.runs).remove(&key)),
+                RunAction::Retire => self.retire(&mut lock(&self.runs), key),
+            }
+        }
+        u64::MAX
+    }
+
+    /// Runs one transition and returns its action, or `None` if the attempt no longer exists.
+    fn next_action(
+        &self,
+        key: (u64, u64),
+        result: Option<HostResult>,
+        now: Moment,
+    ) -> Option<(Arc<RunAttempt>, RunAction)> {
+        let (has_preconditions, locks) =
+            (!lock(&self.preconditions).is_empty(), lock(&self.locks).clone());
+        let mut runs = lock(&self.runs);
+        let running = runs.get_mut(&key)?;
+        let attempt = running.attempt.clone();
+        let confirmed = attempt.is_confirmed();
+        if confirmed && attempt.remaining_ns(now) == 0 {
+            attempt.signal_stop(Stop::Lost);
+        }
+        let limit_ns = if running.phase.runs_tasks() {
+            running.check_limits(now, self.cluster_time_ms())
+        } else {
+            u64::MAX
+        };
+        let renewal_due_ns = if attempt.renewing.load(SeqCst) {
+            let since_ns = now.boottime_ns.saturating_sub(attempt.sent_ns.load(SeqCst));
+            RESEND_NS.saturating_sub(since_ns)
+        } else {
+            0
+        };
+        let stop = attempt.stop();
+        let inputs = PhaseInputs {
+            run: attempt.run,
+            schedule: &attempt.schedule,
+            now_ns: now.boottime_ns,
+            stop,
+            lease_remaining_ns: attempt.remaining_ns(now),
+            confirmed,
+            renewal_due_ns,
+            has_preconditions,
+            locks: locks.as_ref(),
+            result,
+            progress: running.progress(stop, limit_ns, now),
+        };
+        let (phase, action) = std::mem::take(&mut running.phase).next(inputs);
+        running.phase = phase;
+        if let RunAction::StartTasks { tasks, .. } = &action {
+            // Mark the tasks as running under the mutex, so that no other thread starts them too.
+            tasks.iter().for_each(|task| running.begin_try(*task, now));
+        }
+        if running.phase.is_finished() {
+            // Invalidate the local lease before anyone can observe that the attempt has finished.
+            // In particular, this must happen before the next holder acquires the run lock.
+            attempt.close();
+        }
+        Some((attempt, action))
+    }
+
+    /// Sends an attempt's first renewal. The local lease is measured from the send time.
+    fn confirm(self: &Arc<Self>, attempt: &Arc<RunAttempt>, now: Moment) {
+        attempt.renewing.store(true, SeqCst);
+        attempt.sent_ns.store(now.boottime_ns, SeqCst);
+        let (weak, attempt) = (Arc::downgrade(self), attempt.clone());
+        let op = OrchOp::Renew { run: attempt.run, token: attempt.token, progress: 0 };
+        let done = Box::new(move |result: crate::base::Result<Outcome>| {
+            let Some(core) = weak.upgrade() else { return };
+            match result {
+                // The first renewal may be sent more than once. Only the first response matters.
+                _ if attempt.is_confirmed() => {}
+                Ok(Outcome::Component(ComponentOutcome::Schedules(OrchOutcome::Renewed {
+                    ..
+                }))) => {
+                    if attempt.confirm(now) {
+                        // The attempt counts as started, although host preconditions and the run
+                        // lock may still delay its tasks.
+                        let lag_ms = core.cluster_time_ms().saturating_sub(attempt.tick_ms).max(0);
+                        lock(&core.metrics).started(lag_ms as u64);
+                    }
+                }
+                Ok(_) => attempt.signal_stop(Stop::Lost),
+                Err(error) => {
+                    attempt.renewing.store(false, SeqCst);
+                    tracing::warn!(
+                        run = attempt.run,
+                        %error,
+                        "cannot confirm the run's lease; retrying"
+                    );
+                }
+            }
+            core.wake.raise();
+        });
+        self.engine().submit_op(crate::base::SessionId(0), op, done);
+    }
+
+    fn start_tasks(self: &Arc<Self>, key: (u64, u64), tasks: &[usize]) {
+        let mut starts = Vec::with_capacity(tasks.len());
+        if let Some(running) = lock(&self.runs).get(&key) {
+            for &task in tasks {
+                let state = &running.tasks[task];
+                starts.push(TaskContext::new(
+                    running.attempt.clone(),
+                    task,
+                    state.tries,
+                    state.checkpoint.clone(),
+                    self,
+                ));
+            }
+        }
+        for context in starts {
+            self.start(context);
+        }
+    }
+
+    fn start(self: &Arc<Self>, context: TaskContext) {
+        let handler = lock(&self.handlers).get(context.kind()).cloned();
+        match handler {
+            None => context.finish(Err(format!("this node has no handler for {}", context.kind()))),
+            Some(Handler::Deferred(handler)) => {
+                if catch_unwind(AssertUnwindSafe(|| handler(context.clone()))).is_err() {
+                    context.finish(Err("the handler panicked".to_owned()));
+                }
+            }
+            Some(Handler::Blocking(handler)) => {
+                let orchestrator_address = Arc::as_ptr(self) as usize;
+                let body = move |context: TaskContext| {
+                    let result = catch_unwind(AssertUnwindSafe(|| {
+                        run_as_handler(orchestrator_address, || handler(&context))
+                    }));
+                    context
+                        .finish(result.unwrap_or_else(|_| Err("the handler panicked".to_owned())));
+                };
+                if self.manual {
+                    return body(context);
+                }
+                let task_context = context.clone();
+                if let Err(error) =
+                    self.session.context.workers.submit(Box::new(move || body(task_context)))
+                {
+                    context.finish(Err(format!("cannot start a thread for the handler: {error}")));
+                }
+            }
+        }
+    }
+
+    /// Queues the result of a try for the main thread.
+    pub(super) fn queue_task_result(
+        &self,
+        run: u64,
+        token: Token,
+        task: usize,
+        result: TaskResult,
+    ) {
+        lock(&self.task_results).push((run, token, task, result));
+        self.wake.raise();
+    }
+
+    /// Caches a saved checkpoint for the task's next try.
+    pub(super) fn cache_checkpoint(&self, run: u64, token: Token, task: usize, data: &[u8]) {
+        if let Some(running) = lock(&self.runs).get_mut(&(run, token.0)) {
+            running.tasks[task].checkpoint = data.to_vec();
+        }
+    }
+
+    /// Sends an attempt's outcome to the ledger.
+    fn report(self: &Arc<Self>, key: (u64, u64), RunOutcome { end, message }: RunOutcome) {
+        let op = OrchOp::Finish {
+            run: key.0,
+            token: Token(key.1),
+            end,
+            message: schedules::truncate_message(&message),
+            now_ms: self.cluster_time_ms(),
+        };
+        let weak = Arc::downgrade(self);
+        let done = Box::new(move |result: crate::base::Result<Outcome>| {
+            let Some(core) = weak.upgrade() else { return };
+            // Any response from the ledger ends the attempt: either the outcome was recorded, or
+            // the attempt's token is stale and a retry would fail too.
+            if let Ok(Outcome::Component(ComponentOutcome::Schedules(_))) = result {
+                core.retire(&mut lock(&core.runs), key);
+            }
+            core.wake.raise();
+        });
+        self.engine().submit_op(crate::base::SessionId(0), op, done);
+    }
+
+    /// Sends the renewals that are due without waiting for responses. Returns the time until the
+    /// next renewal, in ns.
+    pub(super) fn renew_step(self: &Arc<Self>) -> u64 {
+        let now = self.now();
+        let attempts: Vec<Arc<RunAttempt>> = lock(&self.runs)
+            .values()
+            .filter(|r| r.attempt.is_confirmed() && !r.phase.is_finished())
+            .filter(|r| r.attempt.stop() != Stop::Lost)
+            .map(|r| r.attempt.clone())
+            .collect();
+        let mut next = u64::MAX;
+        for attempt in attempts {
+            if attempt.remaining_ns(now) == 0 {
+                attempt.signal_stop(Stop::Lost);
+                self.wake.raise();
+                continue;
+            }
+            let (period, since) = (
+                attempt.renewal_period_ns(),
+                now.boottime_ns.saturating_sub(attempt.sent_ns.load(SeqCst)),
+            );
+            if since < period {
+                next = next.min(period - since);
+                continue;
+            }
+            next = next.min(period);
+            attempt.sent_ns.store(now.boottime_ns, SeqCst);
+            lock(&self.metrics).record_renewal(since);
+            let (weak, renewing) = (Arc::downgrade(self), attempt.clone());
+            let op = OrchOp::Renew {
+                run: attempt.run,
+                token: attempt.token,
+                progress: attempt.progress.load(SeqCst),
+            };
+            let done = Box::new(move |result: crate::base::Result<Outcome>| {
+                let Some(core) = weak.upgrade() else { return };
+                match result {
+                    Ok(Outcome::Component(ComponentOutcome::Schedules(OrchOutcome::Renewed {
+                        cancel,
+                        ..
+                    }))) => {
+                        // `now` precedes the send, so a slow response cannot overextend the lease.
+                        renewing.renewed(now);
+                        if cancel {
+                            renewing.signal_stop(Stop::Cancelled);
+                            core.wake.raise();
+                        }
+                    }
+                    Ok(_) => {
+                        renewing.signal_stop(Stop::Lost);
+                        core.wake.raise();
+                    }
+                    Err(error) => {
+                        tracing::warn!(run = renewing.run, %error, "cannot renew the run's lease");
+                    }
+                }
+            });
+            self.engine().submit_op(crate::base::SessionId(0), op, done);
+        }
+        next
+    }
+
+    pub(super) fn stop_all(&self, reason: Stop) -> usize {
+        let runs: &AttemptTable = &lock(&self.runs);
+        runs.values().for_each(|r| r.attempt.signal_stop(reason));
+        runs.len()
+    }
+
+    pub(super) fn now(&self) -> Moment {
+        Moment::now(&*self.session.context.clock)
+    }
+
+    pub(super) fn clock(&self) -> &dyn Clock {
+        &*self.session.context.clock
+    }
+}
+
+thread_local! {
+    /// Address of the orchestrator whose blocking handler is running on this thread; 0 for none.
+    static CURRENT_ORCHESTRATOR: Cell<usize> = const { Cell::new(0) };
+}
+
+fn run_as_handler<R>(orchestrator: usize, handler: impl FnOnce() -> R) -> R {
+    let before = CURRENT_ORCHESTRATOR.replace(orchestrator);
+    let result = handler();
+    CURRENT_ORCHESTRATOR.set(before);
+    result
+}
+
+/// Returns whether this thread is inside one of the orchestrator's blocking handlers.
+pub(super) fn is_in_handler(orchestrator: &Arc<OrchestratorCore>) -> bool {
+    CURRENT_ORCHESTRATOR.get() == Arc::as_ptr(orchestrator) as usize
+}

@@ -1,0 +1,404 @@
+//! Bookkeeping of the driver's calls: deadlines, retries and the errors of host callbacks.
+//!
+//! The *driver* is the state machine that runs a node's replica groups and shard migrations. The
+//! driver issues commands, which the node executes. A command that returns a result is a *call*.
+//! Each call belongs to a *lane* (a [`CallLane`]), which identifies the part of the driver that
+//! issued the call. A lane runs at most one host callback at a time. A callback that hangs
+//! therefore occupies only one thread and blocks only its own lane.
+
+use std::collections::BTreeMap;
+
+use super::command::{CallId, CallResult, HostCall};
+use crate::base::text::truncated;
+use crate::base::{Error, Status};
+use crate::ledger::replication::{CallbackError, NOTE_MAX, RouteOutcome, RouteRejection};
+
+/// Backoff after a failed call.
+pub(super) const RETRY_US: u64 = 200_000;
+/// Minimum and maximum backoff after a callback returns `Again` (not ready yet). Within these
+/// bounds, the backoff is an eighth of the time waited so far.
+const AGAIN_RETRY_US: (u64, u64) = (500, 50_000);
+
+/// The lane of a call, which identifies the part of the driver that issued it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum CallLane {
+    /// The node's registration, position reports and progress reads.
+    Node,
+    /// The `load` callback.
+    Load,
+    Group(String),
+    /// The deletion of a group's leftover shards.
+    Cleanup(String),
+    Migration(u64),
+}
+
+/// The outcome of a call, as delivered to the state machine that issued it.
+#[derive(Debug)]
+pub(super) enum CallCompletion {
+    Finished(CallResult),
+    /// The host is not ready. Issue the call again at this time, if it is still needed.
+    RetryAt(u64),
+}
+
+/// Limits a state machine to one call in flight. After the state machine has submitted a change to
+/// the ledger, the next call waits until the local routing table shows that change. `K` identifies
+/// the kind of call.
+#[derive(Debug)]
+pub(super) struct CallPacer<K> {
+    pub(super) call: Option<(CallId, K)>,
+    /// Revision that the local table must reach before the next call.
+    pub(super) rev: u64,
+    /// Earliest time of the next call.
+    pub(super) retry_us: u64,
+}
+
+impl<K> Default for CallPacer<K> {
+    fn default() -> CallPacer<K> {
+        CallPacer { call: None, rev: 0, retry_us: 0 }
+    }
+}
+
+impl<K> CallPacer<K> {
+    /// Returns whether `call` is the call in flight.
+    pub(super) fn awaits(&self, call: CallId) -> bool {
+        self.call.as_ref().is_some_and(|(id, _)| *id == call)
+    }
+
+    /// Completes a call, and backs off if it failed. Returns the call's kind and result; `None` if
+    /// the call does not belong to this pacer or the host is not ready.
+    pub(super) fn complete(
+        &mut self,
+        call: CallId,
+        completion: CallCompletion,
+        now_us: u64,
+    ) -> Option<(K, CallResult)> {
+        let (_, kind) = self.call.take_if(|(id, _)| *id == call)?;
+        let result = match completion {
+            CallCompletion::Finished(result) => result,
+            CallCompletion::RetryAt(retry_us) => {
+                self.retry_us = retry_us;
+                return None;
+            }
+        };
+        match result {
+            CallResult::Submitted(
+                RouteOutcome::Done { rev }
+                | RouteOutcome::Rejected(RouteRejection::Changed { rev }),
+            ) => self.rev = rev,
+            CallResult::Submitted(RouteOutcome::Rejected(_)) | CallResult::Failed(_) => {
+                self.retry_us = now_us + RETRY_US;
+            }
+            _ => {}
+        }
+        Some((kind, result))
+    }
+}
+
+impl CallResult {
+    /// Returns whether the command succeeded and, for a ledger operation, was applied.
+    pub(super) fn is_success(&self) -> bool {
+        !matches!(self, CallResult::Failed(_) | CallResult::Submitted(RouteOutcome::Rejected(_)))
+    }
+}
+
+#[derive(Debug)]
+struct RunningCallback {
+    lane: CallLane,
+    call: HostCall,
+    started_us: u64,
+    timeout_us: u64,
+    is_overdue: bool,
+}
+
+impl RunningCallback {
+    fn deadline_us(&self) -> Option<u64> {
+        (!self.is_overdue).then_some(self.started_us + self.timeout_us)
+    }
+}
+
+/// The calls in flight.
+#[derive(Debug, Default)]
+pub(super) struct CallTable {
+    pub(super) last_call: CallId,
+    /// Calls other than host callbacks. This table sets no deadline for them, because the node
+    /// applies a timeout when it executes such a call.
+    requests: BTreeMap<CallId, CallLane>,
+    callbacks: BTreeMap<CallId, RunningCallback>,
+    /// The host callback that each lane is running.
+    busy_lanes: BTreeMap<CallLane, CallId>,
+    /// The callback that keeps returning `Again` in a lane, and the time of its first call.
+    waiting: BTreeMap<CallLane, (&'static str, u64)>,
+    /// The errors of each callback, one for each group in which the callback is currently failing.
+    /// Once the callback no longer fails in any group, only its last error is kept.
+    errors: BTreeMap<&'static str, Vec<CallbackError>>,
+}
+
+impl CallTable {
+    pub(super) fn start_request(&mut self, lane: CallLane) -> CallId {
+        self.last_call += 1;
+        self.requests.insert(self.last_call, lane);
+        self.last_call
+    }
+
+    /// Registers a host callback. Returns `None` if the lane's previous callback is still running.
+    pub(super) fn start_callback(
+        &mut self,
+        lane: &CallLane,
+        call: &HostCall,
+        (now_us, timeout_us): (u64, u64),
+    ) -> Option<CallId> {
+        if self.busy_lanes.contains_key(lane) {
+            return None;
+        }
+        if let HostCall::Follow { group, .. } | HostCall::Promote { group, .. } = call {
+            debug_assert!(!self.is_changing_role(group), "role changes must not overlap");
+        }
+        self.last_call += 1;
+        self.busy_lanes.insert(lane.clone(), self.last_call);
+        let (lane, call) = (lane.clone(), call.clone());
+        let running =
+            RunningCallback { lane, call, started_us: now_us, timeout_us, is_overdue: false };
+        self.callbacks.insert(self.last_call, running);
+        Some(self.last_call)
+    }
+
+    /// Returns the host callbacks that are running, including those past their deadline.
+    pub(super) fn running(&self) -> impl Iterator<Item = &HostCall> {
+        self.callbacks.values().map(|running| &running.call)
+    }
+
+    /// Returns whether a `follow` or `promote` callback is running for the group `name`.
+    pub(super) fn is_changing_role(&self, name: &str) -> bool {
+        self.running().any(|call| match call {
+            HostCall::Follow { group, .. } | HostCall::Promote { group, .. } => group == name,
+            _ => false,
+        })
+    }
+
+    /// Completes a call. Returns its lane and the outcome to deliver; `None` if the call has
+    /// already been reported as failed. `timeout_us` limits how long a callback may keep returning
+    /// `Again`.
+    pub(super) fn finish(
+        &mut self,
+        id: CallId,
+        mut result: CallResult,
+        (now_us, timeout_us): (u64, u64),
+    ) -> Option<(CallLane, CallCompletion)> {
+        if let Some(lane) = self.requests.remove(&id) {
+            return Some((lane, CallCompletion::Finished(result)));
+        }
+        let RunningCallback { lane, call, started_us, is_overdue, .. } =
+            self.callbacks.remove(&id)?;
+        self.busy_lanes.remove(&lane);
+        let (callback, group) = call.name_and_group();
+        let waiting = self.waiting.remove(&lane).filter(|(name, _)| *name == callback);
+        if is_overdue && call.fails_at_deadline() {
+            return None;
+        }
+        if let CallResult::Failed(error) = &result
+            && error.status() == Status::Again
+        {
+            let since_us = waiting.map_or(started_us, |(_, since_us)| since_us);
+            let waited_us = now_us.saturating_sub(since_us);
+            if waited_us < timeout_us {
+                self.waiting.insert(lane.clone(), (callback, since_us));
+                let backoff_us = (waited_us / 8).clamp(AGAIN_RETRY_US.0, AGAIN_RETRY_US.1);
+                return Some((lane, CallCompletion::RetryAt(now_us + backoff_us)));
+            }
+            let message =
+                format!("not ready within {} ms: {}", timeout_us / 1_000, error.message());
+            result = CallResult::Failed(Error::new(Status::Timeout, message));
+        }
+        match &result {
+            CallResult::Failed(error) => self.record_error(callback, group, error.message()),
+            _ => self.record_success(callback, group),
+        }
+        Some((lane, CallCompletion::Finished(result)))
+    }
+
+    /// Records an error for each callback that has passed its deadline. Returns the failures to
+    /// deliver. The lanes stay busy until the callbacks return.
+    pub(super) fn expire(&mut self, now_us: u64) -> Vec<(CallId, CallLane, CallCompletion)> {
+        let mut overdue = Vec::new();
+        for (id, running) in &mut self.callbacks {
+            if running.deadline_us().is_some_and(|deadline_us| deadline_us <= now_us) {
+                running.is_overdue = true;
+                let message = format!("did not return within {} ms", running.timeout_us / 1_000);
+                overdue.push((*id, running.lane.clone(), running.call.clone(), message));
+            }
+        }
+        let mut failures = Vec::new();
+        for (id, lane, call, message) in overdue {
+            let (callback, group) = call.name_and_group();
+            self.record_error(callback, group, &message);
+            if call.fails_at_deadline() {
+                let error = Error::new(Status::Timeout, format!("{callback} {message}"));
+                failures.push((id, lane, CallCompletion::Finished(CallResult::Failed(error))));
+            }
+        }
+        failures
+    }
+
+    /// Returns the earliest deadline of a running callback.
+    pub(super) fn next_deadline_us(&self) -> u64 {
+        self.callbacks.values().filter_map(RunningCallback::deadline_us).min().unwrap_or(u64::MAX)
+    }
+
+    /// Discards the state of a lane whose state machine has stopped.
+    pub(super) fn forget(&mut self, lane: &CallLane) {
+        self.waiting.remove(lane);
+    }
+
+    /// Records and logs a callback's error. A repeated error is logged only once.
+    pub(super) fn record_error(&mut self, callback: &'static str, group: &str, message: &str) {
+        let error = CallbackError {
+            callback: callback.to_owned(),
+            group: group.to_owned(),
+            message: truncated(message, NOTE_MAX).to_owned(),
+            is_failing: true,
+        };
+        let errors = self.errors.entry(callback).or_default();
+        if !errors.contains(&error) {
+            tracing::warn!(callback, group, error = message, "a host callback failed");
+            errors.retain(|other| other.is_failing && other.group != group);
+            errors.push(error);
+        }
+    }
+
+    fn record_success(&mut self, callback: &'static str, group: &str) {
+        if let Some(errors) = self.errors.get_mut(callback) {
+            resolve(errors, |error| error.group == group);
+        }
+    }
+
+    /// Resolves the errors that match `is_obsolete`. An error is obsolete if the driver no longer
+    /// needs to call its callback.
+    pub(super) fn resolve_errors(&mut self, is_obsolete: impl Fn(&CallbackError) -> bool) {
+        self.errors.values_mut().for_each(|errors| resolve(errors, &is_obsolete));
+    }
+
+    /// Returns the last error of each callback, preferring an unresolved error to a resolved one.
+    pub(super) fn errors(&self) -> Vec<CallbackError> {
+        self.errors.values().filter_map(|errors| errors.last().cloned()).collect()
+    }
+}
+
+/// Removes the matching errors of one callback. If that leaves none, keeps the last removed error
+/// and marks it as resolved.
+fn resolve(errors: &mut Vec<CallbackError>, matches: impl Fn(&CallbackError) -> bool) {
+    let last = errors.extract_if(.., |error| error.is_failing && matches(error)).last();
+    if errors.is_empty() {
+        errors.extend(last.map(|error| CallbackError { is_failing: false, ..error }));
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, clippy::panic)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT_US: u64 = 1_000_000;
+
+    fn lane(call: &HostCall) -> CallLane {
+        CallLane::Group(call.name_and_group().1.to_owned())
+    }
+
+    fn position(group: &str) -> HostCall {
+        HostCall::Position { group: group.to_owned() }
+    }
+
+    fn start(calls: &mut CallTable, call: &HostCall, now_us: u64) -> Option<CallId> {
+        calls.start_callback(&lane(call), call, (now_us, TIMEOUT_US))
+    }
+
+    /// Runs a `position` callback that returns at once.
+    fn run(
+        calls: &mut CallTable,
+        group: &str,
+        error: Option<Status>,
+        now_us: u64,
+    ) -> CallCompletion {
+        let id = start(calls, &position(group), now_us).unwrap();
+        let result = error.map_or(CallResult::Done, |status| CallResult::Failed(status.into()));
+        calls.finish(id, result, (now_us, TIMEOUT_US)).unwrap().1
+    }
+
+    /// Returns the group of each error, and whether the callback is still failing.
+    fn errors(calls: &CallTable) -> Vec<(String, bool)> {
+        calls.errors().into_iter().map(|error| (error.group, error.is_failing)).collect()
+    }
+
+    #[test]
+    fn hung_callback_fails_once_and_blocks_only_its_own_lane() {
+        let mut calls = CallTable::default();
+        let hung = start(&mut calls, &position("a"), 0).unwrap();
+        assert_eq!(calls.next_deadline_us(), TIMEOUT_US);
+        assert!(calls.expire(TIMEOUT_US - 1).is_empty());
+        assert_eq!(calls.expire(TIMEOUT_US).len(), 1);
+        assert!(calls.expire(2 * TIMEOUT_US).is_empty());
+        assert_eq!(
+            calls.next_deadline_us(),
+            u64::MAX,
+            "an overdue call must not cause a busy loop"
+        );
+        assert_eq!(start(&mut calls, &position("a"), 2 * TIMEOUT_US), None);
+        run(&mut calls, "b", None, 2 * TIMEOUT_US);
+        assert!(calls.finish(hung, CallResult::Done, (2 * TIMEOUT_US, TIMEOUT_US)).is_none());
+        assert_eq!(errors(&calls), [("a".to_owned(), true)]);
+        assert!(start(&mut calls, &position("a"), 2 * TIMEOUT_US).is_some());
+    }
+
+    #[test]
+    fn late_deletion_is_shown_as_an_error_but_still_accepted() {
+        let mut calls = CallTable::default();
+        let id = start(&mut calls, &HostCall::DropGroup { group: "a".into() }, 0).unwrap();
+        assert!(calls.expire(TIMEOUT_US).is_empty());
+        assert_eq!(errors(&calls), [("a".to_owned(), true)]);
+        assert!(calls.finish(id, CallResult::Done, (2 * TIMEOUT_US, TIMEOUT_US)).is_some());
+        assert_eq!(errors(&calls), [("a".to_owned(), false)]);
+    }
+
+    #[test]
+    fn again_backs_off_and_becomes_an_error_only_at_the_deadline() {
+        let (mut calls, mut now_us, mut attempts) = (CallTable::default(), 0, 0);
+        let result = loop {
+            assert_eq!(errors(&calls), []);
+            match run(&mut calls, "a", Some(Status::Again), now_us) {
+                CallCompletion::RetryAt(at_us) => (now_us, attempts) = (at_us, attempts + 1),
+                CallCompletion::Finished(result) => break result,
+            }
+            assert!(attempts < 100, "no backoff");
+        };
+        assert!(matches!(result, CallResult::Failed(error) if error.status() == Status::Timeout));
+        assert!((TIMEOUT_US..TIMEOUT_US + AGAIN_RETRY_US.1).contains(&now_us), "{now_us}");
+        assert_eq!(errors(&calls), [("a".to_owned(), true)]);
+        let next = run(&mut calls, "a", Some(Status::Again), now_us);
+        assert!(matches!(next, CallCompletion::RetryAt(_)), "a retry has a new deadline");
+    }
+
+    #[test]
+    fn success_in_one_group_does_not_hide_an_error_in_another() {
+        let mut calls = CallTable::default();
+        run(&mut calls, "a", Some(Status::Io), 0);
+        run(&mut calls, "b", Some(Status::Io), 0);
+        run(&mut calls, "b", None, 0);
+        assert_eq!(errors(&calls), [("a".to_owned(), true)]);
+        run(&mut calls, "a", None, 0);
+        assert_eq!(errors(&calls), [("a".to_owned(), false)]);
+    }
+
+    #[test]
+    fn pacer_backs_off_after_a_rejection_but_only_waits_for_the_table_after_a_conflict() {
+        for (outcome, expected) in [
+            (RouteOutcome::Done { rev: 7 }, (7, 0)),
+            (RouteOutcome::Rejected(RouteRejection::Changed { rev: 7 }), (7, 0)),
+            (RouteOutcome::Rejected(RouteRejection::Stale), (0, 5 + RETRY_US)),
+        ] {
+            let mut pacer = CallPacer { call: Some((1, ())), ..CallPacer::default() };
+            let completion = || CallCompletion::Finished(CallResult::Submitted(outcome));
+            assert!(pacer.complete(2, completion(), 5).is_none() && pacer.awaits(1));
+            assert!(pacer.complete(1, completion(), 5).is_some());
+            assert_eq!((pacer.rev, pacer.retry_us), expected);
+        }
+    }
+}

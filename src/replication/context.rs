@@ -1,0 +1,205 @@
+//! [`PollContext`]: what the driver's state machines read, and how they issue commands.
+//!
+//! The *driver* is the state machine that runs a node's replica groups and shard migrations. It
+//! consists of smaller state machines, and a *poll* runs each of them once. A *pacer* (`CallPacer`)
+//! limits a state machine to one call in flight. A *lane* (`CallLane`) identifies the issuer of a
+//! call, and runs at most one host callback at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::calls::{CallLane, CallPacer, CallTable};
+use super::command::{CallId, DriverCommand, HostCall};
+use super::options::ShardOptions;
+use crate::base::text::truncated;
+use crate::base::{SessionId, Token};
+use crate::ledger::RequiredLock;
+use crate::ledger::replication::{
+    GroupProgress, GroupRow, LogPosition, NOTE_MAX, PrimaryOp, RouteOp, RouteTable, ShardRange,
+    group_lock_key,
+};
+
+/// A group's primary, or the holder of its lock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupPrimary {
+    /// Name of the node.
+    pub node: String,
+    /// The epoch, which is the lock's fencing token.
+    pub epoch: Token,
+}
+
+/// Returns the position that the replica with a given session has confirmed in a group.
+pub(super) type Confirmations<'a> = &'a dyn Fn(&str, SessionId) -> Option<LogPosition>;
+
+/// A batch of copied data that the host is writing.
+#[derive(Debug)]
+pub(super) struct ImportBatch {
+    pub(super) group: String,
+    pub(super) ranges: Vec<ShardRange>,
+}
+
+/// The deadlines of a node's graceful shutdown.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CloseDeadlines {
+    /// Until this time, the node tries to hand its primary roles to other replicas.
+    pub(super) switchover_us: u64,
+    /// Until this time, the node waits for the writes in flight in the groups that it could not
+    /// hand over.
+    pub(super) drain_us: u64,
+}
+
+/// Context of one poll.
+pub(super) struct PollContext<'a> {
+    pub(super) name: &'a str,
+    /// The session under which this process is registered; 0 if it is not registered.
+    pub(super) session: SessionId,
+    pub(super) options: &'a ShardOptions,
+    pub(super) table: &'a RouteTable,
+    /// The holders of the groups' locks, by group name.
+    pub(super) holders: &'a BTreeMap<String, GroupPrimary>,
+    /// The lock holders that have been promoted to primary, by group name.
+    pub(super) primaries: &'a BTreeMap<String, GroupPrimary>,
+    /// The positions that each group's replicas have reported, as last read from the ledger, with
+    /// the table revision of that read.
+    pub(super) progress: &'a BTreeMap<u32, (u64, GroupProgress)>,
+    pub(super) wanted_progress: &'a mut BTreeSet<u32>,
+    pub(super) confirmations: Confirmations<'a>,
+    pub(super) imports: &'a BTreeMap<u64, ImportBatch>,
+    pub(super) closing: Option<CloseDeadlines>,
+    pub(super) now_us: u64,
+    /// Local estimate of the ledger clock.
+    pub(super) clock_ms: u64,
+    /// Number of switchovers in progress on this node.
+    pub(super) switchovers: usize,
+    pub(super) commands: Vec<DriverCommand>,
+    /// The lane of the state machine that is currently running.
+    pub(super) lane: CallLane,
+    pub(super) calls: &'a mut CallTable,
+    /// Earliest wake-up time that any state machine has requested.
+    pub(super) wake_us: u64,
+}
+
+impl<'a> PollContext<'a> {
+    /// Requests a poll no later than `at_us`.
+    pub(super) fn wake_at(&mut self, at_us: u64) {
+        self.wake_us = self.wake_us.min(at_us);
+    }
+
+    /// Returns whether `at_us` has been reached. If not, requests a poll at that time.
+    pub(super) fn is_due(&mut self, at_us: u64) -> bool {
+        if self.now_us < at_us {
+            self.wake_at(at_us);
+        }
+        self.now_us >= at_us
+    }
+
+    /// Returns whether a state machine may issue a call now.
+    pub(super) fn can_call<K>(&mut self, pacer: &CallPacer<K>) -> bool {
+        pacer.call.is_none() && self.is_due(pacer.retry_us) && pacer.rev <= self.table.rev
+    }
+
+    /// Issues a command that is not a host callback.
+    pub(super) fn call<K>(
+        &mut self,
+        pacer: &mut CallPacer<K>,
+        kind: K,
+        command: impl FnOnce(CallId) -> DriverCommand,
+    ) {
+        let call = self.calls.start_request(self.lane.clone());
+        pacer.call = Some((call, kind));
+        self.commands.push(command(call));
+    }
+
+    /// Calls the host, unless the lane's previous callback is still running. In that case the
+    /// driver polls again when that callback returns.
+    pub(super) fn call_host<K>(&mut self, pacer: &mut CallPacer<K>, kind: K, call: HostCall) {
+        self.call_host_within(pacer, kind, call, self.options.callback_timeout_ms);
+    }
+
+    /// Like [`PollContext::call_host`], with a deadline of `timeout_ms`.
+    pub(super) fn call_host_within<K>(
+        &mut self,
+        pacer: &mut CallPacer<K>,
+        kind: K,
+        call: HostCall,
+        timeout_ms: u64,
+    ) {
+        let times = (self.now_us, 1_000 * timeout_ms);
+        if let Some(id) = self.calls.start_callback(&self.lane, &call, times) {
+            pacer.call = Some((id, kind));
+            self.commands.push(DriverCommand::Host(id, call));
+        }
+    }
+
+    /// Calls the host to delete shards. Does nothing while the host is writing copied data to any
+    /// of those shards.
+    pub(super) fn drop_shards<K>(
+        &mut self,
+        pacer: &mut CallPacer<K>,
+        kind: K,
+        group: &str,
+        ranges: Vec<ShardRange>,
+    ) {
+        let conflicts =
+            |batch: &ImportBatch| batch.group == group && overlap(&batch.ranges, &ranges);
+        if !self.imports.values().any(conflicts) {
+            self.call_host(pacer, kind, HostCall::DropShards { group: group.to_owned(), ranges });
+        }
+    }
+
+    pub(super) fn wait_grace_period<K>(
+        &mut self,
+        pacer: &mut CallPacer<K>,
+        kind: K,
+        group: &str,
+        timeout_ms: u64,
+    ) {
+        let group = group.to_owned();
+        self.call(pacer, kind, |call| DriverCommand::WaitGracePeriod { call, group, timeout_ms });
+    }
+
+    pub(super) fn submit<K>(&mut self, pacer: &mut CallPacer<K>, kind: K, op: RouteOp) {
+        self.call(pacer, kind, |call| DriverCommand::Submit(call, op));
+    }
+
+    /// Submits a change as the holder of a group's lock.
+    pub(super) fn propose<K>(
+        &mut self,
+        pacer: &mut CallPacer<K>,
+        kind: K,
+        group: &str,
+        epoch: Token,
+        step: PrimaryOp,
+    ) {
+        if let Some(key) = group_lock_key(group) {
+            let lock = RequiredLock { key, token: epoch };
+            self.submit(pacer, kind, RouteOp::Primary { lock, step });
+        }
+    }
+
+    /// Returns a group's reported positions, if they were read at table revision `rev` or later.
+    pub(super) fn progress(&self, group: &GroupRow, rev: u64) -> Option<&'a GroupProgress> {
+        let read = self.progress.get(&group.number).filter(|(read_rev, _)| *read_rev >= rev);
+        read.map(|(_, progress)| progress)
+    }
+
+    /// Requests a new read of a group's reported positions.
+    pub(super) fn request_progress(&mut self, group: &GroupRow) {
+        self.wanted_progress.insert(group.number);
+    }
+
+    /// Returns the number of groups whose primary is `node`.
+    pub(super) fn primary_count(&self, node: &str) -> usize {
+        self.primaries.values().filter(|primary| primary.node == node).count()
+    }
+}
+
+/// Returns whether two lists of ranges have a shard in common.
+pub(super) fn overlap(left: &[ShardRange], right: &[ShardRange]) -> bool {
+    left.iter().any(|a| right.iter().any(|b| a.overlaps(*b)))
+}
+
+/// Truncates a note to [`NOTE_MAX`] bytes.
+pub(super) fn truncate_note(mut note: String) -> String {
+    note.truncate(truncated(&note, NOTE_MAX).len());
+    note
+}

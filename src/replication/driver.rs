@@ -1,0 +1,510 @@
+//! [`ShardDriver`]: a node's copy of the routing table, and the state machines that act on it.
+//!
+//! The driver runs the node's replica groups and shard migrations. It does no I/O: it returns
+//! commands for the node to execute, and receives their results. A node has one `ReplicaMachine`
+//! per replica, and one `MigrationMachine` per shard migration for which the node is the source
+//! group's primary.
+//!
+//! A *report* sends a replica's log position to the ledger. A group's *progress* is the set of
+//! positions that its replicas have reported.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::calls::{CallCompletion, CallLane, CallPacer, CallTable};
+use super::command::{CallId, CallResult, DriverCommand, HostCall};
+use super::context::{CloseDeadlines, GroupPrimary, ImportBatch, PollContext, overlap};
+use super::group::acks::AckRule;
+use super::group::failover::ReplicaMachine;
+use super::group::registration::NodeRegistration;
+use super::group::sampler::SentReport;
+use super::options::ShardOptions;
+use super::shard::migration::MigrationMachine;
+use crate::base::mutant::mutant;
+use crate::base::{Error, Result, SessionId, Status, Token};
+use crate::ledger::replication::{
+    GroupPhase, GroupProgress, LogPosition, Migration, MigrationKind, NodeSpec, ProcessIdentity,
+    REPORTS_MAX, RouteOp, RoutePage, RouteRejection, RouteRow, RouteTable,
+};
+
+/// The exclusive right to write one batch of a migration, from [`ShardDriver::begin_import`].
+#[derive(Debug, PartialEq, Eq)]
+pub struct ImportTicket {
+    id: u64,
+    /// The group that receives the batch.
+    pub group: String,
+}
+
+/// The replica group and sharding state machine of one node. Call [`ShardDriver::poll`] after every
+/// input.
+#[derive(Debug, Default)]
+pub struct ShardDriver {
+    name: String,
+    options: ShardOptions,
+    table: RouteTable,
+    /// Ledger time in ms at the last table read, and the local time of that read in microseconds.
+    /// `None` until the first read.
+    clock: Option<(u64, u64)>,
+    /// The holders of the groups' locks, by group name.
+    holders: BTreeMap<String, GroupPrimary>,
+    /// The lock holders that have been promoted to primary, by group name.
+    primaries: BTreeMap<String, GroupPrimary>,
+    registration: NodeRegistration,
+    groups: BTreeMap<String, ReplicaMachine>,
+    migrations: BTreeMap<u64, MigrationMachine>,
+    calls: CallTable,
+    /// Limits the node to one batch of position reports in flight. The pacer stores those reports,
+    /// each with its group name.
+    report_pacer: CallPacer<Vec<(String, SentReport)>>,
+    /// The last group in the previous batch of reports. The next batch starts after this group.
+    report_cursor: String,
+    /// The progress of each group whose primary is this node, as last read from the ledger, with
+    /// the table revision of that read.
+    progress: BTreeMap<u32, (u64, GroupProgress)>,
+    wanted_progress: BTreeSet<u32>,
+    progress_pacer: CallPacer<()>,
+    load_pacer: CallPacer<()>,
+    /// The batches that the host is writing, by ticket ID.
+    imports: BTreeMap<u64, ImportBatch>,
+    last_ticket: u64,
+    /// Highest source epoch seen for each incoming migration.
+    source_epochs: BTreeMap<u64, Token>,
+    closing: Option<CloseDeadlines>,
+}
+
+impl ShardOptions {
+    /// Returns what a node with these options declares when it registers. `only_group` names the
+    /// only group that the node may join. It is empty for a host that stores shards.
+    pub fn node_spec(&self, only_group: &str, process: ProcessIdentity) -> NodeSpec {
+        NodeSpec {
+            address: self.address.clone(),
+            labels: self.labels.clone(),
+            weight: self.weight.max(1),
+            max_groups: self.max_groups,
+            max_ranges: self.max_ranges,
+            only_group: only_group.to_owned(),
+            // The winner may first have to wait until the old primary's lease expires. The second
+            // TTL lets a winner whose callback times out step down by itself.
+            promotion_timeout_ms: self.callback_timeout_ms + 2 * self.lease_ttl_ms,
+            process,
+            ..NodeSpec::default()
+        }
+    }
+}
+
+impl ShardDriver {
+    /// Creates the driver for the node `name`, which registers as `spec`.
+    pub fn new(name: &str, options: ShardOptions, spec: NodeSpec) -> ShardDriver {
+        let registration = NodeRegistration::new(spec);
+        ShardDriver { name: name.to_owned(), options, registration, ..ShardDriver::default() }
+    }
+
+    /// Sets the node's current session; 0 if none is open.
+    pub fn set_session(&mut self, session: SessionId) {
+        self.registration.session = session;
+    }
+
+    /// Sets whether the node is draining. A draining node hands its primary roles to other
+    /// replicas.
+    pub fn set_draining(&mut self, is_draining: bool) {
+        self.registration.spec.is_draining = is_draining;
+    }
+
+    /// Declares that this node's earlier process with the ID `process` has exited. The current
+    /// process can then replace the old registration without waiting for the old session to expire.
+    pub fn set_exited(&mut self, process: u64) {
+        self.registration.exited = process;
+    }
+
+    /// Returns whether this process is registered under its current session.
+    pub fn is_registered(&self) -> bool {
+        self.registration.registered_session(&self.name, &self.table).0 != 0
+    }
+
+    /// Returns why the ledger rejected this process's last registration.
+    pub fn registration_rejection(&self) -> Option<RouteRejection> {
+        self.registration.rejection
+    }
+
+    /// Starts a graceful shutdown of the node (the node is then *closing*), which should be
+    /// complete by `now_us + timeout_us`. The node transfers its primary roles and then
+    /// unregisters. If a role cannot be transferred, the node makes sure that no replica is elected
+    /// without this node's last writes (see the `switchover` module).
+    pub fn close(&mut self, now_us: u64, timeout_us: u64) {
+        let at = |quarters: u64| now_us.saturating_add(timeout_us / 4 * quarters);
+        let limit_us = 1_000 * self.options.switchover_timeout_ms;
+        let switchover_us = at(2).min(now_us + limit_us);
+        let drain_us = at(3).min(switchover_us + limit_us);
+        self.closing.get_or_insert(CloseDeadlines { switchover_us, drain_us });
+    }
+
+    /// Returns whether the shutdown that [`ShardDriver::close`] started is complete.
+    pub fn is_closed(&self) -> bool {
+        self.registration.has_left || self.closing.is_some() && !self.is_active()
+    }
+
+    fn is_active(&self) -> bool {
+        self.clock.is_some() && !self.table.settings.frozen
+    }
+
+    /// Returns this node's copy of the table.
+    pub fn table(&self) -> &RouteTable {
+        &self.table
+    }
+
+    /// Estimates the ledger clock at local time `now_us`, in ms.
+    pub fn clock_ms(&self, now_us: u64) -> u64 {
+        let (clock_ms, read_us) = self.clock.unwrap_or((0, now_us));
+        clock_ms + now_us.saturating_sub(read_us) / 1_000
+    }
+
+    /// Replaces the local table with one that was read at `now_us`. Ignores a table that is older
+    /// than the current one.
+    pub fn replace(&mut self, table: RouteTable, clock_ms: u64, now_us: u64) {
+        if table.rev >= self.table.rev {
+            (self.table, self.clock) = (table, Some((clock_ms, now_us)));
+            self.update_primaries();
+        }
+    }
+
+    /// Applies a page of incremental changes. The page must start at or before the local table's
+    /// revision, so that no change is missed. Ignores a page that is older than the local table.
+    pub fn update(&mut self, page: RoutePage, now_us: u64) {
+        if page.rev < self.table.rev {
+            return;
+        }
+        let is_group =
+            |row: &RouteRow| matches!(row, RouteRow::Group(_) | RouteRow::GroupDeleted(_));
+        let has_groups = page.rows.iter().any(is_group);
+        page.rows.into_iter().for_each(|row| self.table.put(row));
+        (self.table.rev, self.clock) = (page.rev, Some((page.clock_ms, now_us)));
+        if has_groups {
+            self.update_primaries();
+        }
+    }
+
+    /// Sets the holder of a group's lock; `None` if the lock is free.
+    pub fn set_holder(&mut self, group: &str, holder: Option<GroupPrimary>) {
+        self.holders.remove(group);
+        self.primaries.remove(group);
+        if let Some(holder) = holder {
+            if is_promoted(&self.table, group, &holder) {
+                self.primaries.insert(group.to_owned(), holder.clone());
+            }
+            self.holders.insert(group.to_owned(), holder);
+        }
+    }
+
+    /// Sets the holders of all group locks, by group name.
+    pub fn set_holders(&mut self, holders: BTreeMap<String, GroupPrimary>) {
+        self.holders = holders;
+        self.update_primaries();
+    }
+
+    fn update_primaries(&mut self) {
+        self.primaries.clone_from(&self.holders);
+        self.primaries.retain(|group, holder| is_promoted(&self.table, group, holder));
+    }
+
+    /// Returns the primaries known to this node, by group name. Each has been promoted and holds
+    /// its lease.
+    pub fn primaries(&self) -> &BTreeMap<String, GroupPrimary> {
+        &self.primaries
+    }
+
+    /// Records that this node has acquired a group's lease. The gate is still closed.
+    pub fn on_elected(&mut self, group: &str, epoch: Token, now_us: u64) {
+        if let Some(machine) = self.groups.get_mut(group) {
+            machine.on_elected(epoch, now_us);
+        }
+    }
+
+    /// Records that this node has lost a group's lease.
+    pub fn on_lease_lost(&mut self, group: &str, epoch: Token) {
+        if let Some(machine) = self.groups.get_mut(group) {
+            machine.on_lease_lost(epoch);
+        }
+    }
+
+    /// Returns this node's epoch if the node is the group's primary and has opened the gate.
+    pub fn primary_epoch(&self, group: &str) -> Option<Token> {
+        self.groups.get(group).and_then(ReplicaMachine::primary_epoch)
+    }
+
+    /// Returns the groups whose lease this node holds.
+    pub fn leases(&self) -> impl Iterator<Item = &str> {
+        let held = self.groups.iter().filter(|(_, machine)| machine.lease_epoch().is_some());
+        held.map(|(name, _)| name.as_str())
+    }
+
+    /// Returns what this node's writes to a group must wait for.
+    pub fn ack_rule(&self, group: &str) -> AckRule {
+        let rule = || {
+            let (row, primary) = (self.table.group(group)?, self.groups.get(group)?.primary()?);
+            let floor = self.progress.get(&row.number).and_then(|(_, progress)| progress.floor);
+            Some(primary.ack_rule(row, floor))
+        };
+        rule().unwrap_or_default()
+    }
+
+    /// Admits a batch of copied data for migration `id`. This node must be the target group's
+    /// primary. `epoch` is the epoch of the source primary that sent the batch. Pass the ticket to
+    /// [`ShardDriver::end_import`] once the batch has been written.
+    ///
+    /// # Errors
+    /// [`Status::Fenced`] if the migration no longer accepts data here or the source has a newer
+    /// primary; [`Status::Again`] if the batch has to wait.
+    pub fn begin_import(&mut self, id: u64, epoch: Token) -> Result<ImportTicket> {
+        let table = &self.table;
+        let error = |status: Status, reason: &str| {
+            Err(Error::new(status, format!("cannot accept data for migration {id}: {reason}")))
+        };
+        let row = match table.migrations.get(&id) {
+            Some(row) if row.is_abortable() && !row.ranges().is_empty() => row,
+            Some(_) => return error(Status::Fenced, "the migration has already cut over"),
+            None if table.last_migration_id() >= id => {
+                return error(Status::Fenced, "the migration has finished");
+            }
+            None => return error(Status::Again, "this node has not seen the migration yet"),
+        };
+        let source = self.holders.get(table.group_name(row.group()));
+        let latest = self.source_epochs.entry(id).or_default();
+        *latest = epoch.max(*latest).max(source.map_or(Token(0), |holder| holder.epoch));
+        if epoch < *latest && !mutant!("deposed-source-copies") {
+            return error(Status::Fenced, "the source group has a newer primary");
+        }
+        let group = table.group_name(row.target());
+        let machine = self.groups.get(group).filter(|machine| machine.lease_epoch().is_some());
+        let Some(machine) = machine else {
+            return error(Status::Fenced, "this node is not the target's primary");
+        };
+        if !machine.primary().is_some_and(|primary| primary.cleanup.is_ready(id)) {
+            return error(Status::Again, "earlier writes are still in flight");
+        }
+        let conflicts = |name: &str, ranges| name == group && overlap(ranges, row.ranges());
+        let is_dropping = |call: &HostCall| {
+            matches!(call, HostCall::DropShards { group: name, ranges }
+                if name == group && overlap(ranges, row.ranges()))
+        };
+        if self.calls.running().any(is_dropping) && !mutant!("import-during-drop") {
+            return error(Status::Again, "old data of the migrating shards is being deleted");
+        }
+        if self.imports.values().any(|batch| conflicts(&batch.group, &batch.ranges)) {
+            return error(Status::Again, "another batch is being written");
+        }
+        self.last_ticket += 1;
+        let batch = ImportBatch { group: group.to_owned(), ranges: row.ranges().to_vec() };
+        self.imports.insert(self.last_ticket, batch);
+        Ok(ImportTicket { id: self.last_ticket, group: group.to_owned() })
+    }
+
+    /// Records that a batch has been written or abandoned.
+    pub fn end_import(&mut self, ticket: ImportTicket) {
+        self.imports.remove(&ticket.id);
+    }
+
+    /// Delivers the result of a call.
+    pub fn on_result(&mut self, call: CallId, result: CallResult, now_us: u64) {
+        let timeout_us = 1_000 * self.options.callback_timeout_ms;
+        if let Some((lane, completion)) = self.calls.finish(call, result, (now_us, timeout_us)) {
+            self.deliver(call, &lane, completion, now_us);
+        }
+    }
+
+    fn deliver(&mut self, call: CallId, lane: &CallLane, completion: CallCompletion, now_us: u64) {
+        match lane {
+            CallLane::Group(name) | CallLane::Cleanup(name) => {
+                if let Some(machine) = self.groups.get_mut(name) {
+                    machine.on_result(call, completion, now_us);
+                }
+            }
+            CallLane::Migration(id) => {
+                if let Some(machine) = self.migrations.get_mut(id) {
+                    machine.on_result(call, completion, now_us);
+                }
+            }
+            CallLane::Load => {
+                if self.load_pacer.complete(call, completion, now_us).is_some() {
+                    self.load_pacer.retry_us = now_us + 1_000 * self.options.balance_ms;
+                }
+            }
+            CallLane::Node if self.report_pacer.awaits(call) => {
+                let completed = self.report_pacer.complete(call, completion, now_us);
+                let recorded = completed.filter(|(_, result)| result.is_success());
+                // Reports do not depend on the routing table, so the next batch need not wait for
+                // the local table to catch up.
+                self.report_pacer.rev = 0;
+                for (name, sent) in recorded.into_iter().flat_map(|(reports, _)| reports) {
+                    if let Some(machine) = self.groups.get_mut(&name) {
+                        machine.sampler.on_recorded(sent);
+                    }
+                }
+            }
+            CallLane::Node if self.progress_pacer.awaits(call) => {
+                let completed = self.progress_pacer.complete(call, completion, now_us);
+                if let Some((_, CallResult::Progress(page))) = completed {
+                    let entry = |progress: GroupProgress| (progress.group, (page.rev, progress));
+                    self.progress.extend(page.groups.into_iter().map(entry));
+                }
+            }
+            CallLane::Node => self.registration.on_result(call, completion, now_us),
+        }
+    }
+
+    /// Creates the state machines that the table requires, and discards those that are done.
+    fn update_machines(&mut self) {
+        let (table, calls) = (&self.table, &mut self.calls);
+        self.groups.retain(|name, machine| {
+            if machine.is_done {
+                calls.forget(&CallLane::Group(name.clone()));
+                calls.forget(&CallLane::Cleanup(name.clone()));
+                calls.resolve_errors(|error| error.group == *name);
+            }
+            !machine.is_done
+        });
+        self.migrations.retain(|id, machine| {
+            if machine.is_done() {
+                let group = table.group_name(machine.group);
+                calls.forget(&CallLane::Migration(*id));
+                calls.resolve_errors(|e| e.group == group && e.callback.starts_with("copy"));
+            }
+            !machine.is_done()
+        });
+        self.source_epochs.retain(|id, _| table.migrations.contains_key(id));
+        let epoch_of = |groups: &BTreeMap<String, ReplicaMachine>, group: u32| {
+            groups.get(table.group_name(group))?.primary_epoch()
+        };
+        self.progress.retain(|group, _| epoch_of(&self.groups, *group).is_some());
+        let only_group = &self.registration.spec.only_group;
+        if let Some(node) = table.nodes.get(&self.name).filter(|_| self.is_registered()) {
+            let names = table.groups_of(&self.name).map(|group| &group.name).chain(&node.drops);
+            for name in names.filter(|name| only_group.is_empty() || *name == only_group) {
+                if !self.groups.contains_key(name) {
+                    self.groups.insert(name.clone(), ReplicaMachine::new(name));
+                }
+            }
+        }
+        let is_shards = |row: &&Migration| matches!(row.kind, MigrationKind::Shards { .. });
+        for row in table.migrations.values().filter(is_shards) {
+            if let Some(epoch) = epoch_of(&self.groups, row.group()) {
+                self.migrations.entry(row.id).or_insert_with(|| MigrationMachine::new(row, epoch));
+            }
+        }
+    }
+
+    /// Returns the commands due at `now_us`, and the latest time at which to poll again.
+    /// `confirmations` returns the position that a replica's session has confirmed in a group.
+    ///
+    /// Before it executes the commands, the caller must make the current routing entries and
+    /// [`ShardDriver::ack_rule`] visible to the host's writers. A command may read the position or
+    /// wait for the writes in flight, and relies on all later writes using the new values.
+    pub fn poll(
+        &mut self,
+        now_us: u64,
+        confirmations: &dyn Fn(&str, SessionId) -> Option<LogPosition>,
+    ) -> (Vec<DriverCommand>, u64) {
+        for (call, lane, completion) in self.calls.expire(now_us) {
+            self.deliver(call, &lane, completion, now_us);
+        }
+        if self.clock.is_none() {
+            return (Vec::new(), u64::MAX);
+        }
+        self.update_machines();
+        let (table, is_active) = (&self.table, self.is_active());
+        let session = self.registration.registered_session(&self.name, table);
+        let is_switching = |machine: &&ReplicaMachine| {
+            machine.primary().is_some_and(|primary| primary.switchover.is_active())
+        };
+        let mut context = PollContext {
+            name: &self.name,
+            session,
+            options: &self.options,
+            table,
+            holders: &self.holders,
+            primaries: &self.primaries,
+            progress: &self.progress,
+            confirmations,
+            imports: &self.imports,
+            closing: self.closing,
+            now_us,
+            clock_ms: self.clock_ms(now_us),
+            switchovers: self.groups.values().filter(is_switching).count(),
+            commands: Vec::new(),
+            lane: CallLane::Node,
+            wanted_progress: &mut self.wanted_progress,
+            calls: &mut self.calls,
+            wake_us: u64::MAX,
+        };
+        for (name, machine) in &mut self.groups {
+            context.lane = CallLane::Group(name.clone());
+            machine.step(&mut context);
+        }
+        for (id, machine) in &mut self.migrations {
+            context.lane = CallLane::Migration(*id);
+            if context.can_call(&machine.pacer) {
+                let source = self.groups.get(table.group_name(machine.group));
+                machine.step(source.and_then(ReplicaMachine::primary_epoch), &mut context);
+            }
+        }
+        context.lane = CallLane::Node;
+        if is_active {
+            let has_lease = self.groups.values().any(|machine| machine.lease_epoch().is_some());
+            self.registration.step(!has_lease && self.migrations.is_empty(), &mut context);
+        }
+        if session.0 != 0 {
+            let process = self.registration.spec.process.id;
+            let (pacer, cursor) = (&mut self.report_pacer, &mut self.report_cursor);
+            send_reports(&mut self.groups, (pacer, cursor), process, &mut context);
+            read_progress(&mut self.progress_pacer, &mut context);
+            context.lane = CallLane::Load;
+            if self.registration.spec.stores_shards() && context.can_call(&self.load_pacer) {
+                context.call_host(&mut self.load_pacer, (), HostCall::Load);
+            }
+        }
+        // Poll again at once to discard a finished state machine. Other work, such as unregistering
+        // the node, may be waiting until that state machine is gone.
+        if self.groups.values().any(|m| m.is_done) || self.migrations.values().any(|m| m.is_done())
+        {
+            context.wake_at(now_us);
+        }
+        let (commands, wake_us) = (context.commands, context.wake_us);
+        (commands, wake_us.min(self.calls.next_deadline_us()))
+    }
+}
+
+fn is_promoted(table: &RouteTable, group: &str, holder: &GroupPrimary) -> bool {
+    let group = table.group(group);
+    group.is_some_and(|group| group.phase == GroupPhase::Serving && group.epoch == holder.epoch)
+}
+
+/// Submits the pending position reports in one operation. If they do not all fit, the next
+/// operation continues after the group `cursor`, so that no group starves.
+fn send_reports(
+    groups: &mut BTreeMap<String, ReplicaMachine>,
+    (pacer, cursor): (&mut CallPacer<Vec<(String, SentReport)>>, &mut String),
+    process: u64,
+    context: &mut PollContext<'_>,
+) {
+    if !context.can_call(pacer) {
+        return;
+    }
+    let mut machines: Vec<_> = groups.iter_mut().collect();
+    let first = machines.partition_point(|(name, _)| **name <= *cursor);
+    machines.rotate_left(first);
+    let pending = machines.into_iter().filter_map(|(name, machine)| {
+        machine.next_report(context).map(|sent| (name.clone(), sent))
+    });
+    let sent: Vec<(String, SentReport)> = pending.take(REPORTS_MAX).collect();
+    let Some((last, _)) = sent.last() else { return };
+    cursor.clone_from(last);
+    let reports = sent.iter().map(|(_, sent)| sent.report).collect();
+    let (seq, seen_rev) = (context.calls.last_call + 1, context.table.rev);
+    context.submit(pacer, sent, RouteOp::Report { process, seq, seen_rev, reports });
+}
+
+/// Reads the reported positions that state machines have requested.
+fn read_progress(pacer: &mut CallPacer<()>, context: &mut PollContext<'_>) {
+    if !context.wanted_progress.is_empty() && context.can_call(pacer) {
+        let groups = std::mem::take(context.wanted_progress).into_iter().collect();
+        context.call(pacer, (), |call| DriverCommand::ReadProgress(call, groups));
+    }
+}

@@ -1,0 +1,198 @@
+//! [`AckTracker`]: decides when a primary may acknowledge a write.
+
+use std::collections::BTreeMap;
+
+use crate::base::mutant::mutant;
+use crate::base::{SessionId, Token};
+use crate::ledger::replication::{LogPosition, REPLICAS_MAX, ReplicationMode};
+
+/// Maximum number of replica sessions whose confirmations are retained. A replica may confirm a
+/// write before the primary has seen that replica's session. Confirmations from unknown sessions
+/// must therefore be kept too, and this limit bounds their number.
+const CONFIRMATIONS_MAX: usize = 4 * REPLICAS_MAX;
+
+/// What a primary's writes must wait for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AckRule {
+    /// The primary's epoch; 0 if this node is not the primary.
+    pub epoch: Token,
+    /// The group's mode.
+    pub mode: ReplicationMode,
+    /// The *acknowledgement set* in `sync` mode: the other in-sync replicas, and the replicas that
+    /// are being admitted to the in-sync set. `None` if too few replicas are in sync to acknowledge
+    /// any write.
+    pub replicas: Option<Vec<SessionId>>,
+    /// The group's *floor*, as last seen by this node: no replica behind this position is elected
+    /// automatically, so the writes up to it survive a failover.
+    pub floor: Option<LogPosition>,
+}
+
+/// The origin of a write, which determines what it waits for in `async` mode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum WriteKind {
+    /// A client's write. In `async` mode it does not wait.
+    Client,
+    /// Data copied from another group. The source group deletes its copy afterwards, so this write
+    /// must survive a failover even in `async` mode. In that mode, the write waits until the
+    /// group's floor has reached the write's position.
+    Import,
+}
+
+/// The writes of one group that are waiting for replicas. `W` is the caller's handle to a write.
+///
+/// The methods return the writes that have stopped waiting. Each write comes with a flag: true if
+/// the write is replicated, and false if it has been *abandoned*, because its deadline has passed
+/// or its epoch is no longer current. An abandoned write gets the verdict `Uncertain`.
+#[derive(Debug)]
+pub struct AckTracker<W> {
+    rule: AckRule,
+    /// The highest position that each replica's process has confirmed.
+    confirmed: BTreeMap<SessionId, LogPosition>,
+    /// The writes and their deadlines, by kind, offset and arrival order.
+    waiting: BTreeMap<(WriteKind, u64, u64), (u64, W)>,
+    arrivals: u64,
+}
+
+impl<W> Default for AckTracker<W> {
+    fn default() -> AckTracker<W> {
+        let (confirmed, waiting) = (BTreeMap::new(), BTreeMap::new());
+        AckTracker { rule: AckRule::default(), confirmed, waiting, arrivals: 0 }
+    }
+}
+
+impl<W> AckTracker<W> {
+    /// Returns the highest position that a replica's process has confirmed.
+    pub fn confirmed(&self, replica: SessionId) -> Option<LogPosition> {
+        self.confirmed.get(&replica).copied()
+    }
+
+    /// Returns the offset up to which writes of this kind are replicated.
+    fn replicated(&self, kind: WriteKind) -> Option<u64> {
+        // An offset in another epoch may belong to a log that has diverged from this primary's.
+        let offset = |position: Option<LogPosition>| {
+            position.filter(|position| position.epoch == self.rule.epoch.0).map(|p| p.offset)
+        };
+        match (self.rule.mode, kind) {
+            (ReplicationMode::Async, WriteKind::Import) if !mutant!("import-not-replicated") => {
+                offset(self.rule.floor)
+            }
+            (ReplicationMode::Async, _) => Some(u64::MAX),
+            (ReplicationMode::Sync, _) => {
+                let replicas = self.rule.replicas.as_ref()?.iter();
+                replicas.map(|id| offset(self.confirmed(*id))).min().unwrap_or(Some(u64::MAX))
+            }
+        }
+    }
+
+    /// Registers a write that was admitted under `epoch` and ends at `offset`. Returns the write
+    /// immediately if it is already replicated (flag true), or if `epoch` is not current (flag
+    /// false).
+    pub fn wait(
+        &mut self,
+        (epoch, offset): (Token, u64),
+        kind: WriteKind,
+        deadline_us: u64,
+        write: W,
+    ) -> Option<(W, bool)> {
+        let is_current = epoch == self.rule.epoch;
+        if !is_current || self.replicated(kind) >= Some(offset) {
+            return Some((write, is_current));
+        }
+        self.arrivals += 1;
+        self.waiting.insert((kind, offset, self.arrivals), (deadline_us, write));
+        None
+    }
+
+    /// Records that a replica's process holds the log up to `position`.
+    pub fn confirm(&mut self, replica: SessionId, position: LogPosition) -> Vec<(W, bool)> {
+        let confirmed = self.confirmed.entry(replica).or_insert(position);
+        *confirmed = position.max(*confirmed);
+        if self.confirmed.len() > CONFIRMATIONS_MAX {
+            let is_required = |id| self.rule.replicas.iter().flatten().any(|other| other == id);
+            let others = self.confirmed.iter().filter(|(id, _)| !is_required(*id));
+            if let Some((&oldest, _)) = others.min_by_key(|(_, position)| **position) {
+                self.confirmed.remove(&oldest);
+            }
+        }
+        self.take_replicated()
+    }
+
+    /// Replaces the rule. Abandons every write that belongs to an earlier epoch or has passed its
+    /// deadline.
+    pub fn update(&mut self, rule: AckRule, now_us: u64) -> Vec<(W, bool)> {
+        let is_same_epoch = std::mem::replace(&mut self.rule, rule).epoch == self.rule.epoch;
+        let mut completed = if is_same_epoch { self.take_replicated() } else { Vec::new() };
+        let is_abandoned = |deadline_us: u64| !is_same_epoch || deadline_us <= now_us;
+        if self.waiting.values().any(|(deadline_us, _)| is_abandoned(*deadline_us)) {
+            for (key, (deadline_us, write)) in std::mem::take(&mut self.waiting) {
+                if is_abandoned(deadline_us) {
+                    completed.push((write, false));
+                } else {
+                    self.waiting.insert(key, (deadline_us, write));
+                }
+            }
+        }
+        completed
+    }
+
+    fn take_replicated(&mut self) -> Vec<(W, bool)> {
+        let mut completed = Vec::new();
+        for kind in [WriteKind::Client, WriteKind::Import] {
+            let Some(offset) = self.replicated(kind) else { continue };
+            let range = (kind, 0, 0)..=(kind, offset, u64::MAX);
+            while let Some((&key, _)) = self.waiting.range(range.clone()).next() {
+                completed.extend(self.waiting.remove(&key).map(|(_, write)| (write, true)));
+            }
+        }
+        completed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rule(epoch: u64, replicas: &[u64]) -> AckRule {
+        let replicas = Some(replicas.iter().copied().map(SessionId).collect());
+        AckRule { epoch: Token(epoch), replicas, ..AckRule::default() }
+    }
+
+    fn at(epoch: u64, offset: u64) -> LogPosition {
+        LogPosition { epoch, offset }
+    }
+
+    #[test]
+    fn write_waits_for_every_replica_in_its_own_epoch() {
+        let mut acks = AckTracker::default();
+        acks.update(rule(5, &[1, 2]), 0);
+        assert_eq!(acks.wait((Token(5), 0), WriteKind::Client, 100, "a"), None);
+        assert_eq!(acks.wait((Token(5), 9), WriteKind::Client, 100, "b"), None);
+        assert_eq!(acks.confirm(SessionId(1), at(5, 9)), []);
+        assert_eq!(acks.confirm(SessionId(2), at(4, 99)), [], "a diverged log");
+        assert_eq!(acks.confirm(SessionId(3), at(5, 9)), [], "another process");
+        assert_eq!(acks.confirm(SessionId(2), at(5, 8)), [("a", true)]);
+        assert_eq!(acks.update(rule(5, &[1]), 0), [("b", true)]);
+    }
+
+    #[test]
+    fn write_is_abandoned_at_its_deadline_or_with_its_epoch() {
+        let mut acks = AckTracker::default();
+        let below_min = AckRule { replicas: None, ..rule(5, &[]) };
+        acks.update(below_min.clone(), 0);
+        acks.wait((Token(5), 1), WriteKind::Client, 100, "a");
+        acks.wait((Token(5), 2), WriteKind::Client, 200, "b");
+        assert_eq!(acks.update(below_min, 100), [("a", false)]);
+        assert_eq!(acks.update(rule(6, &[]), 100), [("b", false)]);
+        assert_eq!(acks.wait((Token(5), 3), WriteKind::Client, 200, "c"), Some(("c", false)));
+    }
+
+    #[test]
+    fn only_imports_wait_in_async_mode() {
+        let mut acks = AckTracker::default();
+        let rule = AckRule { mode: ReplicationMode::Async, ..rule(5, &[]) };
+        acks.update(rule.clone(), 0);
+        assert_eq!(acks.wait((Token(5), 7), WriteKind::Client, 100, "a"), Some(("a", true)));
+        assert_eq!(acks.wait((Token(5), 8), WriteKind::Import, 100, "b"), None);
+        assert_eq!(acks.update(AckRule { floor: Some(at(5, 8)), ..rule }, 0), [("b", true)]);
+    }
+}

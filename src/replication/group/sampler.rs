@@ -1,0 +1,192 @@
+//! [`PositionSampler`]: decides when a replica reads its position and what it reports.
+//!
+//! A *read* calls the host's `position` callback. A *report* sends the resulting position to the
+//! ledger.
+
+use crate::ledger::replication::{
+    GroupPhase, GroupRow, LogPosition, MigrationStep, PositionReport, ReplicaPosition,
+    ReplicationMode,
+};
+use crate::replication::command::CallId;
+use crate::replication::context::PollContext;
+
+/// Interval between reads while a switchover or a migration is waiting for this replica's position,
+/// possibly with writes paused.
+pub(crate) const URGENT_INTERVAL_US: u64 = 1_000;
+/// Interval between reads while an `async` group is the target of a shard migration. Each copied
+/// batch waits until the group's floor reaches the batch's position, and the floor rises only when
+/// the replicas report.
+const IMPORT_INTERVAL_US: u64 = 10_000;
+/// Maximum interval between reads while a replica of the group is catching up.
+const CATCH_UP_INTERVAL_US: u64 = 250_000;
+/// Interval between reads just after the group's row in the routing table has changed. The interval
+/// doubles after each read, up to the regular reporting interval
+/// (`ShardOptions::report_interval_us`).
+const FIRST_INTERVAL_US: u64 = 4_000;
+
+/// One result of the `position` callback.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PositionSample {
+    pub(crate) position: ReplicaPosition,
+    /// ID of the call, which orders the sample relative to other events.
+    pub(crate) call: CallId,
+    /// Time at which the call was issued.
+    pub(crate) issued_us: u64,
+}
+
+/// The first position that the primary reads after an event, such as a drain. That position covers
+/// every write before the event.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PositionMark {
+    /// ID of the last call before the event.
+    after: CallId,
+    /// `None` until a later call has returned the position.
+    pub(crate) position: Option<LogPosition>,
+}
+
+impl PositionMark {
+    /// Creates a mark for an event that has just happened.
+    pub(crate) fn now(context: &PollContext<'_>) -> PositionMark {
+        PositionMark { after: context.calls.last_call, position: None }
+    }
+
+    pub(crate) fn observe(&mut self, sample: &PositionSample) {
+        if self.position.is_none() && sample.call > self.after {
+            self.position = sample.position.log();
+        }
+    }
+
+    /// Returns whether a replica at `position` has reached the mark.
+    pub(crate) fn is_reached_by(&self, position: Option<LogPosition>) -> bool {
+        self.position.is_some() && position >= self.position
+    }
+}
+
+/// A report in flight.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SentReport {
+    pub(crate) report: PositionReport,
+    regressions: u64,
+    seen_rev: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct PositionSampler {
+    /// The last position that the host returned.
+    last: Option<ReplicaPosition>,
+    /// True if `last` is still valid: since it was read, no read has failed and `invalidate` has
+    /// not been called.
+    is_current: bool,
+    /// Number of times that the position went backwards or changed to `Resyncing` or `Unknown`.
+    regressions: u64,
+    /// The last report that the ledger has recorded.
+    recorded: Option<PositionReport>,
+    recorded_regressions: u64,
+    recorded_rev: u64,
+    /// Revision of the group's row when the interval was last reset.
+    group_rev: u64,
+    interval_us: u64,
+    /// Time at which the last read was issued; `None` if a read is due now.
+    issued_us: Option<u64>,
+}
+
+impl PositionSampler {
+    /// Invalidates the last position, because the host's role has changed or this replica has been
+    /// elected.
+    pub(crate) fn invalidate(&mut self) {
+        (self.is_current, self.issued_us, self.interval_us) = (false, None, FIRST_INTERVAL_US);
+    }
+
+    /// Returns the current position.
+    pub(crate) fn position(&self) -> Option<ReplicaPosition> {
+        self.last.filter(|_| self.is_current)
+    }
+
+    /// Returns whether a read is due. If not, requests a wake-up for the time of the next read.
+    pub(crate) fn is_due(&mut self, group: &GroupRow, context: &mut PollContext<'_>) -> bool {
+        if std::mem::replace(&mut self.group_rev, group.rev) != group.rev {
+            self.interval_us = FIRST_INTERVAL_US;
+            let unproven_rev = group.replica(context.name).map_or(0, |local| local.unproven_rev);
+            if unproven_rev > self.recorded_rev {
+                // The ledger may have discarded this replica's position.
+                self.recorded = None;
+            }
+        }
+        let interval_us = self.interval_us.min(max_interval_us(group, context)).max(1);
+        // Align the reads to multiples of the interval. Many groups then read at the same time, and
+        // one ledger operation carries all their reports.
+        let next_us = self.issued_us.map_or(0, |at_us| (at_us / interval_us + 1) * interval_us);
+        context.is_due(next_us)
+    }
+
+    /// Records the result of a read; `None` if it failed. Returns whether the log has regressed.
+    pub(crate) fn on_read(&mut self, position: Option<ReplicaPosition>, issued_us: u64) -> bool {
+        (self.issued_us, self.is_current) = (Some(issued_us), position.is_some());
+        self.interval_us = self.interval_us.saturating_mul(2);
+        let Some(position) = position else { return false };
+        let Some(last) = self.last.replace(position) else { return false };
+        let has_regressed = position < last || position != last && !position.is_exact();
+        self.regressions += u64::from(has_regressed);
+        has_regressed
+    }
+
+    /// Returns the report to send, or `None` if the ledger is up to date. The replicas of an idle
+    /// group therefore send no reports. `can_vote` is true if the host is detached and this replica
+    /// is not abstaining from elections.
+    pub(crate) fn next_report(
+        &mut self,
+        group: &GroupRow,
+        can_vote: bool,
+        context: &PollContext<'_>,
+    ) -> Option<SentReport> {
+        let is_voting = can_vote && self.is_current && group.phase == GroupPhase::Electing;
+        let report = PositionReport {
+            group: group.number,
+            position: self.last?,
+            detached_in: is_voting.then_some(group.round),
+            has_regressed: self.regressions != self.recorded_regressions,
+        };
+        // Report after a migration's cutover (the transfer of ownership) even if the position is
+        // unchanged: the primary deletes migrated shards only after the replicas have seen the
+        // cutover.
+        let has_news = context.table.migrations.values().any(|row| {
+            !row.is_abortable() && row.group() == group.number && row.rev > self.recorded_rev
+        });
+        let is_recorded = self.recorded.is_some_and(|recorded| {
+            recorded.group == report.group
+                && recorded.position == report.position
+                && (recorded.detached_in == report.detached_in
+                    || group.phase != GroupPhase::Electing)
+        });
+        if is_recorded && !report.has_regressed && !has_news {
+            return None;
+        }
+        // Until the response arrives, the ledger may hold either this report or the previous one.
+        self.recorded = None;
+        Some(SentReport { report, regressions: self.regressions, seen_rev: context.table.rev })
+    }
+
+    pub(crate) fn on_recorded(&mut self, sent: SentReport) {
+        self.recorded = Some(sent.report);
+        (self.recorded_regressions, self.recorded_rev) = (sent.regressions, sent.seen_rev);
+    }
+}
+
+/// Returns the longest interval between reads that the group's state allows.
+fn max_interval_us(group: &GroupRow, context: &PollContext<'_>) -> u64 {
+    let mut interval_us = context.options.report_interval_us(group.mode);
+    if group.replicas.iter().any(|r| r.session.0 != 0 && !(r.in_sync && r.is_proven())) {
+        interval_us = interval_us.min(CATCH_UP_INTERVAL_US);
+    }
+    if group.mode == ReplicationMode::Async && group.phase == GroupPhase::Serving {
+        for row in context.table.imports(group.number) {
+            let is_paused = row.step == MigrationStep::Fence;
+            let max_us = if is_paused { URGENT_INTERVAL_US } else { IMPORT_INTERVAL_US };
+            interval_us = interval_us.min(max_us);
+        }
+        if group.successor == context.name {
+            interval_us = URGENT_INTERVAL_US;
+        }
+    }
+    interval_us
+}

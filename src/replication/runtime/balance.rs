@@ -1,0 +1,408 @@
+//! Runs the rebalancer on a node. `replication::shard::balance` describes the algorithm.
+//!
+//! The *rebalancer* replaces lost replicas and evens out load, by moving shards, replicas and
+//! primary roles. A *group* is a set of replicas that store the same shards.
+//!
+//! Every node publishes its load as the metadata of a lock that it holds. The nodes also compete
+//! for the rebalancer lock. Its holder reads the loads, makes a plan, and submits the plan's
+//! commands to the ledger. Each command carries the token of the rebalancer lock, and the revision
+//! of the routing table that the plan was based on. The ledger can therefore reject a command if
+//! its sender has lost the lock, or if the affected table rows have changed since that revision.
+//!
+//! The work runs as tasks on the shard worker pool, because calls to the ledger may block.
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::Duration;
+
+use super::core::ShardsCore;
+use crate::base::interrupt::{receive, uninterruptible};
+use crate::base::sync::lock;
+use crate::base::{Key, Result, SessionId, Token};
+use crate::engine::LedgerReader;
+use crate::ledger::replication::{
+    self, FinishedMigration, MigrationKind, RouteCommand, RouteOp, RouteOutcome, RouteSettings,
+    RouteTable, ShardRange,
+};
+use crate::ledger::{Outcome, RequiredLock};
+use crate::node::options::LockOptions;
+use crate::node::planner_election::{ElectedPlanner, PlannerElection, Proposal};
+use crate::node::session::Session;
+use crate::node::wake::WakeSignal;
+use crate::replication::{BalancePlan, Balancer, GroupPrimary, LoadReport, NodeLoad};
+
+/// Debounce delay: the next plan is made this long after a change to the nodes, groups or settings.
+/// The other nodes also try to become the rebalancer at this interval.
+const DEBOUNCE_US: u64 = 2_000_000;
+/// Minimum delay between the end of a task and the next plan.
+const MIN_PLAN_INTERVAL_US: u64 = 200_000;
+/// Page size for reading load reports.
+const REPORT_PAGE_SIZE: usize = 1_000;
+
+/// Snapshot of the routing state, as input for a plan.
+pub(super) struct ShardsSnapshot {
+    pub(super) table: RouteTable,
+    pub(super) primaries: BTreeMap<String, GroupPrimary>,
+    /// Local estimate of the ledger clock.
+    pub(super) clock_ms: u64,
+}
+
+/// Publishes a node's load, and campaigns for the rebalancer lock.
+pub(super) struct BalanceRunner {
+    election: Mutex<PlannerElection<ElectedBalancer>>,
+    schedule: Mutex<BalanceSchedule>,
+    /// Token of the lock whose metadata holds this node's load report, and the last published
+    /// report.
+    report: Mutex<Option<(Token, Vec<u8>)>>,
+    /// The host's last load measurement. `None` once the measurement has been published.
+    load: Mutex<Option<NodeLoad>>,
+}
+
+/// When the next plan is due, on the node's monotonic clock.
+#[derive(Default)]
+struct BalanceSchedule {
+    is_running: bool,
+    is_closed: bool,
+    /// True if this node was the rebalancer in its last task.
+    is_elected: bool,
+    /// Time of the next plan or election attempt.
+    next_plan_us: u64,
+    planned: PlannedState,
+}
+
+/// State of the table when the last plan was made.
+#[derive(Default)]
+struct PlannedState {
+    settings: RouteSettings,
+    rev: u64,
+    /// True if replicas needed replacing.
+    has_repairs: bool,
+}
+
+impl PlannedState {
+    /// Returns whether a new plan is needed before the regular interval. That is the case if the
+    /// settings or a node changed, a group was created, or a replica migration finished while other
+    /// replicas needed replacing.
+    fn is_outdated(&self, table: &RouteTable) -> bool {
+        let is_finished_since = |finished: &FinishedMigration| {
+            finished.row.rev > self.rev
+                && matches!(finished.row.kind, MigrationKind::Replica { .. })
+        };
+        table.rev != self.rev
+            && (table.settings != self.settings
+                || table.nodes.values().any(|node| node.rev > self.rev)
+                || self.has_repairs && table.history.iter().any(is_finished_since))
+    }
+}
+
+/// Guard that allows only one task at a time. Dropping the guard allows the next task to start,
+/// even if the guarded task never ran.
+pub(super) struct BalanceTask(Arc<ShardsCore>);
+
+impl Drop for BalanceTask {
+    fn drop(&mut self) {
+        let runner = &self.0.balance;
+        let is_closed = {
+            let mut schedule = lock(&runner.schedule);
+            schedule.is_running = false;
+            // Back off, so that a failed plan is not retried immediately.
+            schedule.next_plan_us =
+                schedule.next_plan_us.max(self.0.now_us() + MIN_PLAN_INTERVAL_US);
+            schedule.is_closed
+        };
+        if is_closed {
+            runner.resign(&self.0.session);
+        }
+    }
+}
+
+impl BalanceTask {
+    pub(super) fn run(self) {
+        let core = self.0.clone();
+        let result = catch_unwind(AssertUnwindSafe(|| core.balance.run_due(&core)));
+        if result.is_err() {
+            tracing::error!(node = core.session.name(), "the rebalancer panicked");
+        }
+        drop(self);
+        core.wake.raise();
+    }
+}
+
+impl BalanceRunner {
+    pub(super) fn new(session: &Session, wake: &Arc<WakeSignal>) -> BalanceRunner {
+        let election = PlannerElection::new(session.clone(), wake.clone(), false);
+        BalanceRunner {
+            election: Mutex::new(election),
+            schedule: Mutex::default(),
+            report: Mutex::default(),
+            load: Mutex::default(),
+        }
+    }
+
+    /// Queues a load measurement for the next task to publish.
+    pub(super) fn set_load(&self, load: Option<NodeLoad>) {
+        *lock(&self.load) = load;
+    }
+
+    /// Returns a task if one is due, and the monotonic time at which to call again, in
+    /// microseconds.
+    pub(super) fn next_task(
+        core: &Arc<ShardsCore>,
+        table: &RouteTable,
+        now_us: u64,
+    ) -> (Option<BalanceTask>, u64) {
+        let mut schedule = lock(&core.balance.schedule);
+        if schedule.is_running || schedule.is_closed {
+            return (None, u64::MAX);
+        }
+        if schedule.is_elected
+            && schedule.next_plan_us > now_us + DEBOUNCE_US
+            && schedule.planned.is_outdated(table)
+        {
+            schedule.next_plan_us = now_us + DEBOUNCE_US;
+        }
+        if schedule.next_plan_us > now_us && lock(&core.balance.load).is_none() {
+            return (None, schedule.next_plan_us);
+        }
+        schedule.is_running = true;
+        (Some(BalanceTask(core.clone())), u64::MAX)
+    }
+
+    /// Releases the rebalancer and load locks, now or when the running task finishes.
+    pub(super) fn close(&self, session: &Session) {
+        let is_running = {
+            let mut schedule = lock(&self.schedule);
+            schedule.is_closed = true;
+            schedule.is_running
+        };
+        if !is_running {
+            self.resign(session);
+        }
+    }
+
+    fn resign(&self, session: &Session) {
+        lock(&self.election).resign();
+        if let (Some((token, _)), Ok(key)) = (lock(&self.report).take(), report_key(session)) {
+            session.release_later(key.as_bytes(), token);
+        }
+    }
+
+    /// Reports the load and runs the rebalancer, each only if due.
+    fn run_due(&self, core: &ShardsCore) {
+        let round_us = core.options.balance_ms.saturating_mul(1_000);
+        let now_us = core.now_us();
+        let plan_due = lock(&self.schedule).next_plan_us <= now_us;
+        if let Err(error) = self.report(core) {
+            tracing::debug!(node = core.session.name(), %error, "cannot publish the load report");
+        }
+        if !plan_due {
+            return;
+        }
+        let mut election = lock(&self.election);
+        let is_elected = election.elect(now_us * 1_000).is_some();
+        if is_elected {
+            election.run(core);
+        }
+        let mut schedule = lock(&self.schedule);
+        schedule.is_elected = is_elected;
+        if !is_elected {
+            schedule.next_plan_us = core.now_us() + DEBOUNCE_US.min(round_us);
+        }
+    }
+
+    /// Publishes this node's load for the rebalancer.
+    fn report(&self, core: &ShardsCore) -> Result<()> {
+        let Some(load) = lock(&self.load).take() else { return Ok(()) };
+        let (session, key) = (&core.session, report_key(&core.session)?);
+        let (primary_shards, replica_shards) = core.with_state(|state| {
+            let view = state.view();
+            let is_primary = |group: &str| {
+                view.primaries.get(group).is_some_and(|primary| primary.node == session.name())
+            };
+            let (mut primary_shards, mut replica_shards): (Vec<ShardRange>, Vec<ShardRange>) =
+                Default::default();
+            for (range, owner) in view.table.ranges(0) {
+                match view.table.groups.get(&owner) {
+                    Some(group) if is_primary(&group.name) => primary_shards.push(range),
+                    Some(group) if group.replica(session.name()).is_some() => {
+                        replica_shards.push(range)
+                    }
+                    _ => {}
+                }
+            }
+            (primary_shards, replica_shards)
+        })?;
+        let bytes = LoadReport::new(&load, &primary_shards, &replica_shards).encode()?;
+        let mut report = lock(&self.report);
+        let token = match &*report {
+            Some((token, published)) if session.is_held_locally(*token) => {
+                if *published != bytes {
+                    session.annotate(key.as_bytes(), *token, &bytes)?;
+                }
+                *token
+            }
+            _ => {
+                let (sender, receiver) = mpsc::sync_channel(1);
+                let metadata = bytes.clone();
+                let options = LockOptions { metadata, ..LockOptions::default() };
+                let done = Box::new(move |response| _ = sender.send(response));
+                session.request_locks(vec![key], &options, Some(Duration::ZERO), done)?;
+                uninterruptible(|| receive(&receiver))??
+            }
+        };
+        *report = Some((token, bytes));
+        Ok(())
+    }
+
+    /// Returns a copy of the rebalancer's state. If this node is not the rebalancer, returns a new
+    /// state that has no load history.
+    fn balancer(&self, core: &ShardsCore) -> Balancer {
+        let election = lock(&self.election);
+        let elected = election.planner().and_then(|planner| planner.balancer.clone());
+        elected.unwrap_or_else(|| Balancer::new(core.options.clone()))
+    }
+}
+
+fn report_key(session: &Session) -> Result<Key> {
+    Key::new(&[replication::LOAD_LOCK_PREFIX, session.name().as_bytes()].concat())
+}
+
+/// Reads all nodes' load reports.
+fn read_loads(core: &ShardsCore) -> Result<BTreeMap<String, LoadReport>> {
+    let (mut loads, mut after) = (BTreeMap::new(), None);
+    loop {
+        let locks =
+            core.engine().locks(replication::LOAD_LOCK_PREFIX, after.as_ref(), REPORT_PAGE_SIZE)?;
+        let Some(last) = locks.last() else { return Ok(loads) };
+        after = Some(last.key.clone());
+        for holder in locks.into_iter().filter_map(|lock| lock.holders.into_iter().next()) {
+            match LoadReport::decode(&holder.metadata) {
+                Ok(report) => drop(loads.insert(holder.name, report)),
+                Err(error) => {
+                    tracing::debug!(node = holder.name, %error, "cannot decode a load report");
+                }
+            }
+        }
+    }
+}
+
+/// State of the elected rebalancer.
+struct ElectedBalancer {
+    /// Token of the rebalancer lock.
+    token: Token,
+    /// Created by the first plan.
+    balancer: Option<Balancer>,
+}
+
+impl Proposal for RouteOp {
+    type Response = RouteOutcome;
+    const NEEDS_SESSION: bool = true;
+
+    fn parse_response(outcome: Outcome) -> Result<RouteOutcome> {
+        super::core::outcome(Ok(outcome))
+    }
+}
+
+impl ElectedPlanner for ElectedBalancer {
+    const KEY: &'static [u8] = replication::BALANCER_KEY;
+    type Op = RouteOp;
+    type Owner = ShardsCore;
+
+    fn new(_: u64, token: Token) -> ElectedBalancer {
+        ElectedBalancer { token, balancer: None }
+    }
+
+    fn plan(&mut self, core: &ShardsCore) -> Result<(Vec<RouteOp>, Option<u64>)> {
+        let now_us = core.now_us();
+        if lock(&core.balance.schedule).next_plan_us > now_us {
+            return Ok((Vec::new(), None));
+        }
+        let (loads, state) = (read_loads(core)?, core.snapshot()?);
+        let balancer = self.balancer.get_or_insert_with(|| Balancer::new(core.options.clone()));
+        let plan = balancer.plan(&state.table, &state.primaries, &loads, state.clock_ms);
+        if !plan.commands.is_empty() || !plan.notes.is_empty() {
+            let (commands, notes) = (plan.commands.len(), plan.notes.join("; "));
+            tracing::info!(node = core.session.name(), commands, notes, "rebalancing plan");
+        }
+        let mut schedule = lock(&core.balance.schedule);
+        schedule.next_plan_us = now_us + core.options.balance_ms.saturating_mul(1_000);
+        let RouteTable { settings, rev, .. } = state.table;
+        schedule.planned = PlannedState { settings, rev, has_repairs: plan.has_repairs };
+        let rebalancer_lock =
+            RequiredLock { key: Key::new(replication::BALANCER_KEY)?, token: self.token };
+        let propose =
+            |command| RouteOp::Rebalance { lock: rebalancer_lock.clone(), command, expected: rev };
+        Ok((plan.commands.into_iter().map(propose).collect(), None))
+    }
+
+    fn handle_responses(
+        &mut self,
+        _core: &ShardsCore,
+        ops: &[RouteOp],
+        responses: Vec<Result<RouteOutcome>>,
+        _latency_ms: u64,
+    ) -> Vec<RouteOp> {
+        ops.iter().zip(responses).for_each(|(op, response)| log_rejection(op, &response));
+        Vec::new()
+    }
+}
+
+/// Logs a command that failed or was rejected. The command is not retried here, because the next
+/// plan proposes it again if it is still needed.
+fn log_rejection(op: &RouteOp, response: &Result<RouteOutcome>) {
+    match response {
+        Ok(RouteOutcome::Done { .. } | RouteOutcome::Migrating { .. }) => {}
+        Ok(RouteOutcome::Rejected(reason)) => {
+            tracing::info!(?op, ?reason, "a rebalancer command failed")
+        }
+        Err(error) => tracing::info!(?op, %error, "a rebalancer command failed"),
+    }
+}
+
+impl ShardsCore {
+    /// Returns the plan that the rebalancer would make, and the table revision that the plan is
+    /// based on. If `command` is given, the plan assumes that the command has been executed.
+    /// `expected` is the table revision on which the command is based.
+    ///
+    /// # Errors
+    /// The inner error is the reason for rejecting `command`. The outer error is one of the common
+    /// errors.
+    pub(super) fn dry_run(
+        &self,
+        command: Option<&RouteCommand>,
+        expected: Option<u64>,
+    ) -> Result<std::result::Result<(BalancePlan, u64), replication::RouteRejection>> {
+        let (loads, mut state) = (read_loads(self)?, self.snapshot()?);
+        let rev = state.table.rev;
+        if let Some(command) = command {
+            let has_primary = match command {
+                RouteCommand::Migrate { to, .. } => state.primaries.contains_key(to),
+                _ => true,
+            };
+            match state.table.dry_run(command, expected, has_primary, state.clock_ms) {
+                Ok(table) => state.table = table,
+                Err(reason) => return Ok(Err(reason)),
+            }
+        }
+        let mut balancer = self.balance.balancer(self);
+        Ok(Ok((balancer.plan(&state.table, &state.primaries, &loads, state.clock_ms), rev)))
+    }
+
+    /// Runs the rebalancer once, even if automatic balancing is disabled.
+    ///
+    /// # Errors
+    /// The common errors.
+    pub(super) fn balance_now(&self) -> Result<()> {
+        let Ok((plan, rev)) = self.dry_run(Some(&RouteCommand::Balance(true)), None)? else {
+            return Ok(());
+        };
+        for command in plan.commands {
+            let op = RouteOp::Command { command, expected: Some(rev) };
+            let response = self.execute(SessionId(0), op.clone());
+            log_rejection(&op, &response);
+            response?;
+        }
+        Ok(())
+    }
+}

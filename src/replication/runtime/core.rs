@@ -1,0 +1,580 @@
+//! The I/O layer around [`ShardDriver`]: keeps the node's copy of the routing table current, polls
+//! the driver, and publishes the routing entries (each shard's gate and state) that the host's
+//! writers read.
+//!
+//! The *driver* is a state machine without I/O that decides what this node does for failover and
+//! migration. One thread, `tenure-shards`, calls [`ShardsCore::round`] in a loop; each call is a
+//! *round*. The `execute` module runs the driver's commands. Commands that may block run on the
+//! `tenure-replica` worker pool.
+//!
+//! A *group lock* is the lock that a replica group's primary holds as its lease. A *feed* is a
+//! ledger watch that is reopened when it fails. *Hints* are gossip reports of unreachable primaries
+//! and of newer table revisions. A node *registers* by adding its row to the routing table. The
+//! "common errors" are listed on `Node`.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use super::balance::{BalanceRunner, ShardsSnapshot};
+use super::execute::PositionQueue;
+use super::gates::GroupGates;
+use super::hints::PrimaryHints;
+use super::host::HostKind;
+use super::views::TableView;
+use super::writes::PendingWrites;
+use crate::base::change_feed::FeedReadyCallback;
+use crate::base::sync::{Condvar, lock};
+use crate::base::worker_pool::WorkerPool;
+use crate::base::{Error, Key, Result, SessionId, Status, Token, interrupt, platform, process};
+use crate::engine::{Engine, LedgerReader};
+use crate::ledger::replication::{
+    self, ProcessIdentity, RouteOp, RouteOutcome, RouteQuery, RouteQueryResult, RouteRejection,
+    RouteRow, RouteTable,
+};
+use crate::ledger::{ComponentOutcome, KeyPattern, Outcome};
+use crate::node::convert::unexpected;
+use crate::node::event::Event;
+use crate::node::gate::{Gate, GateRegistry};
+use crate::node::peers::NodePeers;
+use crate::node::session::Session;
+use crate::node::table_feed::{LockFeed, TableUpdate, query_table, read_table};
+use crate::node::wake::{Deadline, WakeSignal};
+use crate::replication::{
+    CallId, CallResult, DriverCommand, GroupPrimary, ShardDriver, ShardOptions,
+};
+
+/// Maximum sleep between rounds.
+pub(super) const MAX_SLEEP_US: u64 = 1_000_000;
+/// Fallback poll interval: the table is read this often even without a notification.
+const TABLE_POLL_INTERVAL_US: u64 = 30_000_000;
+/// Page size for reading the group locks.
+const LOCK_PAGE_SIZE: usize = 1_000;
+/// Backoff after a failed read of the table.
+const RETRY_US: u64 = 200_000;
+
+/// Input for the shard driver, queued by other threads.
+pub(super) enum DriverInput {
+    Elected(String, Token),
+    Completed(CallId, CallResult),
+}
+
+/// State written by the `tenure-shards` thread and read by callers.
+pub(super) struct ShardsState {
+    pub(super) driver: ShardDriver,
+    hints: PrimaryHints,
+    pub(super) gates: GroupGates,
+    /// Increases whenever `routing_digest` changes.
+    pub(super) routing_version: u64,
+    /// Hash of everything that determines where requests go.
+    routing_digest: u64,
+    /// True once the table has been read.
+    pub(super) synced: bool,
+    /// True if the table may have changed since the last read.
+    stale: bool,
+    /// True if the holders of the group locks must be read again. A newly opened watch does not
+    /// report earlier releases, so the holders must be read after the watch has opened. Otherwise
+    /// this node could still assume that a released lock is held, and would not start an
+    /// election.
+    stale_holders: bool,
+    /// Time of the last read of the table.
+    last_read_us: u64,
+    /// Time at which this node last saw each group gain shards, by group ID.
+    gained_us: BTreeMap<u32, u64>,
+    /// Time of the last full read of the table.
+    last_full_read_us: u64,
+    /// The last logged reason why the ledger rejected this node's registration.
+    logged_rejection: Option<RouteRejection>,
+    /// Error from the last read of the table, if it failed.
+    read_error: Option<Error>,
+}
+
+impl ShardsState {
+    pub(super) fn view(&self) -> TableView<'_> {
+        let (table, primaries) = (self.driver.table(), self.driver.primaries());
+        TableView { table, primaries, hints: &self.hints }
+    }
+
+    /// Returns when this node last saw a group gain shards. A full read of the table counts as a
+    /// gain for every group, because a full read does not show what changed.
+    pub(super) fn gained_us(&self, group: u32) -> u64 {
+        self.gained_us.get(&group).copied().unwrap_or(0).max(self.last_full_read_us)
+    }
+}
+
+pub(super) struct ShardsCore {
+    pub(super) session: Session,
+    pub(super) registry: Arc<GateRegistry>,
+    host: Option<HostKind>,
+    pub(super) options: ShardOptions,
+    pub(super) state: Mutex<ShardsState>,
+    pub(super) balance: BalanceRunner,
+    /// Signalled after each round.
+    round_done: Condvar,
+    pub(super) writes: PendingWrites,
+    pub(super) inputs: Mutex<Vec<DriverInput>>,
+    pub(super) positions: Mutex<PositionQueue>,
+    process: ProcessIdentity,
+    /// Watch on the routing table.
+    table_feed: Mutex<LockFeed>,
+    /// Watch on the group locks.
+    lease_feed: Mutex<LockFeed>,
+    /// The pool has no thread limit, so that slow callbacks delay nothing else. The driver limits
+    /// the number of jobs to a few per group and migration.
+    pub(super) pool: Arc<WorkerPool>,
+    pub(super) wake: Arc<WakeSignal>,
+    /// True once `Shards::start` has allowed calls to the host's callbacks.
+    pub(super) started: AtomicBool,
+    pub(super) closed: AtomicBool,
+}
+
+/// Returns the identity under which this process registers.
+fn identify(session: &Session) -> ProcessIdentity {
+    let (boot, namespace) = (session.context.clock.origin_id(), platform::pid_namespace());
+    ProcessIdentity {
+        id: session.context.with_rng(|rng| rng.next_u64()).max(1),
+        namespace: if boot == 0 || namespace == 0 { 0 } else { boot ^ namespace },
+        pid: process::id(),
+    }
+}
+
+impl ShardsCore {
+    pub(super) fn new(
+        session: &Session,
+        registry: &Arc<GateRegistry>,
+        peers: Option<Arc<NodePeers>>,
+        host: Option<HostKind>,
+        options: &ShardOptions,
+    ) -> Result<ShardsCore> {
+        let wake: Arc<WakeSignal> = Arc::default();
+        let feed = |pattern: KeyPattern| {
+            let wake = wake.clone();
+            let ready: FeedReadyCallback = Arc::new(move || wake.raise());
+            Mutex::new(LockFeed::new(pattern, ready))
+        };
+        let (process, only_group) = (identify(session), host.as_ref().map(HostKind::only_group));
+        let spec = options.node_spec(only_group.unwrap_or_default(), process);
+        spec.check()?;
+        Ok(ShardsCore {
+            table_feed: feed(KeyPattern::Key(Key::new(replication::ROUTES_WATCH_KEY)?)),
+            lease_feed: feed(KeyPattern::Prefix(replication::GROUP_LOCK_PREFIX.to_vec())),
+            session: session.clone(),
+            registry: registry.clone(),
+            options: options.clone(),
+            balance: BalanceRunner::new(session, &wake),
+            state: Mutex::new(ShardsState {
+                driver: ShardDriver::new(session.name(), options.clone(), spec),
+                hints: PrimaryHints::new(
+                    peers,
+                    options.lease_ttl_ms,
+                    session.state.ttl_ms().into(),
+                ),
+                gates: GroupGates::new(matches!(host, Some(HostKind::Shards(_))))?,
+                routing_version: 0,
+                routing_digest: 0,
+                synced: false,
+                stale: true,
+                stale_holders: true,
+                last_read_us: 0,
+                gained_us: BTreeMap::new(),
+                last_full_read_us: 0,
+                logged_rejection: None,
+                read_error: None,
+            }),
+            host,
+            round_done: Condvar::default(),
+            writes: PendingWrites::default(),
+            inputs: Mutex::default(),
+            positions: Mutex::default(),
+            process,
+            pool: WorkerPool::unbounded("tenure-replica"),
+            wake,
+            started: AtomicBool::new(false),
+            closed: AtomicBool::new(false),
+        })
+    }
+
+    /// Drops all further notifications from the routing table watch.
+    #[cfg(test)]
+    pub(super) fn drop_notifications(&self) -> Result<()> {
+        *lock(&self.table_feed) = LockFeed::disconnected()?;
+        Ok(())
+    }
+
+    pub(super) fn engine(&self) -> &Engine {
+        &self.session.context.engine
+    }
+
+    pub(super) fn now_us(&self) -> u64 {
+        self.session.context.clock.monotonic_ns() / 1_000
+    }
+
+    /// Waits for the first read of the table, then calls `read` with the state.
+    ///
+    /// # Errors
+    /// Fails if the table has not been read within the request timeout. The error is that of the
+    /// last read, or [`Status::Unavailable`] if no read has failed.
+    pub(super) fn with_state<R>(&self, read: impl FnOnce(&ShardsState) -> R) -> Result<R> {
+        self.session.context.check()?;
+        let deadline = Deadline::after(self.session.request_timeout());
+        loop {
+            let state = lock(&self.state);
+            if state.synced {
+                return Ok(read(&state));
+            }
+            let remaining = deadline.remaining();
+            if remaining.is_zero() {
+                let reason = "timed out reading the routing table";
+                let timeout = || Error::new(Status::Unavailable, reason);
+                return Err(state.read_error.clone().unwrap_or_else(timeout));
+            }
+            self.wait_round(state, remaining)?;
+        }
+    }
+
+    /// Copies the state for a rebalancer plan.
+    ///
+    /// # Errors
+    /// As [`ShardsCore::with_state`].
+    pub(super) fn snapshot(&self) -> Result<ShardsSnapshot> {
+        self.with_state(|state| ShardsSnapshot {
+            table: state.driver.table().clone(),
+            primaries: state.driver.primaries().clone(),
+            clock_ms: state.driver.clock_ms(self.now_us()),
+        })
+    }
+
+    /// Waits up to `timeout` for the next round.
+    fn wait_round(&self, state: MutexGuard<'_, ShardsState>, timeout: Duration) -> Result<()> {
+        self.round_done.wait(state, timeout.min(Duration::from_millis(200)));
+        interrupt::check()
+    }
+
+    /// Waits for the first read of the table, and then up to `timeout` for `done` to return `Some`.
+    ///
+    /// # Errors
+    /// As [`ShardsCore::with_state`].
+    pub(super) fn wait_for<R>(
+        &self,
+        timeout: Duration,
+        mut done: impl FnMut(&ShardsState) -> Option<R>,
+    ) -> Result<Option<R>> {
+        self.with_state(|_| ())?;
+        self.wait_until(timeout, |state| done(state))
+    }
+
+    /// Waits up to `timeout` for `done` to return `Some`. `done` is called after each round.
+    ///
+    /// # Errors
+    /// The common errors.
+    pub(super) fn wait_until<R>(
+        &self,
+        timeout: Duration,
+        mut done: impl FnMut(&mut ShardsState) -> Option<R>,
+    ) -> Result<Option<R>> {
+        let deadline = Deadline::after(timeout);
+        loop {
+            self.session.context.check()?;
+            let mut state = lock(&self.state);
+            if let Some(result) = done(&mut state) {
+                return Ok(Some(result));
+            }
+            if self.closed.load(SeqCst) {
+                return Err(Status::Closed.into());
+            }
+            let remaining = deadline.remaining();
+            if remaining.is_zero() {
+                return Ok(None);
+            }
+            self.wait_round(state, remaining)?;
+        }
+    }
+
+    /// Returns the host.
+    ///
+    /// # Errors
+    /// [`Status::Misuse`] if there is none.
+    pub(super) fn host(&self) -> Result<&HostKind> {
+        let error = || Error::new(Status::Misuse, "these shards were opened without a host");
+        self.host.as_ref().ok_or_else(error)
+    }
+
+    /// Returns the gate of a group that has a replica on this node.
+    pub(super) fn gate(&self, group: &str) -> Option<Gate> {
+        lock(&self.state).gates.get(group).cloned()
+    }
+
+    /// Executes an operation on the routing table.
+    ///
+    /// # Errors
+    /// Any engine error.
+    pub(super) fn execute(&self, session: SessionId, op: RouteOp) -> Result<RouteOutcome> {
+        outcome(self.engine().execute_op(session, op))
+    }
+
+    /// Queries the routing table.
+    ///
+    /// # Errors
+    /// Any engine error.
+    pub(super) fn query(&self, query: RouteQuery) -> Result<RouteQueryResult> {
+        query_table(self.engine(), query)
+    }
+
+    /// Runs one round: updates the copy of the table, polls the driver and executes its commands.
+    /// Returns the time until the next round is due.
+    pub(super) fn round(self: &Arc<Self>) -> Duration {
+        let mut sleep_us = if self.poll_feeds().is_ok() { MAX_SLEEP_US } else { RETRY_US };
+        if self.started.load(SeqCst) {
+            self.retry_campaigns();
+            let now_us = self.now_us();
+            let (commands, wake_us) = self.poll(now_us);
+            self.execute_commands(commands);
+            let wake_us = wake_us.min(self.balance(now_us)).min(self.run_position_calls());
+            sleep_us = sleep_us.min(wake_us.saturating_sub(self.now_us()));
+        }
+        self.announce_routing();
+        self.round_done.notify_all();
+        if lock(&self.inputs).is_empty() { Duration::from_micros(sleep_us) } else { Duration::ZERO }
+    }
+
+    /// Starts a rebalancer task if one is due. Returns the time at which to call again.
+    fn balance(self: &Arc<Self>, now_us: u64) -> u64 {
+        let (task, next_us) = {
+            let state = lock(&self.state);
+            if !state.driver.is_registered() {
+                return u64::MAX;
+            }
+            BalanceRunner::next_task(self, state.driver.table(), now_us)
+        };
+        if let Some(task) = task
+            && let Err(error) = self.pool.submit(Box::new(|| task.run()))
+        {
+            tracing::warn!(node = self.session.name(), %error, "cannot start the rebalancer task");
+        }
+        next_us
+    }
+
+    /// Emits [`Event::RoutingChanged`] if the routing has changed, so that the host can retry the
+    /// client requests that it has put on hold.
+    fn announce_routing(&self) {
+        let mut state = lock(&self.state);
+        let mut hasher = DefaultHasher::new();
+        (state.synced, state.driver.table().rev).hash(&mut hasher);
+        for primary in state.driver.primaries().values() {
+            (primary.epoch.0, state.hints.masks(&primary.node)).hash(&mut hasher);
+        }
+        state.gates.iter().for_each(|gate| gate.cell().check().ok().hash(&mut hasher));
+        let digest = hasher.finish();
+        if state.synced && std::mem::replace(&mut state.routing_digest, digest) != digest {
+            let version = self.session.context.routing_version.fetch_add(1, SeqCst) + 1;
+            state.routing_version = version;
+            drop(state);
+            self.session.context.emit(Event::RoutingChanged { version });
+        }
+    }
+
+    /// Updates the local copies of the table and of the groups' primaries.
+    fn poll_feeds(&self) -> Result<()> {
+        let now_us = self.now_us();
+        let take = |feed: &Mutex<LockFeed>| lock(feed).take(self.engine(), now_us);
+        let (changes, leases) = (take(&self.table_feed), take(&self.lease_feed));
+        let missed_lease_events = leases.is_none();
+        let (is_stale, has_stale_holders) = {
+            let mut state = lock(&self.state);
+            for change in leases.into_iter().flatten() {
+                let Some(group) = replication::group_of(&change.key) else { continue };
+                let primary = change.holder.map(|h| GroupPrimary { node: h.name, epoch: h.token });
+                state.driver.set_holder(group, primary);
+            }
+            state.stale_holders |= missed_lease_events;
+            let rev = state.driver.table().rev;
+            // Notifications can be lost, or delayed by a lagging member, so also use gossip and
+            // polling.
+            state.stale |= changes.is_none_or(|changes| !changes.is_empty())
+                || state.hints.has_newer_table(rev)
+                || now_us.saturating_sub(state.last_read_us) > TABLE_POLL_INTERVAL_US;
+            // If this node has changed the table itself, reread the table without waiting for a
+            // notification.
+            state.stale |= lock(&self.inputs).iter().any(|input| {
+                matches!(input, DriverInput::Completed(_, CallResult::Submitted(outcome))
+                    if matches!(outcome, RouteOutcome::Done { rev: new } if *new > rev))
+            });
+            (state.stale, state.stale_holders)
+        };
+        if is_stale || has_stale_holders {
+            self.sync(has_stale_holders)?;
+        }
+        let state = &mut *lock(&self.state);
+        state.stale_holders = missed_lease_events;
+        state.hints.update(state.driver.primaries());
+        Ok(())
+    }
+
+    /// Reads the table's changes and, if `reads_holders`, the holders of the group locks.
+    fn sync(&self, reads_holders: bool) -> Result<()> {
+        let primaries = |()| if reads_holders { self.read_primaries() } else { Ok(()) };
+        let read = self.read_changes().and_then(primaries);
+        let mut state = lock(&self.state);
+        match read {
+            Ok(()) => {
+                (state.stale, state.last_read_us) = (false, self.now_us());
+                (state.synced, state.read_error) = (true, None);
+            }
+            Err(ref error) => state.read_error = Some(error.clone()),
+        }
+        read
+    }
+
+    fn read_changes(&self) -> Result<()> {
+        let rev = lock(&self.state).driver.table().rev;
+        let update = read_table(self.engine(), rev, RouteTable::put)?;
+        let now_us = self.now_us();
+        let state = &mut *lock(&self.state);
+        match update {
+            TableUpdate::Changes(page) => {
+                for row in &page.rows {
+                    if let RouteRow::Shards(_, group) = row {
+                        state.gained_us.insert(*group, now_us);
+                    }
+                }
+                state.driver.update(page, now_us);
+            }
+            TableUpdate::Copy(mut table, page) => {
+                table.rev = page.rev;
+                state.last_full_read_us = now_us;
+                state.driver.replace(table, page.clock_ms, now_us);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the holders of all group locks. Subsequent changes arrive through the watch, which may
+    /// lag.
+    fn read_primaries(&self) -> Result<()> {
+        let (mut primaries, mut after) = (BTreeMap::new(), None);
+        loop {
+            let locks = self.engine().locks(
+                replication::GROUP_LOCK_PREFIX,
+                after.as_ref(),
+                LOCK_PAGE_SIZE,
+            )?;
+            let Some(last) = locks.last() else { break };
+            after = Some(last.key.clone());
+            for lease in &locks {
+                let Some(group) = replication::group_of(&lease.key) else { continue };
+                if let Some(h) = lease.holders.first() {
+                    let primary = GroupPrimary { node: h.name.clone(), epoch: h.token };
+                    primaries.insert(group.to_owned(), primary);
+                }
+            }
+        }
+        lock(&self.state).driver.set_holders(primaries);
+        Ok(())
+    }
+
+    /// Publishes the routing entries and polls the driver. Then publishes each group's
+    /// acknowledgement set: the replicas that must confirm a write. Returns the driver's commands
+    /// and its next wake-up time.
+    fn poll(&self, now_us: u64) -> (Vec<DriverCommand>, u64) {
+        let inputs = std::mem::take(&mut *lock(&self.inputs));
+        let mut guard = lock(&self.state);
+        let state = &mut *guard;
+        for input in inputs {
+            match input {
+                DriverInput::Elected(group, epoch) => {
+                    state.gates.record_grant(&group, epoch);
+                    state.driver.on_elected(&group, epoch, now_us);
+                }
+                DriverInput::Completed(call, result) => {
+                    state.driver.on_result(call, result, now_us)
+                }
+            }
+        }
+        for (group, epoch) in state.gates.take_lost_leases() {
+            state.driver.on_lease_lost(&group, epoch);
+        }
+        if !state.synced {
+            return (Vec::new(), now_us + RETRY_US);
+        }
+        self.update_registration(state);
+        let only_group = self.host.as_ref().map_or("", HostKind::only_group);
+        state.gates.publish(state.driver.table(), self.session.name(), only_group);
+        let polled = state.driver.poll(now_us, &|group, id| self.writes.confirmed(group, id));
+        // Publish the acknowledgement sets before any command runs. A command may read the
+        // primary's log position, and every write beyond that position must wait for the new set.
+        let completed = self.writes.update(&state.gates, &state.driver, now_us);
+        drop(guard);
+        if !completed.is_empty()
+            && let Err(error) = self.pool.submit(Box::new(|| drop(completed)))
+        {
+            tracing::warn!(%error, "cannot start a thread to complete writes");
+        }
+        polled
+    }
+
+    /// Passes the node's state to the driver, and logs a rejected registration.
+    fn update_registration(&self, state: &mut ShardsState) {
+        let (context, driver) = (&self.session.context, &mut state.driver);
+        driver.set_session(self.session.id());
+        driver.set_draining(context.draining.load(SeqCst));
+        let row = driver.table().nodes.get(self.session.name());
+        *lock(&context.shard_node_state) = row.map(|row| row.state);
+        let is_neighbor = |other: &ProcessIdentity| {
+            other.id != self.process.id
+                && other.namespace == self.process.namespace
+                && other.namespace != 0
+        };
+        let predecessor = row.map(|row| row.spec.process).filter(is_neighbor);
+        if let Some(exited) = predecessor.filter(|other| process::has_exited(other.pid)) {
+            driver.set_exited(exited.id);
+        }
+        let rejection = driver.registration_rejection();
+        if let Some(reason) = rejection.filter(|_| state.logged_rejection != rejection) {
+            let error = super::errors::rejection_error(reason, None, driver.table(), &[]);
+            tracing::error!(node = self.session.name(), %error, "cannot register the node");
+        }
+        state.logged_rejection = rejection;
+    }
+
+    /// Transfers the node's primary roles and clears its registration. Stops waiting after
+    /// `timeout`.
+    pub(super) fn hand_over_and_deregister(&self, timeout: Duration) {
+        if !self.started.load(SeqCst) || timeout.is_zero() {
+            return;
+        }
+        let timeout_us = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
+        lock(&self.state).driver.close(self.now_us(), timeout_us);
+        self.wake.raise();
+        let left = self.wait_until(timeout, |state| state.driver.is_closed().then_some(()));
+        if !matches!(left, Ok(Some(()))) {
+            tracing::warn!(
+                node = self.session.name(),
+                "cannot leave the replica groups gracefully"
+            );
+        }
+    }
+
+    /// Shuts down the gates, completes the waiting writes as `Uncertain` and stops the worker pool.
+    pub(super) fn shutdown(&self) {
+        let gates: Vec<Gate> = lock(&self.state).gates.iter().cloned().collect();
+        for gate in gates {
+            if let Err(error) = gate.close() {
+                tracing::debug!(gate = gate.name(), %error, "cannot close a group's gate");
+            }
+        }
+        drop(self.writes.close());
+        self.balance.close(&self.session);
+        self.pool.stop();
+        self.round_done.notify_all();
+    }
+}
+
+/// Extracts the routing table's result from a ledger response.
+pub(super) fn outcome(result: Result<Outcome>) -> Result<RouteOutcome> {
+    match result? {
+        Outcome::Component(ComponentOutcome::Routes(outcome)) => Ok(outcome),
+        other => Err(unexpected(other)),
+    }
+}

@@ -1,0 +1,276 @@
+//! Executes the commands of the shard driver, the state machine that decides what this node does
+//! for failover and migration.
+
+use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use super::core::{DriverInput, MAX_SLEEP_US, ShardsCore, outcome};
+use crate::base::sync::lock;
+use crate::base::{Error, Result, Status, Token};
+use crate::ledger::replication::{self, RouteOp};
+use crate::ledger::{ComponentOp, Op, Request};
+use crate::node::event::Event;
+use crate::node::gate::{Gate, GateRegistry};
+use crate::node::table_feed::read_progress;
+use crate::replication::{
+    CallId, CallResult, DriverCommand, HostCall, MigrationEvent, MigrationNotice,
+};
+
+/// Maximum number of threads that are started at once to run the queued calls of the host's
+/// `position` callback.
+const POSITION_THREADS: usize = 4;
+/// More threads are started if the queue has not moved for this long.
+const POSITION_STALL_US: u64 = 5_000;
+
+/// The `position` calls that are waiting for a thread. A node with a thousand groups issues a
+/// thousand calls at once. The calls are normally quick, so a few threads work through the queue.
+#[derive(Default)]
+pub(super) struct PositionQueue {
+    calls: VecDeque<(CallId, HostCall)>,
+    /// Number of calls added since threads were last started.
+    added: usize,
+    /// The call that was at the head of the queue at the last check, and the time at which the call
+    /// was first seen there, in monotonic microseconds.
+    head: Option<(CallId, u64)>,
+}
+
+impl ShardsCore {
+    fn complete(&self, call: CallId, result: Result<CallResult>) {
+        let result = result.unwrap_or_else(CallResult::Failed);
+        lock(&self.inputs).push(DriverInput::Completed(call, result));
+        self.wake.raise();
+    }
+
+    pub(super) fn execute_commands(self: &Arc<Self>, commands: Vec<DriverCommand>) {
+        let (mut opens, mut observed) = (Vec::new(), Vec::new());
+        for command in commands {
+            match command {
+                DriverCommand::Campaign { group } => self.campaign(&group),
+                DriverCommand::Withdraw { group } => {
+                    lock(&self.state).gates.campaign_retries.remove(&group);
+                    self.gate(&group).iter().for_each(Gate::withdraw);
+                }
+                DriverCommand::Observe { group, epoch, node } => {
+                    observed.extend(self.gate(&group).map(|gate| (gate, epoch, node)));
+                }
+                DriverCommand::Open { call, group, epoch } => match self.open_gate(&group) {
+                    Ok(gate) => opens.push((call, gate, epoch)),
+                    Err(error) => self.complete(call, Err(error)),
+                },
+                DriverCommand::Drain { call, group, timeout_ms } => {
+                    // Start the drain on this thread, so that the drain is ordered with the other
+                    // changes to the gate.
+                    let gate =
+                        self.open_gate(&group).and_then(|gate| gate.begin_drain().map(|()| gate));
+                    let timeout = Duration::from_millis(timeout_ms);
+                    self.spawn(call, move |_| gate?.wait_idle(timeout).map(|()| CallResult::Done));
+                }
+                DriverCommand::Resume { group } => self.change_gate(&group, Gate::cancel_drain),
+                DriverCommand::Release { group } => self.change_gate(&group, Gate::release_drained),
+                DriverCommand::WaitGracePeriod { call, group, timeout_ms } => {
+                    let (gate, timeout) =
+                        (self.open_gate(&group), Duration::from_millis(timeout_ms));
+                    self.spawn(call, move |_| gate?.grace(timeout).map(|()| CallResult::Done));
+                }
+                DriverCommand::Host(call, request @ HostCall::Position { .. }) => {
+                    let mut queue = lock(&self.positions);
+                    queue.calls.push_back((call, request));
+                    queue.added += 1;
+                }
+                DriverCommand::Host(call, request) => {
+                    self.spawn(call, move |core| core.call_host(request));
+                }
+                DriverCommand::Submit(call, op) => self.submit(call, op),
+                DriverCommand::ReadProgress(call, groups) => self.spawn(call, move |core| {
+                    read_progress(core.engine(), &groups).map(CallResult::Progress)
+                }),
+                DriverCommand::Report(notice) => self.report(notice),
+            }
+        }
+        self.open_gates(opens);
+        self.observe(observed);
+    }
+
+    /// Returns a group's gate, which is created on first use.
+    ///
+    /// # Errors
+    /// See [`crate::node::Node::gate`].
+    pub(super) fn open_gate(&self, group: &str) -> Result<Gate> {
+        if let Some(gate) = self.gate(group) {
+            return Ok(gate);
+        }
+        let gate = Gate::open_for_group(&self.registry, &self.session, group)?;
+        let added = lock(&self.state).gates.add(group, gate.clone());
+        // A concurrent `shutdown` may have missed this gate.
+        if added.is_err() || self.closed.load(SeqCst) {
+            gate.close()?;
+        }
+        added.map(|()| gate)
+    }
+
+    fn change_gate(&self, group: &str, change: fn(&Gate) -> Result<()>) {
+        if let Some(Err(error)) = self.gate(group).as_ref().map(change) {
+            tracing::warn!(group, %error, "cannot end the drain of the group's gate");
+        }
+    }
+
+    /// Campaigns for a group's lock. Schedules a retry on failure.
+    fn campaign(self: &Arc<Self>, group: &str) {
+        if let Err(error) = self.try_campaign(group) {
+            tracing::error!(group, %error, "cannot campaign for the group's lease; retrying");
+            let retry_us = self.now_us() + MAX_SLEEP_US;
+            lock(&self.state).gates.campaign_retries.insert(group.to_owned(), retry_us);
+        }
+    }
+
+    /// Retries the campaigns that failed to start.
+    pub(super) fn retry_campaigns(self: &Arc<Self>) {
+        let (now_us, mut due) = (self.now_us(), Vec::new());
+        lock(&self.state).gates.campaign_retries.retain(|group, retry_us| {
+            due.extend((*retry_us <= now_us).then(|| group.clone()));
+            *retry_us > now_us
+        });
+        due.iter().for_each(|group| self.campaign(group));
+    }
+
+    fn try_campaign(self: &Arc<Self>, group: &str) -> Result<()> {
+        let key = replication::group_lock_key(group)
+            .ok_or_else(|| Error::invalid("group", "the name is not valid in a lease key"))?;
+        let (core, name) = (Arc::downgrade(self), group.to_owned());
+        let elected = move |epoch| {
+            let Some(core) = core.upgrade() else { return };
+            lock(&core.inputs).push(DriverInput::Elected(name.clone(), epoch));
+            core.wake.raise();
+        };
+        self.open_gate(group)?.campaign_for_group(
+            key,
+            self.options.lease_ttl(),
+            b"",
+            Arc::new(elected),
+        )
+    }
+
+    /// Notifies gates of epochs held by other nodes. Persists all the epochs in one commit.
+    fn observe(&self, observed: Vec<(Gate, Token, String)>) {
+        if observed.is_empty() {
+            return;
+        }
+        let epochs: Vec<_> =
+            observed.iter().map(|(gate, epoch, _)| (gate.name(), epoch.0)).collect();
+        let stored = self.session.context.epochs.persist_all(&epochs);
+        for (gate, epoch, node) in &observed {
+            if let Err(error) = stored.clone().and_then(|()| gate.observe(epoch.0, node)) {
+                tracing::warn!(gate = gate.name(), %error, "cannot record the new primary's epoch");
+            }
+        }
+    }
+
+    fn open_gates(&self, opens: Vec<(CallId, Gate, Token)>) {
+        let leases: Vec<_> = opens.iter().map(|(_, gate, epoch)| (gate.clone(), *epoch)).collect();
+        let opened = GateRegistry::activate_leases(&leases);
+        for ((call, ..), result) in opens.into_iter().zip(opened) {
+            self.complete(call, result.map(|()| CallResult::Done));
+        }
+    }
+
+    /// Runs a job in the worker pool, and queues the result for the driver.
+    fn spawn(
+        self: &Arc<Self>,
+        call: CallId,
+        job: impl FnOnce(&ShardsCore) -> Result<CallResult> + Send + 'static,
+    ) {
+        let core = self.clone();
+        if let Err(error) = self.pool.submit(Box::new(move || core.complete(call, job(&core)))) {
+            self.complete(call, Err(error));
+        }
+    }
+
+    /// Starts threads for the queued `position` calls. Returns the time at which to call again.
+    pub(super) fn run_position_calls(self: &Arc<Self>) -> u64 {
+        let (now_us, mut queue) = (self.now_us(), lock(&self.positions));
+        let added = std::mem::take(&mut queue.added);
+        let Some(&(first, _)) = queue.calls.front() else { return u64::MAX };
+        let since_us = queue.head.filter(|(head, _)| *head == first).map_or(now_us, |(_, at)| at);
+        let is_stalled = now_us >= since_us + POSITION_STALL_US;
+        let since_us = if is_stalled { now_us } else { since_us };
+        queue.head = Some((first, since_us));
+        let wanted = if is_stalled { queue.calls.len() } else { added };
+        let is_covered = queue.calls.len() <= wanted.min(POSITION_THREADS);
+        drop(queue);
+        let mut is_started = true;
+        for _ in 0..wanted.min(POSITION_THREADS) {
+            let core = self.clone();
+            let next = |core: &ShardsCore| lock(&core.positions).calls.pop_front();
+            let job = move || {
+                while let Some((call, request)) = next(&core) {
+                    core.complete(call, core.call_host(request));
+                }
+            };
+            is_started &= self.pool.submit(Box::new(job)).is_ok();
+        }
+        if is_covered && is_started { u64::MAX } else { since_us + POSITION_STALL_US }
+    }
+
+    fn call_host(&self, request: HostCall) -> Result<CallResult> {
+        if self.closed.load(SeqCst) {
+            return Err(Status::Closed.into());
+        }
+        let panicked = |_| Err(Error::new(Status::ServiceFailed, "the callback panicked"));
+        catch_unwind(AssertUnwindSafe(|| self.dispatch(request))).unwrap_or_else(panicked)
+    }
+
+    fn dispatch(&self, request: HostCall) -> Result<CallResult> {
+        let host = self.host()?;
+        match request {
+            HostCall::Position { group } => {
+                return host.replica().position(&group).map(CallResult::Position);
+            }
+            HostCall::Follow { group, primary, epoch } => {
+                host.replica().follow(&group, primary.as_ref(), epoch.0)?;
+            }
+            HostCall::Promote { group, epoch } => host.replica().promote(&group, epoch.0)?,
+            HostCall::CopyBegin(copy) => host.shards()?.copy_begin(&copy)?,
+            HostCall::CopyPoll(copy) => {
+                return host.shards()?.copy_poll(&copy).map(CallResult::Copy);
+            }
+            HostCall::CopyFinish { copy, offset } => host.shards()?.copy_finish(&copy, offset)?,
+            HostCall::CopyEnd(copy, outcome) => host.shards()?.copy_end(&copy, outcome)?,
+            HostCall::DropShards { group, ranges } => {
+                host.shards()?.drop_shards(&group, &ranges)?
+            }
+            HostCall::DropGroup { group } => host.shards()?.drop_group(&group)?,
+            HostCall::Load => self.balance.set_load(host.shards()?.load()?),
+        }
+        Ok(CallResult::Done)
+    }
+
+    /// Submits a table operation under this node's session, and queues the result for the driver.
+    fn submit(self: &Arc<Self>, call: CallId, op: RouteOp) {
+        let (core, session) = (Arc::downgrade(self), self.session.id());
+        let request = Request { session, seq: 0, op: Op::Component(ComponentOp::Routes(op)) };
+        let done = move |result| {
+            if let Some(core) = core.upgrade() {
+                core.complete(call, outcome(result).map(CallResult::Submitted));
+            }
+        };
+        self.engine().submit(&request, Box::new(done));
+    }
+
+    fn report(&self, notice: MigrationNotice) {
+        let (event, detail) = match notice.event {
+            MigrationEvent::Resumed(step) => ("resumed", step.as_str().to_owned()),
+            MigrationEvent::CleanedUp => ("cleaned_up", String::new()),
+            MigrationEvent::Aborted(reason) => {
+                ("aborted", super::errors::abort_reason_name(reason))
+            }
+        };
+        let parts = [detail, notice.note];
+        let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+        let (id, note) = (notice.id, parts.join(": "));
+        tracing::info!(migration_id = id, event, note, "shard migration event");
+        self.session.context.emit(Event::ShardMigration { id, event, note });
+    }
+}

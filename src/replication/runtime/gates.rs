@@ -1,0 +1,136 @@
+//! [`GroupGates`]: the gates of a node's groups, and the lock-free routing entries that lead
+//! writers to those gates.
+//!
+//! A *routing entry* is one atomic word per shard, which holds the shard's state and the index of
+//! its gate. The *publisher* writes these entries. The *driver* is the state machine that decides
+//! what this node does for failover and migration.
+
+use std::collections::BTreeMap;
+
+use crate::base::{Result, Token};
+use crate::gate::{RoutePublisher, RouteRef, RouteState};
+use crate::ledger::replication::{GroupRow, MigrationStep, RouteTable, SHARDS_MAX};
+use crate::node::gate::Gate;
+
+struct GroupGate {
+    gate: Gate,
+    /// The gate's index in the routing entries.
+    index: u32,
+    /// Epoch of the lease that was last reported to the driver.
+    epoch: Option<Token>,
+}
+
+pub(super) struct GroupGates {
+    /// `None` if the host stores no shards.
+    publisher: Option<RoutePublisher>,
+    gates: BTreeMap<String, GroupGate>,
+    /// Gate indexes that became free when this node's replica of a group was removed. No routing
+    /// entry refers to these indexes, so they can be reused.
+    free_indexes: Vec<u32>,
+    /// Table revision at which the routing entries were last published; `None` if a gate has been
+    /// added since.
+    published_rev: Option<u64>,
+    /// Groups whose campaign failed to start, each with its retry time in microseconds.
+    pub(super) campaign_retries: BTreeMap<String, u64>,
+}
+
+impl GroupGates {
+    pub(super) fn new(stores_shards: bool) -> Result<GroupGates> {
+        Ok(GroupGates {
+            publisher: stores_shards.then(|| RoutePublisher::new(SHARDS_MAX)).transpose()?,
+            gates: BTreeMap::new(),
+            free_indexes: Vec::new(),
+            published_rev: None,
+            campaign_retries: BTreeMap::new(),
+        })
+    }
+
+    pub(super) fn routes(&self) -> Option<RouteRef> {
+        self.publisher.as_ref().map(RoutePublisher::routes)
+    }
+
+    pub(super) fn get(&self, group: &str) -> Option<&Gate> {
+        self.gates.get(group).map(|entry| &entry.gate)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Gate> {
+        self.gates.values().map(|entry| &entry.gate)
+    }
+
+    /// Returns each group's name and gate.
+    pub(super) fn by_group(&self) -> impl ExactSizeIterator<Item = (&str, &Gate)> {
+        self.gates.iter().map(|(group, entry)| (group.as_str(), &entry.gate))
+    }
+
+    /// Adds a group's gate.
+    ///
+    /// # Errors
+    /// [`crate::base::Status::Limit`] if the routing entries cannot refer to another gate.
+    pub(super) fn add(&mut self, group: &str, gate: Gate) -> Result<()> {
+        // If the free list is empty, the gates use exactly the indexes `0..gates.len()`.
+        let index = self.free_indexes.pop().unwrap_or(self.gates.len() as u32);
+        if let Some(publisher) = &mut self.publisher {
+            publisher.set_gate(index, gate.cell())?;
+        }
+        self.gates.insert(group.to_owned(), GroupGate { gate, index, epoch: None });
+        self.published_rev = None;
+        Ok(())
+    }
+
+    /// Records the epoch of a lease that is being reported to the driver, so that
+    /// `take_lost_leases` can later detect the loss of that lease.
+    pub(super) fn record_grant(&mut self, group: &str, epoch: Token) {
+        if let Some(entry) = self.gates.get_mut(group) {
+            entry.epoch = Some(epoch);
+        }
+    }
+
+    /// Returns the recorded leases that have ended since the last call.
+    pub(super) fn take_lost_leases(&mut self) -> Vec<(String, Token)> {
+        let lost = self.gates.iter_mut().filter_map(|(group, GroupGate { gate, epoch, .. })| {
+            Some((epoch.take_if(|epoch| gate.lease_token() != Some(*epoch))?, group))
+        });
+        lost.map(|(epoch, group)| (group.clone(), epoch)).collect()
+    }
+
+    /// Publishes every shard's routing entry. Then shuts down the gates of groups that no longer
+    /// have a replica on the node `name`. A gate that still holds a lease is kept. So is the gate
+    /// of `only_group`, because a single-group host holds a direct reference to that gate.
+    pub(super) fn publish(&mut self, table: &RouteTable, name: &str, only_group: &str) {
+        if self.published_rev.replace(table.rev) == Some(table.rev) {
+            return;
+        }
+        let has_replica = |group: &&GroupRow| group.replica(name).is_some();
+        let gate_of = |owner: u32| {
+            let group = table.groups.get(&owner).filter(has_replica);
+            group.and_then(|group| self.gates.get(&group.name)).map(|entry| entry.index)
+        };
+        let fenced = table.migrations.values().filter(|row| row.step == MigrationStep::Fence);
+        let fenced: Vec<_> = fenced.flat_map(|row| row.ranges()).copied().collect();
+        let entries = table.ranges(0).flat_map(|(range, owner)| {
+            let (gate, fenced) = (gate_of(owner), &fenced);
+            range.shards().map(move |shard| match gate {
+                None => (RouteState::Away, 0),
+                Some(gate) if fenced.iter().any(|f| f.shards().contains(&shard)) => {
+                    (RouteState::Frozen, gate)
+                }
+                Some(gate) => (RouteState::Open, gate),
+            })
+        });
+        if let Some(publisher) = &mut self.publisher {
+            publisher.publish(entries);
+        }
+        self.gates.retain(|group, entry| {
+            let is_needed = group == only_group
+                || table.group(group).filter(has_replica).is_some()
+                || entry.gate.lease_token().is_some();
+            if !is_needed {
+                self.free_indexes.push(entry.index);
+                if let Err(error) = entry.gate.close() {
+                    tracing::debug!(group, %error, "cannot close a removed replica's gate");
+                }
+            }
+            is_needed
+        });
+    }
+}

@@ -1,0 +1,221 @@
+//! The API for reads on replicas. `replication::shard::reads` describes the protocol. The host
+//! carries the read-index requests and responses over its own replication connections.
+//!
+//! A *read index* is the position in the primary's replication log (not a Raft index) that a
+//! replica must apply before it serves a read. A *closed timestamp* is a time T such that all
+//! writes that started before T have finished. A *group* is a set of replicas that store the same
+//! shards.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Shards;
+use super::errors::unknown_group_error;
+use crate::base::clock::NS_PER_MS;
+use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
+use crate::base::sync::lock;
+use crate::base::{Error, Result};
+use crate::ledger::replication::{GroupReplica, LogPosition, MigrationStep};
+use crate::replication::{ReadDecision, ReadIndexCache, ReadLevel};
+
+/// Maximum size of a request or response, in bytes.
+const MESSAGE_MAX: usize = 4 << 20;
+/// To establish a closed timestamp, a primary waits for its writes in flight. It waits at most this
+/// long.
+const CLOSED_TIMESTAMP_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Read-index request from a replica to a primary.
+#[derive(Debug, Encode, Decode)]
+struct ReadIndexRequest {
+    /// Send time on the replica's monotonic clock.
+    sent_us: u64,
+    /// Group IDs.
+    groups: Vec<u32>,
+}
+
+/// The primary's log position and closed timestamp for one group.
+#[derive(Debug, Encode, Decode)]
+struct GroupReadIndex {
+    group: u32,
+    position: LogPosition,
+    /// The closed timestamp, in Unix ms; 0 if there is none.
+    closed_ms: u64,
+}
+
+/// Read-index response from a primary.
+#[derive(Debug, Encode, Decode)]
+struct ReadIndexResponse {
+    /// Echoed from the request.
+    sent_us: u64,
+    /// Revision of the primary's copy of the routing table.
+    rev: u64,
+    groups: Vec<GroupReadIndex>,
+}
+
+/// What a replica has learned from its primaries' read-index responses.
+#[derive(Debug, Default)]
+pub(super) struct ReplicaReads {
+    indexes: ReadIndexCache,
+    /// Closed timestamps by group ID, in Unix ms.
+    closed_ms: BTreeMap<u32, u64>,
+}
+
+/// A read in progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadTicket {
+    /// Start time on this node's monotonic clock, in microseconds.
+    pub started_us: u64,
+    /// Consistency level.
+    pub level: ReadLevel,
+}
+
+impl Shards {
+    fn now_us(&self) -> u64 {
+        self.0.core.session.context.clock.monotonic_ns() / 1_000
+    }
+
+    /// Starts a read at the consistency level `strong`, `bounded_staleness:<seconds>` or
+    /// `eventual`.
+    ///
+    /// # Errors
+    /// [`crate::base::Status::InvalidArgument`] for any other level.
+    pub fn begin_read(&self, level: &str) -> Result<ReadTicket> {
+        Ok(ReadTicket { level: ReadLevel::parse(level)?, started_us: self.now_us() })
+    }
+
+    /// Decides whether this replica may serve a read of a shard. `applied` is the position up to
+    /// which the replica has applied the primary's log. On a replica that is not in sync, the
+    /// result is always [`ReadDecision::Forward`].
+    ///
+    /// Take the read's snapshot before this call, or repeat this call after the read. Otherwise the
+    /// shard could migrate away and be deleted between this call and the read.
+    ///
+    /// # Errors
+    /// The common errors.
+    pub fn may_read(
+        &self,
+        ticket: &ReadTicket,
+        shard: u32,
+        applied: LogPosition,
+    ) -> Result<ReadDecision> {
+        let (name, session) = (self.0.core.session.name(), self.0.core.session.id());
+        let owner = self.0.core.with_state(|state| {
+            let table = state.view().table;
+            let group = table.owner(shard).and_then(|owner| table.groups.get(&owner))?;
+            let range = crate::ledger::replication::ShardRange { first: shard, last: shard };
+            let is_fenced =
+                table.shard_migration(&[range]).is_some_and(|row| row.step == MigrationStep::Fence);
+            let number = group.number;
+            let is_current = |replica: &GroupReplica| {
+                replica.session == session
+                    && session.0 != 0
+                    && replica.in_sync
+                    && replica.is_proven()
+            };
+            let group =
+                (group.replica(name).is_some_and(is_current) && !is_fenced).then_some(number)?;
+            Some(((group, state.gained_us(group)), table.rev))
+        })?;
+        let Some((group, rev)) = owner else { return Ok(ReadDecision::Forward) };
+        let (reads, times) = (lock(&self.0.reads), (ticket.started_us, self.now_us()));
+        Ok(reads.indexes.decide(group, ticket.level, times, applied, rev))
+    }
+
+    /// Builds a read-index request for all groups that this node replicates from the primary
+    /// `peer`. Returns no bytes if there are no such groups.
+    ///
+    /// Send a request every 200 ms, and an extra one when [`Shards::may_read`] returns
+    /// [`ReadDecision::Request`].
+    ///
+    /// # Errors
+    /// The common errors.
+    pub fn read_index_request(&self, peer: &str) -> Result<Vec<u8>> {
+        let sent_us = self.now_us();
+        let name = self.0.core.session.name();
+        let groups: Vec<u32> = self.0.core.with_state(|state| {
+            let view = state.view();
+            let is_led_by_peer = |group: &&crate::ledger::replication::GroupRow| {
+                view.primaries.get(&group.name).is_some_and(|primary| primary.node == peer)
+            };
+            view.table.groups_of(name).filter(is_led_by_peer).map(|group| group.number).collect()
+        })?;
+        if groups.is_empty() {
+            return Ok(Vec::new());
+        }
+        codec::encode(EnvelopeKind::ShardReads, &ReadIndexRequest { sent_us, groups })
+    }
+
+    /// On the primary, builds the response to a request from [`Shards::read_index_request`]. Calls
+    /// the host's `position` callback on the caller's thread, once per group. Omits groups whose
+    /// primary is not this node.
+    ///
+    /// # Errors
+    /// [`crate::base::Status::InvalidArgument`] for a malformed request; any error from the host.
+    pub fn read_index_respond(&self, request: &[u8]) -> Result<Vec<u8>> {
+        let ReadIndexRequest { sent_us, groups } = decode_message(request)?;
+        let core = &self.0.core;
+        let host = core.host()?.replica();
+        let names: Vec<(u32, String)> = core.with_state(|state| {
+            let table = state.view().table;
+            let name = |n: &u32| table.groups.get(n).map(|group| (*n, group.name.clone()));
+            groups.iter().filter_map(name).collect()
+        })?;
+        let mut states = Vec::new();
+        for (group, name) in names {
+            let Some(gate) = core.gate(&name).filter(|gate| gate.check().is_ok()) else { continue };
+            let now_ms = core.session.context.clock.realtime_ns() / NS_PER_MS;
+            let closed_ms = gate.grace(CLOSED_TIMESTAMP_TIMEOUT).map_or(0, |()| now_ms);
+            let Some(position) = host.position(&name)?.log() else { continue };
+            // Check the gate again. If it is still open, this node held the lease while it read the
+            // position, so no other primary has acknowledged a write.
+            if gate.check().is_ok() {
+                states.push(GroupReadIndex { group, position, closed_ms });
+            }
+        }
+        // Read the table revision after the log positions. Suppose that a shard migrated away
+        // before the group's position was read. The revision then includes the migration's *write
+        // fence*, the table change that paused writes to the shard. The replica uses the response
+        // only once its own table has reached that revision. By then the replica knows of the
+        // fence, and forwards reads of the shard instead of serving stale data.
+        let rev = core.with_state(|state| state.view().table.rev)?;
+        codec::encode(EnvelopeKind::ShardReads, &ReadIndexResponse { sent_us, rev, groups: states })
+    }
+
+    /// Records a primary's read-index response.
+    ///
+    /// # Errors
+    /// [`crate::base::Status::InvalidArgument`] for a malformed response; the common errors.
+    pub fn read_index_receive(&self, response: &[u8]) -> Result<()> {
+        self.0.core.session.context.check()?;
+        let ReadIndexResponse { sent_us, rev, groups } = decode_message(response)?;
+        let mut reads = lock(&self.0.reads);
+        for state in groups {
+            reads.indexes.record(state.group, sent_us, state.position, rev);
+            let closed_ms = reads.closed_ms.entry(state.group).or_default();
+            *closed_ms = (*closed_ms).max(state.closed_ms);
+        }
+        Ok(())
+    }
+
+    /// Returns a group's closed timestamp, for hosts with multi-version storage: all writes that
+    /// started before that time have finished. The timestamp is in Unix ms on the primary's clock,
+    /// or 0 if it is unknown.
+    ///
+    /// # Errors
+    /// [`crate::base::Status::InvalidArgument`] if the group does not exist.
+    pub fn closed_time(&self, group: &str) -> Result<u64> {
+        let number = self.0.core.with_state(|state| {
+            let table = state.view().table;
+            table
+                .group(group)
+                .map(|row| row.number)
+                .ok_or_else(|| unknown_group_error(group, table))
+        })??;
+        Ok(lock(&self.0.reads).closed_ms.get(&number).copied().unwrap_or(0))
+    }
+}
+
+fn decode_message<T: Decode<()>>(bytes: &[u8]) -> Result<T> {
+    codec::decode(EnvelopeKind::ShardReads, bytes, MESSAGE_MAX)
+        .map_err(|error| Error::invalid("message", error.message()))
+}

@@ -1,0 +1,132 @@
+//! [`Replica`]: automatic failover for a database with one log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::host::{HostKind, ReplicaHost};
+use super::{GroupStatus, ShardLocation, Shards, WriteCallback};
+use crate::base::sync::lock;
+use crate::base::{Error, NodeId, Result, Status};
+use crate::gate::{GateRef, Permit, Verdict};
+use crate::ledger::replication::LogPosition;
+use crate::node::Node;
+use crate::replication::ShardOptions;
+
+/// This node's replica of one group. Clones share the same state and may be used from any thread.
+/// Dropping the last clone closes the replica without a switchover. The group then behaves as if
+/// the node had crashed.
+#[derive(Clone, Debug)]
+pub struct Replica {
+    shards: Shards,
+    group: Arc<str>,
+    gate: GateRef,
+}
+
+impl Node {
+    /// Opens this node's replica of `group`. After [`Replica::start`], the node registers under its
+    /// node ID, and an operator can create the group or add the node to it. Tenure then elects the
+    /// primary, and calls the host's `promote` callback on that primary and its `follow` callback
+    /// on the other replicas.
+    ///
+    /// # Errors
+    /// See [`Node::shards`].
+    pub fn replica(
+        &self,
+        group: &str,
+        host: Arc<dyn ReplicaHost>,
+        options: &ShardOptions,
+    ) -> Result<Replica> {
+        NodeId::from_argument("group", group)?;
+        let host = HostKind::Replica { group: group.to_owned(), host };
+        let shards = self.open_shards(Some(host), options)?;
+        let gate = shards.0.core.open_gate(group)?.cell();
+        Ok(Replica { shards, group: group.into(), gate })
+    }
+}
+
+impl Replica {
+    /// See [`Shards::start`].
+    ///
+    /// # Errors
+    /// The common errors; see [`Node`].
+    pub fn start(&self) -> Result<()> {
+        self.shards.start()
+    }
+
+    /// Returns the name of the group.
+    pub fn group(&self) -> &str {
+        &self.group
+    }
+
+    /// Returns the group's gate, which admits writes only while this node is the primary. The
+    /// reference stays valid for the lifetime of the process.
+    pub fn gate(&self) -> GateRef {
+        self.gate
+    }
+
+    /// See [`Shards::confirmed`].
+    pub fn confirmed(&self, replica_id: u64, position: LogPosition) {
+        self.shards.confirmed(&self.group, replica_id, position);
+    }
+
+    /// See [`Shards::finish_at`].
+    pub fn finish_at(&self, permit: Permit, offset: u64, timeout: Duration) -> Verdict {
+        self.shards.finish_at(permit, offset, timeout)
+    }
+
+    /// See [`Shards::finish_at_async`].
+    pub fn finish_at_async(
+        &self,
+        permit: Permit,
+        offset: u64,
+        timeout: Duration,
+        done: WriteCallback,
+    ) {
+        self.shards.finish_at_async(permit, offset, timeout, done);
+    }
+
+    /// Returns the group's primary, which may be this node; `None` if no reachable primary is
+    /// known. The result comes from a local copy of the routing table that may be stale, so use the
+    /// result only to redirect clients. Never blocks.
+    pub fn primary(&self) -> Option<ShardLocation> {
+        let core = &self.shards.0.core;
+        core.session.context.check().ok()?;
+        lock(&core.state).view().locate_group(&self.group).ok()
+    }
+
+    /// Returns the group's status, with each replica's position and lag.
+    ///
+    /// # Errors
+    /// [`Status::NotFound`] if the group has not been created; the common errors (see [`Node`]).
+    pub fn status(&self) -> Result<GroupStatus> {
+        let missing =
+            || Error::new(Status::NotFound, format!("group {} does not exist", self.group));
+        self.shards.0.core.groups(|row| row.name == *self.group)?.pop().ok_or_else(missing)
+    }
+
+    /// Switches over to `to`, or to any in-sync replica. Returns the name of the new primary.
+    ///
+    /// # Errors
+    /// See [`Shards::resign`].
+    pub fn resign(&self, to: Option<&str>, timeout: Duration) -> Result<String> {
+        self.shards.resign(&self.group, to, timeout)
+    }
+
+    /// Returns the handle for administrative commands, such as creating the group.
+    pub fn shards(&self) -> &Shards {
+        &self.shards
+    }
+
+    /// See [`Shards::close`].
+    ///
+    /// # Errors
+    /// [`Status::WouldDeadlock`] inside an event callback.
+    pub fn close(&self, timeout: Duration) -> Result<()> {
+        self.shards.close(timeout)
+    }
+
+    /// See [`Shards::join`].
+    pub fn join(&self) {
+        self.shards.join();
+    }
+}

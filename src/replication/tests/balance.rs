@@ -1,0 +1,578 @@
+//! Rebalancer tests. A small model executes the plans, using the ledger's own rules.
+#![allow(clippy::unwrap_used, clippy::panic)]
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::base::{Rng, SeededRng, SessionId, Token};
+use crate::ledger::replication::{
+    FinishedMigration, GroupPhase, GroupReplica, GroupRow, Migration, MigrationKind,
+    MigrationOutcome, NodeRow, NodeSpec, NodeState, Placement, RouteCommand, RouteRow,
+    RouteSettings, RouteTable, ShardRange,
+};
+use crate::replication::{
+    BalancePlan, Balancer, GroupPrimary, LoadReport, LoadWeights, NodeLoad, ShardLoad, ShardOptions,
+};
+
+/// Interval between rounds, in ms.
+const ROUND: u64 = 30_000;
+
+/// A model of a cluster in which every planned command completes instantly.
+struct BalanceModel {
+    table: RouteTable,
+    primaries: BTreeMap<String, GroupPrimary>,
+    loads: BTreeMap<String, LoadReport>,
+    balancer: Balancer,
+    now_ms: u64,
+}
+
+impl BalanceModel {
+    fn new(shards: u32) -> BalanceModel {
+        let mut table = RouteTable::default();
+        table.put(RouteRow::Settings(RouteSettings {
+            shards,
+            balance: true,
+            ..RouteSettings::default()
+        }));
+        BalanceModel {
+            table,
+            primaries: BTreeMap::new(),
+            loads: BTreeMap::new(),
+            balancer: Balancer::new(ShardOptions::default()),
+            now_ms: 1_000_000,
+        }
+    }
+
+    /// Registers the node `n{number}`.
+    fn start(&mut self, number: u64) -> String {
+        let name = format!("n{number}");
+        let known = self.table.nodes.remove(&name).unwrap_or_default();
+        let spec = NodeSpec { weight: 1_000, ..NodeSpec::default() };
+        let row = NodeRow { name: name.clone(), session: SessionId(number), spec, ..known };
+        self.table.put(RouteRow::Node(row));
+        name
+    }
+
+    fn stop(&mut self, name: &str) {
+        self.node(name).session = SessionId(0);
+        for group in self.table.groups.values_mut() {
+            for replica in group.replicas.iter_mut().filter(|replica| replica.node == name) {
+                replica.session = SessionId(0);
+            }
+        }
+        self.elect();
+    }
+
+    fn node(&mut self, name: &str) -> &mut NodeRow {
+        self.table.nodes.get_mut(name).unwrap()
+    }
+
+    /// Creates the group `g{number}` with replicas on the nodes `replicas`.
+    fn group(&mut self, number: u32, replicas: &[u64], shards: std::ops::Range<u32>) {
+        let replica = |number: &u64| GroupReplica {
+            node: format!("n{number}"),
+            session: SessionId(*number),
+            in_sync: true,
+            unproven_rev: 0,
+        };
+        self.table.settings.last_group = self.table.settings.last_group.max(number);
+        self.table.put(RouteRow::Group(GroupRow {
+            number,
+            name: format!("g{number}"),
+            replicas: replicas.iter().map(replica).collect(),
+            size: replicas.len() as u32,
+            min_in_sync: 1,
+            phase: GroupPhase::Serving,
+            epoch: Token(1),
+            ..GroupRow::default()
+        }));
+        if let Some(last) = shards.clone().last() {
+            self.table.set_owner(ShardRange { first: shards.start, last }, number);
+        }
+        self.elect();
+    }
+
+    /// Elects the first eligible replica in each group that has no eligible primary.
+    fn elect(&mut self) {
+        for group in self.table.groups.values() {
+            let is_eligible = |node: &str| {
+                group.replica(node).is_some_and(|m| self.table.is_primary_candidate(m))
+            };
+            if self.primaries.get(&group.name).is_some_and(|primary| is_eligible(&primary.node)) {
+                continue;
+            }
+            self.primaries.remove(&group.name);
+            if let Some(replica) = group.replicas.iter().find(|replica| is_eligible(&replica.node))
+            {
+                let primary = GroupPrimary { node: replica.node.clone(), epoch: Token(1) };
+                self.primaries.insert(group.name.clone(), primary);
+            }
+        }
+        for group in self.table.groups.values_mut() {
+            if let Some(primary) = self.primaries.get(&group.name) {
+                group.primary.clone_from(&primary.node);
+            }
+        }
+    }
+
+    /// Plans a round, executes its commands and advances the clock.
+    fn round(&mut self) -> BalancePlan {
+        let plan = self.balancer.plan(&self.table, &self.primaries, &self.loads, self.now_ms);
+        for command in &plan.commands {
+            let has_primary = match command {
+                RouteCommand::Migrate { to, .. } => self.primaries.contains_key(to),
+                _ => true,
+            };
+            let after = self.table.dry_run(command, None, has_primary, self.now_ms);
+            self.table = after.unwrap_or_else(|reason| panic!("{command:?}: {reason:?}"));
+            if let RouteCommand::Switchover { group, node } = command {
+                let primary = GroupPrimary { node: node.clone(), epoch: Token(2) };
+                self.primaries.insert(group.clone(), primary);
+            }
+        }
+        for group in self.table.groups.values_mut() {
+            group.successor.clear();
+        }
+        self.table.nodes.values_mut().for_each(|node| node.drops.clear());
+        for row in std::mem::take(&mut self.table.migrations).into_values() {
+            self.finish(row);
+        }
+        self.elect();
+        self.now_ms += ROUND;
+        plan
+    }
+
+    fn finish(&mut self, row: Migration) {
+        match &row.kind {
+            MigrationKind::Shards { ranges, to, .. } => {
+                ranges.iter().for_each(|range| self.table.set_owner(*range, *to));
+            }
+            MigrationKind::Replica { group, node, replaces } => {
+                let group = self.table.groups.get_mut(group).unwrap();
+                let name = group.name.clone();
+                let is_alive = |node: &str| self.table.nodes[node].session.0 != 0;
+                if !self.primaries.contains_key(&name) || !(node.is_empty() || is_alive(node)) {
+                    // The migration is stuck: it has no primary, or its new node is down.
+                    return drop(self.table.migrations.insert(row.id, row));
+                }
+                group.replicas.retain(|replica| replica.node != *replaces);
+                for replica in &mut group.replicas {
+                    (replica.session, replica.in_sync) =
+                        (self.table.nodes[&replica.node].session, true);
+                }
+                let has_no_replicas = self.table.groups_of(replaces).next().is_none();
+                if has_no_replicas
+                    && !replaces.is_empty()
+                    && self.node(replaces).state == NodeState::Decommissioning
+                {
+                    self.node(replaces).state = NodeState::Decommissioned;
+                }
+                self.elect();
+            }
+        }
+        let (end, ended_ms) = (MigrationOutcome::Done, self.now_ms);
+        self.table.add_to_history(FinishedMigration { row, end, ended_ms });
+    }
+}
+
+/// Constant shard loads, measured with noise.
+struct SteadyLoad {
+    loads: Vec<f64>,
+    rng: SeededRng,
+}
+
+impl SteadyLoad {
+    fn new(shards: u32, nodes: u32, skew: f64, seed: u64) -> SteadyLoad {
+        let mut load = SteadyLoad { loads: Vec::new(), rng: SeededRng::new(seed) };
+        load.loads = (0..shards).map(|_| (skew * load.normal()).exp()).collect();
+        // Cap each shard's load, or no balanced assignment would exist.
+        let cap = load.loads.iter().sum::<f64>() / f64::from(nodes) / 3.0;
+        load.loads.iter_mut().for_each(|load| *load = load.min(cap));
+        load
+    }
+
+    /// Returns an approximately normal sample with mean 0 and variance 1.
+    fn normal(&mut self) -> f64 {
+        (0..12).map(|_| self.rng.next_u64() as f64 / u64::MAX as f64).sum::<f64>() - 6.0
+    }
+
+    /// Reports the shard loads with 30% noise.
+    fn report(&mut self, model: &mut BalanceModel) {
+        model.loads.clear();
+        for shard in 0..self.loads.len() as u32 {
+            let group = &model.table.groups[&model.table.owner(shard).unwrap()].name;
+            let measured = self.loads[shard as usize] * (1.0 + 0.3 * self.normal()).max(0.05);
+            let load = ShardLoad { shard, bytes: 0, requests: (1_000.0 * measured) as u64 };
+            let report = model.loads.entry(model.primaries[group].node.clone()).or_default();
+            report.hottest.push(load);
+        }
+    }
+
+    /// Returns the lowest and the highest group load, relative to the mean.
+    fn extremes(&self, table: &RouteTable) -> (f64, f64) {
+        let mut sums: BTreeMap<u32, f64> = table.groups.keys().map(|group| (*group, 0.0)).collect();
+        for (shard, load) in (0..).zip(&self.loads) {
+            *sums.get_mut(&table.owner(shard).unwrap()).unwrap() += load;
+        }
+        let mean = sums.values().sum::<f64>() / sums.len() as f64;
+        let bounds = sums
+            .values()
+            .fold((f64::MAX, 0.0f64), |(low, high), sum| (low.min(*sum), high.max(*sum)));
+        (bounds.0 / mean, bounds.1 / mean)
+    }
+}
+
+/// Creates a rebalancer that measures load by request rate only.
+fn request_rate_balancer() -> Balancer {
+    let weights = LoadWeights { bytes: 0.0, requests: 1.0, cpu: 0.0, count: 0.0 };
+    Balancer::new(ShardOptions { balance_weights: weights, ..ShardOptions::default() })
+}
+
+/// Result of 100 rounds under a steady load.
+#[derive(Debug, Default, PartialEq)]
+struct SteadyRun {
+    /// First round after which every group is within 20% of the mean.
+    balanced_round: Option<u32>,
+    /// Number of times that a shard returned to a previous owner.
+    returns: usize,
+    /// Number of *late commands*: those planned in the last 20 rounds.
+    late_commands: usize,
+    plans: Vec<BalancePlan>,
+}
+
+/// Balances 600 shards over 10 groups. Initially the shards are randomly assigned to the first
+/// `before` groups.
+fn steady(before: u64, skew: f64, seed: u64) -> SteadyRun {
+    let (shards, groups) = (600, 10);
+    let (mut model, mut load) =
+        (BalanceModel::new(shards), SteadyLoad::new(shards, groups, skew, seed));
+    model.balancer = request_rate_balancer();
+    for number in 1..=groups {
+        model.start(u64::from(number));
+        model.group(number, &[u64::from(number)], 0..0);
+    }
+    for shard in 0..shards {
+        let owner = (load.rng.next_u64() % before) as u32 + 1;
+        model.table.set_owner(ShardRange { first: shard, last: shard }, owner);
+    }
+    let mut run = SteadyRun::default();
+    let mut past_owners: BTreeSet<(u32, u32)> = BTreeSet::new();
+    for round in 1..=100 {
+        load.report(&mut model);
+        let owners = |model: &BalanceModel| -> Vec<(u32, u32)> {
+            (0..shards).map(|shard| (shard, model.table.owner(shard).unwrap())).collect()
+        };
+        let before = owners(&model);
+        let plan = model.round();
+        past_owners.extend(&before);
+        let moved = owners(&model).into_iter().zip(before).filter(|(now, before)| now != before);
+        run.returns += moved.filter(|(now, _)| past_owners.contains(now)).count();
+        run.late_commands += if round > 80 { plan.commands.len() } else { 0 };
+        run.plans.push(plan);
+        let (low, high) = load.extremes(&model.table);
+        if low >= 0.8 && high <= 1.2 {
+            run.balanced_round.get_or_insert(round);
+        }
+    }
+    run
+}
+
+#[test]
+fn planner_is_deterministic_and_does_not_oscillate() {
+    let mut late = 0;
+    for (seed, (scenario, before, skew)) in (1..).zip([
+        ("random start", 10, 1.0),
+        ("one group added", 9, 1.0),
+        ("five groups doubled", 5, 1.0),
+        ("few very hot shards", 10, 1.8),
+    ]) {
+        let run = steady(before, skew, seed);
+        let balanced_round = run.balanced_round.unwrap_or(u32::MAX);
+        assert!(balanced_round <= 25, "{scenario}: balanced after {balanced_round} rounds");
+        assert_eq!(run.returns, 0, "{scenario}: shards returned to a previous owner");
+        late += run.late_commands;
+    }
+    // The rebalancer ignores noise up to two standard deviations. Noise occasionally exceeds that
+    // margin, so allow one late command.
+    assert!(late <= 1, "{late} commands in the last 20 rounds of 4 runs");
+    assert_eq!(steady(5, 1.0, 1), steady(5, 1.0, 1));
+}
+
+#[test]
+fn hot_shards_in_one_group_are_separated() {
+    let mut model = BalanceModel::new(16);
+    model.balancer = request_rate_balancer();
+    for number in 1..=2 {
+        model.start(number);
+    }
+    model.group(1, &[1], 0..8);
+    model.group(2, &[2], 8..16);
+    for _ in 0..20 {
+        for (node, group) in [("n1", 1), ("n2", 2)] {
+            let shards = model.table.ranges_of(group).into_iter().flat_map(|range| range.shards());
+            let load =
+                |shard| ShardLoad { shard, bytes: 10, requests: if shard < 2 { 900 } else { 1 } };
+            let hottest = shards.map(load).collect();
+            model.loads.insert(node.into(), LoadReport { hottest, ..LoadReport::default() });
+        }
+        model.round();
+    }
+    assert_ne!(model.table.owner(0), model.table.owner(1));
+}
+
+#[test]
+fn overloaded_node_sheds_load_and_receives_none() {
+    let mut model = BalanceModel::new(48);
+    for number in 1..=3 {
+        model.start(number);
+    }
+    model.group(1, &[1], 0..40);
+    model.group(2, &[2], 40..48);
+    model.group(3, &[3], 0..0);
+    for (node, cpu) in [("n1", 950), ("n2", 300), ("n3", 930)] {
+        model.loads.insert(node.into(), LoadReport { cpu: Some(cpu), ..LoadReport::default() });
+    }
+    let plan = model.round();
+    assert!(!plan.commands.is_empty());
+    for command in &plan.commands {
+        assert!(matches!(command, RouteCommand::Migrate { to, .. } if to == "g2"), "{command:?}");
+    }
+    assert!(model.table.owned(1) < 40 && model.table.owned(3) == 0);
+    assert!(plan.notes.iter().any(|note| note.contains("n3") && note.contains("0.93")));
+}
+
+#[test]
+fn node_with_latency_spike_receives_no_load() {
+    let mut model = BalanceModel::new(48);
+    for number in 1..=2 {
+        model.start(number);
+        model.group(number as u32, &[number], 0..0);
+    }
+    let p95 = |us| LoadReport { p95_us: Some(us), ..LoadReport::default() };
+    for _ in 0..5 {
+        model.loads.insert("n2".into(), p95(1_000));
+        model.round();
+    }
+    model.table.set_owner(ShardRange { first: 0, last: 47 }, 1);
+    model.now_ms += 20 * ROUND;
+    model.loads.insert("n2".into(), p95(9_000));
+    assert_eq!(model.round().commands, []);
+    model.loads.insert("n2".into(), p95(1_000));
+    assert_ne!(model.round().commands, []);
+}
+
+#[test]
+fn unowned_shards_are_assigned_in_contiguous_ranges() {
+    let mut model = BalanceModel::new(16_384);
+    for number in 1..=3 {
+        model.start(number);
+        model.group(number as u32, &[number], 0..0);
+    }
+    assert_eq!(model.round().commands.len(), 3);
+    for group in 1..=3 {
+        assert_eq!(model.table.ranges_of(group).len(), 1);
+        assert!(model.table.owned(group).abs_diff(5_461) <= 1);
+    }
+}
+
+#[test]
+fn repair_takes_priority_over_balancing() {
+    let mut model = BalanceModel::new(64);
+    for number in 1..=4 {
+        model.start(number);
+    }
+    model.group(1, &[1, 2], 0..60);
+    model.group(2, &[3, 1], 60..64);
+    model.stop("n2");
+    // The rebalancer waits for the node to return, and balances load in the meantime.
+    let plan = model.balancer.plan(&model.table, &model.primaries, &model.loads, model.now_ms);
+    let migration_count = |plan: &BalancePlan| {
+        plan.commands
+            .iter()
+            .filter(|command| matches!(command, RouteCommand::Migrate { .. }))
+            .count()
+    };
+    assert!(migration_count(&plan) > 0 && !plan.has_repairs);
+    model.now_ms += 300_000;
+    let plan = model.balancer.plan(&model.table, &model.primaries, &model.loads, model.now_ms);
+    let repair = RouteCommand::ChangeReplica {
+        group: "g1".into(),
+        node: "n4".into(),
+        replaces: "n2".into(),
+    };
+    assert_eq!(plan.commands.first(), Some(&repair));
+    assert!(plan.has_repairs && migration_count(&plan) == 0, "the loaded group is being repaired");
+}
+
+#[test]
+fn new_node_receives_replicas_then_primaries() {
+    let mut model = BalanceModel::new(64);
+    for number in 1..=2 {
+        model.start(number);
+    }
+    for group in 0..8 {
+        model.group(group + 1, &[1, 2], 8 * group..8 * group + 8);
+    }
+    let primary_count = |model: &BalanceModel, node: &str| {
+        model.primaries.values().filter(|primary| primary.node == node).count()
+    };
+    assert_eq!(primary_count(&model, "n1"), 8);
+    model.round();
+    assert_eq!((primary_count(&model, "n1"), primary_count(&model, "n2")), (4, 4));
+    model.start(3);
+    for _ in 0..30 {
+        model.round();
+    }
+    let replicas = |node: &str| model.table.groups_of(node).count();
+    assert_eq!([replicas("n1"), replicas("n2"), replicas("n3")].iter().sum::<usize>(), 16);
+    assert!(["n1", "n2", "n3"].iter().all(|node| (5..=6).contains(&replicas(node))));
+    assert!(["n1", "n2", "n3"].iter().all(|node| (2..=3).contains(&primary_count(&model, node))));
+}
+
+#[test]
+fn node_with_data_of_its_own_never_receives_a_replica() {
+    let mut model = BalanceModel::new(64);
+    (1..=3).for_each(|number| drop(model.start(number)));
+    model.node("n3").spec.has_data = true;
+    for group in 0..8 {
+        model.group(group + 1, &[1, 2], 8 * group..8 * group + 8);
+    }
+    let replicas_after_rounds = |model: &mut BalanceModel| {
+        (0..30).for_each(|_| drop(model.round()));
+        model.table.groups_of("n3").count()
+    };
+    assert_eq!(replicas_after_rounds(&mut model), 0, "to balance load");
+    model.table.groups.get_mut(&1).unwrap().size = 3;
+    assert_eq!(replicas_after_rounds(&mut model), 0, "to reach the target size");
+    model.stop("n2");
+    assert_eq!(replicas_after_rounds(&mut model), 0, "to replace a lost replica");
+    model.node("n3").spec.has_data = false;
+    assert_eq!(replicas_after_rounds(&mut model), 8);
+}
+
+#[test]
+fn migrations_respect_the_range_limit_of_both_groups() {
+    for limited in ["n1", "n2"] {
+        let mut model = BalanceModel::new(64);
+        for number in 1..=2 {
+            model.start(number);
+            model.group(number as u32, &[number], 0..0);
+        }
+        // The first group owns 16 separate ranges of 3 shards.
+        for shard in 0..64 {
+            let range = ShardRange { first: shard, last: shard };
+            model.table.set_owner(range, if shard % 4 == 0 { 2 } else { 1 });
+        }
+        model.node(limited).spec.max_ranges = 1;
+        for command in (0..30).flat_map(|_| model.round().commands) {
+            assert!(matches!(&command, RouteCommand::Migrate { ranges, .. } if ranges.len() == 1));
+        }
+        assert!(model.table.owned(2) >= 28, "{}", model.table.owned(2));
+    }
+}
+
+#[test]
+fn replica_hosts_receive_no_shards_and_join_only_their_own_group() {
+    let mut model = BalanceModel::new(64);
+    for (number, only_group) in [(1, ""), (2, "g2"), (3, "g3"), (4, "")] {
+        let name = model.start(number);
+        model.node(&name).spec.only_group = only_group.to_owned();
+    }
+    model.group(1, &[1], 0..32);
+    model.group(2, &[2], 0..0);
+    model.table.groups.values_mut().for_each(|group| group.size = 2);
+    (0..30).for_each(|_| drop(model.round()));
+    assert_eq!((model.table.owned(1), model.table.owned(2)), (64, 0));
+    assert_eq!(model.table.groups[&1].members(), ["n1", "n4"]);
+    assert_eq!(model.table.groups[&2].members(), ["n2"]);
+    model.node("n3").spec.only_group = "g2".to_owned();
+    model.round();
+    assert_eq!(model.table.groups[&2].members(), ["n2", "n3"]);
+}
+
+/// Stops and decommissions nodes at random. Eventually every replica on such a node must be
+/// replaced, provided that another node is eligible for the replica.
+#[test]
+fn replicas_on_lost_and_decommissioned_nodes_are_replaced() {
+    let mut replaced = 0;
+    for seed in 0..60 {
+        let mut rng = SeededRng::new(seed);
+        let mut pick = |n: u64| rng.next_u64() % n;
+        let mut model = BalanceModel::new(64);
+        model.table.settings.balance = pick(2) == 0;
+        let nodes = 4 + pick(8);
+        let (zones, max_groups) = (pick(4), pick(2) * (2 + pick(3)));
+        for number in 1..=nodes {
+            let name = model.start(number);
+            model.node(&name).spec.max_groups = max_groups as u32;
+            if zones > 0 {
+                let zone = format!("z{}", number % zones);
+                model.node(&name).spec.labels.insert("zone".into(), zone);
+            }
+        }
+        for group in 0..1 + pick(6) as u32 {
+            let replicas: BTreeSet<u64> = (0..1 + pick(3)).map(|_| 1 + pick(nodes)).collect();
+            let replicas: Vec<u64> = replicas.into_iter().collect();
+            model.group(group + 1, &replicas, 8 * group..8 * group + 8);
+            if pick(3) == 0 {
+                model.table.groups.get_mut(&(group + 1)).unwrap().size += 1;
+            }
+        }
+        for _ in 0..40 {
+            let name = format!("n{}", 1 + pick(nodes));
+            match pick(8) {
+                0 if model.table.nodes.contains_key(&name) => model.stop(&name),
+                1 => {
+                    let decommission = RouteCommand::Decommission(vec![name]);
+                    if let Ok(table) = model.table.dry_run(&decommission, None, true, model.now_ms)
+                    {
+                        model.table = table;
+                    }
+                }
+                _ => {}
+            }
+            replaced += model.round().commands.len();
+        }
+        (0..60).for_each(|_| drop(model.round()));
+        let table = &model.table;
+        let is_departing =
+            |node: &NodeRow| node.session.0 == 0 || node.state == NodeState::Decommissioning;
+        let departing =
+            || table.nodes.values().filter(|node| is_departing(node)).map(|node| &*node.name);
+        let placement = Placement::new(table, departing());
+        for group in table.groups.values().filter(|group| model.primaries.contains_key(&group.name))
+        {
+            let remaining =
+                group.replicas.iter().filter(|replica| !is_departing(&table.nodes[&replica.node]));
+            let remaining: Vec<&str> = remaining.map(|replica| replica.node.as_str()).collect();
+            let left = group.replicas.len() - remaining.len();
+            let next = placement.choose(group, &remaining);
+            assert!(left == 0 || next.is_none(), "seed {seed}: {group:?} could add {next:?}");
+        }
+        let left = |node: &&NodeRow| table.groups_of(&node.name).next().is_none();
+        let unfinished =
+            table.nodes.values().filter(left).find(|n| n.state == NodeState::Decommissioning);
+        assert_eq!(unfinished, None, "seed {seed}: decommissioning did not complete");
+    }
+    assert!(replaced > 150, "too few commands: {replaced}");
+}
+
+#[test]
+fn load_report_fits_in_lock_metadata() {
+    let load = |shard| ShardLoad { shard, bytes: 1 << 40, requests: 10 + u64::from(shard % 7) };
+    let all = NodeLoad {
+        cpu: Some(0.5),
+        p95_us: Some(900),
+        bytes: Some(3_000 << 40),
+        shards: (0..1_000).map(load).collect(),
+    };
+    let (primary_shards, replica_shards) =
+        ([ShardRange { first: 0, last: 499 }], [ShardRange { first: 500, last: 1_999 }]);
+    let report = LoadReport::new(&all, &primary_shards, &replica_shards);
+    assert_eq!(LoadReport::decode(&report.encode().unwrap()).unwrap(), report);
+    assert!(report.hottest.len() >= 40, "{}", report.hottest.len());
+    assert!(report.hottest.iter().all(|load| load.shard < 500 && load.requests >= 15));
+    let requests: u64 = report.hottest.iter().map(|load| load.requests).sum();
+    let primary_shards: u64 = (0..500).map(|shard| 10 + shard % 7).sum();
+    assert_eq!(requests + report.other_requests, primary_shards);
+    assert_eq!(report.hottest.len() as u64 + (report.other_bytes >> 40), 500);
+}

@@ -1,0 +1,643 @@
+//! Server side of the client protocol: a member executes its clients' operations and queries, and
+//! pushes session events to them.
+//!
+//! Clients are not trusted, and may reconnect to a different member at any time. A session's
+//! *secret* is a value that the client supplies when it opens the session, and presents later to
+//! prove ownership. The *local ledger* is this member's copy of the ledger.
+//!
+//! - Ownership. A connection may use a session only if it opened the session or presented the
+//!   session's secret in an `Attach` request.
+//! - Admission. Permissions and quotas are checked against the local ledger before an operation is
+//!   proposed. Admitted operations are submitted in arrival order.
+//! - Stale state. The local ledger may lag, so an unknown session or an exceeded quota is not yet a
+//!   reason to reject a request. The member first catches up with a linearizable read, and then
+//!   repeats the check. After startup, most requests also wait until one such read has completed,
+//!   so that they are not checked against an outdated ACL.
+//! - Events. Events are not buffered or replayed. If an event cannot be sent, or the member skips
+//!   events by installing a snapshot, the member closes the connection. The client then reconnects
+//!   and resynchronizes (see `engine::remote`), so a missed event cannot go unnoticed.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::task::JoinError;
+
+use super::access::{AdmittedRequest, CALLS_MAX, ClientAccess, Denial, certified_name};
+use super::scheduler::ReadScheduler;
+use super::sessions::{ClientSessions, check_names, hash_secrets, stored_secret};
+use super::snapshots::ClientSnapshots;
+use super::watches::ClientWatches;
+use crate::base::key::KEY_MAX;
+use crate::base::sync::lock;
+use crate::base::{Error, Result, SessionId, Status};
+use crate::client::{
+    self, CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, EVENTS, Member,
+    OPERATIONS_MAX,
+};
+use crate::consensus::{ConsensusHandle, error_for_peers, undecodable};
+use crate::engine::{CallOrigin, EventSink};
+use crate::ledger::watch::KeyWatches;
+use crate::ledger::{
+    AclTable, Event, KeyPattern, Ledger, Outcome, Permission, Query, QueryResult, Rejection,
+    Request, SessionAuth,
+};
+use crate::net::{
+    self, AdminCommand, Connection, ConnectionHandler, ConnectionRejection, Party, ResponseFuture,
+};
+
+pub(crate) struct ClientService {
+    access: ClientAccess,
+    sink: Arc<dyn EventSink>,
+    sessions: ClientSessions,
+    watches: ClientWatches,
+    snapshots: ClientSnapshots,
+    calls: Arc<Semaphore>,
+    scheduler: ReadScheduler,
+    member: OnceLock<(ConsensusHandle, Arc<KeyWatches>)>,
+    /// Set once this process has completed a linearizable read on behalf of a client. Until then, a
+    /// member that has just joined or restarted may have an outdated ACL.
+    caught_up: AtomicBool,
+    /// Number of client operations that have failed, by status.
+    rejected: Mutex<BTreeMap<&'static str, u64>>,
+}
+
+/// Result of the synchronous admission step for one operation.
+enum ClientOperation {
+    Submitted(oneshot::Receiver<Result<Outcome>>),
+    /// Over quota according to the local ledger, which may be stale. The quota is checked again
+    /// after a linearizable read.
+    OverQuota(Request),
+    /// The operation names a session that the connection does not own.
+    NotOwned(SessionId),
+    Rejected(Error),
+}
+
+impl ClientService {
+    /// Creates the service before its member has started. See [`ClientService::bind`].
+    pub fn new(access: ClientAccess, sink: Arc<dyn EventSink>) -> ClientService {
+        ClientService {
+            access,
+            sink,
+            sessions: ClientSessions::default(),
+            watches: ClientWatches::default(),
+            snapshots: ClientSnapshots::default(),
+            calls: Arc::new(Semaphore::new(CALLS_MAX)),
+            scheduler: ReadScheduler::default(),
+            member: OnceLock::new(),
+            caught_up: AtomicBool::new(false),
+            rejected: Mutex::default(),
+        }
+    }
+
+    /// Connects the service to its member, once the member has started.
+    pub fn bind(&self, member: ConsensusHandle, watches: Arc<KeyWatches>) {
+        drop(self.member.set((member, watches)));
+    }
+
+    /// Returns the effective ACL for this member's clients.
+    pub fn effective_acl(&self, ledger: &Ledger) -> Arc<AclTable> {
+        self.access.effective_acl(ledger)
+    }
+
+    /// Returns whether any client session is attached to this member.
+    pub fn has_sessions(&self) -> bool {
+        self.sessions.any_attached()
+    }
+
+    /// Returns the number of client operations that have failed, by status.
+    pub fn rejected_operations(&self) -> BTreeMap<&'static str, u64> {
+        lock(&self.rejected).clone()
+    }
+
+    fn member(&self) -> Result<&ConsensusHandle> {
+        self.member
+            .get()
+            .map(|(member, _)| member)
+            .ok_or_else(|| Error::new(Status::Unavailable, "the member is starting"))
+    }
+
+    fn member_and_acl(&self) -> Result<(&ConsensusHandle, Arc<AclTable>)> {
+        let member = self.member()?;
+        Ok((member, member.read_local(|ledger| self.access.effective_acl(ledger))?))
+    }
+
+    /// Sends each event to the connection that owns its session.
+    pub fn send_events(&self, events: &[Event]) {
+        // If the ACL has changed, cancel the watches that it forbids. Watches receive their changes
+        // only after this function returns, so a cancelled watch sees no forbidden change.
+        if events.iter().any(|event| matches!(event, Event::Changed(_)))
+            && let Some((member, _)) = self.member.get()
+            && let Ok(acl) = member.read_local(Ledger::acl)
+            && self.watches.is_new_acl(acl)
+            && let Ok((_, acl)) = self.member_and_acl()
+        {
+            self.watches.cancel_forbidden(&acl);
+        }
+        for (connection, batch) in self.sessions.route_events(events) {
+            for part in client::event_batches(&batch) {
+                let sent = client::encode_events(part)
+                    .and_then(|bytes| connection.send_event(EVENTS, &bytes));
+                if let Err(error) = sent {
+                    // Closing the connection forces the client to reconnect and query its grants.
+                    // The client thereby learns what the dropped events would have reported.
+                    connection.close(error);
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Makes each client that has a session on this member fetch the member list. Otherwise a
+    /// client would learn new addresses only when it fails over. After a rolling restart that
+    /// changes every address, the client would then know no working address.
+    pub fn send_members_changed(&self) {
+        for connection in self.sessions.listeners() {
+            if let Err(error) = connection.send_event(client::MEMBERS_CHANGED, &[]) {
+                // The client fetches the list when it reconnects.
+                connection.close(error);
+            }
+        }
+    }
+
+    /// Closes every connection that has a session. Called when this member may fail to deliver
+    /// events. A connection keeps its sessions until the close completes, so in-flight requests are
+    /// still accepted.
+    pub fn close_listeners(&self, reason: &'static str) {
+        for connection in self.sessions.listeners() {
+            connection.close(Error::new(Status::Unavailable, reason));
+        }
+    }
+
+    /// Returns whether this member's copy of the ACL is recent enough to serve `request`.
+    fn is_acl_current(&self, request: &ClientRequest) -> bool {
+        if self.caught_up.load(SeqCst) {
+            return true;
+        }
+        let query = match request {
+            ClientRequest::Query(query) | ClientRequest::LongQuery(query) => query,
+            request => return matches!(request, ClientRequest::Attach { .. }),
+        };
+        match query {
+            ClientQuery::Members => true,
+            // These queries must work without a quorum, so they normally do not wait for a
+            // linearizable read. They use the ACL in the local ledger, which may date from before a
+            // restart. They do wait if the local ledger is still empty (its applied index is 0).
+            ClientQuery::Local(_) | ClientQuery::LocalLedger(_) | ClientQuery::Call(_) => {
+                self.member().is_ok_and(|member| {
+                    member.read_local(|ledger| ledger.applied().index != 0).unwrap_or(false)
+                })
+            }
+            ClientQuery::Ledger(_) => false,
+        }
+    }
+
+    fn serve(
+        self: &Arc<ClientService>,
+        from: Connection,
+        request: ClientRequest,
+    ) -> ResponseFuture {
+        match request {
+            ClientRequest::Watch(pattern) => {
+                let service = self.clone();
+                Box::pin(async move {
+                    service.scheduler.run(&from, || service.watch(&from, pattern)).await
+                })
+            }
+            ClientRequest::Unwatch(pattern) => {
+                let service = self.clone();
+                Box::pin(async move {
+                    let unwatch = || {
+                        service.watches.cancel(&from, &pattern);
+                        acknowledge(None)
+                    };
+                    service.scheduler.run(&from, unwatch).await
+                })
+            }
+            ClientRequest::Admin(command) => self.admin(&from, command),
+            ClientRequest::Run { ops, timeout_ms } => {
+                self.run(from, ops, Duration::from_millis(timeout_ms))
+            }
+            ClientRequest::SnapshotChunk { is_first } => {
+                Box::pin(self.clone().snapshot_chunk(from, is_first))
+            }
+            ClientRequest::Attach { sessions } => self.attach(from, sessions),
+            ClientRequest::Query(query) => {
+                Box::pin(self.clone().query(from, query, client::encode_response))
+            }
+            ClientRequest::LongQuery(query) => {
+                Box::pin(self.clone().query(from, query, client::encode_long_response))
+            }
+        }
+    }
+
+    /// Attaches the listed sessions to the connection. Skips each session whose secret is not
+    /// valid.
+    fn attach(
+        self: &Arc<ClientService>,
+        from: Connection,
+        proofs: Vec<(SessionId, u128)>,
+    ) -> ResponseFuture {
+        let member = match self.member() {
+            Ok(member) => member.clone(),
+            Err(error) => return reject(error),
+        };
+        let service = self.clone();
+        Box::pin(async move {
+            // A stopped member delivers no events, so the client must use another member.
+            member.check_running().map_err(error_for_peers)?;
+            let proofs: Vec<(SessionId, u128)> = proofs
+                .into_iter()
+                .map(|(session, secret)| (session, stored_secret(&from, secret)))
+                .collect();
+            let classify = |ledger: &Ledger, (session, secret): (SessionId, u128)| {
+                (session, ledger.authenticate(session, Some(secret)))
+            };
+            let mut statuses: Vec<_> = member.read_local(|ledger| {
+                proofs.iter().map(|proof| classify(ledger, *proof)).collect()
+            })?;
+            if statuses.iter().any(|(_, status)| *status == SessionAuth::Unknown) {
+                // Either the local ledger lags or the session never existed. A linearizable read
+                // distinguishes the two cases.
+                statuses = member
+                    .read(|ledger| proofs.iter().map(|proof| classify(ledger, *proof)).collect())
+                    .await
+                    .map_err(error_for_peers)?;
+            }
+            for (session, _) in
+                statuses.into_iter().filter(|(_, status)| *status == SessionAuth::Authenticated)
+            {
+                service.sessions.attach(&from, session);
+            }
+            acknowledge(None)
+        })
+    }
+
+    /// Executes a batch of client operations. `timeout` is the timeout for each operation.
+    fn run(
+        self: &Arc<ClientService>,
+        from: Connection,
+        mut ops: Vec<Request>,
+        timeout: Duration,
+    ) -> ResponseFuture {
+        let member = match self.member() {
+            Ok(member) => member.clone(),
+            Err(error) => return reject(error),
+        };
+        if ops.len() > OPERATIONS_MAX {
+            let reason =
+                format_args!("the request has {}, but the limit is {OPERATIONS_MAX}", ops.len());
+            return reject(Error::invalid("operations", reason));
+        }
+        let may_run = self.sessions.may_run(&from, &ops);
+        ops.iter_mut().for_each(|request| hash_secrets(&from, request));
+        let client = certified_name(&from);
+        let admit = |ledger: &Ledger| -> Vec<_> {
+            ops.iter().map(|request| self.access.admit(ledger, client, request)).collect()
+        };
+        let admitted = match member.read_local(admit) {
+            Ok(admitted) => admitted,
+            Err(error) => return reject(error),
+        };
+        // Submit before creating the future, so that requests execute in arrival order.
+        let submit = |((request, may_run), admitted): ((Request, bool), _)| {
+            if !may_run {
+                return ClientOperation::NotOwned(request.session);
+            }
+            if let Err(error) = check_names(&request.op) {
+                return ClientOperation::Rejected(error);
+            }
+            match admitted {
+                Ok(admitted) => {
+                    ClientOperation::Submitted(submit(&member, request, timeout, admitted))
+                }
+                Err(Denial::OverQuota(_)) => ClientOperation::OverQuota(request),
+                Err(Denial::Rejected(error)) => ClientOperation::Rejected(error),
+            }
+        };
+        let running: Vec<ClientOperation> =
+            ops.into_iter().zip(may_run).zip(admitted).map(submit).collect();
+        let service = self.clone();
+        Box::pin(async move {
+            let mut results = Vec::with_capacity(running.len());
+            for running in running {
+                let result = match running {
+                    ClientOperation::Submitted(receiver) => wait_for_result(receiver).await,
+                    ClientOperation::OverQuota(request) => {
+                        service.recheck_quota_and_run(&member, &from, request, timeout).await
+                    }
+                    ClientOperation::NotOwned(session) => not_owned_result(&member, session).await,
+                    ClientOperation::Rejected(error) => Err(error),
+                };
+                results.push(match result {
+                    Ok(outcome) => {
+                        if let Outcome::Session { id, .. } | Outcome::TakenOver { id, .. } = outcome
+                        {
+                            service.sessions.attach(&from, id);
+                        }
+                        Ok(outcome)
+                    }
+                    Err(error) => {
+                        *lock(&service.rejected).entry(error.status().spec().name).or_default() +=
+                            1;
+                        Err((&error).into())
+                    }
+                });
+            }
+            reply(&ClientResponse { leader: member.leader(), results, query_result: None })
+        })
+    }
+
+    /// Repeats the quota check after a linearizable read, and executes the operation if the check
+    /// passes. The first check may have run before this member applied the client's recent
+    /// releases.
+    async fn recheck_quota_and_run(
+        self: &Arc<ClientService>,
+        member: &ConsensusHandle,
+        from: &Connection,
+        request: Request,
+        timeout: Duration,
+    ) -> Result<Outcome> {
+        let (service, client) = (self.clone(), certified_name(from).map(str::to_owned));
+        let admit = move |ledger: &Ledger| {
+            let admitted = service.access.admit(ledger, client.as_deref(), &request);
+            admitted.map(|admitted| (request, admitted))
+        };
+        let (request, admitted) = member.read(admit).await.map_err(error_for_peers)??;
+        wait_for_result(submit(member, request, timeout, admitted)).await
+    }
+
+    async fn query(
+        self: Arc<ClientService>,
+        from: Connection,
+        query: ClientQuery,
+        encode: fn(&ClientResponse) -> Result<Vec<u8>>,
+    ) -> Result<Bytes> {
+        let (member, client) = (self.member()?, certified_name(&from));
+        let respond = |result| {
+            let (leader, results) = (member.leader(), Vec::new());
+            encode(&ClientResponse { leader, results, query_result: Some(result) }).map(Bytes::from)
+        };
+        let age_ms = || member.applied_age().map(|age| age.as_millis() as u64);
+        match query {
+            ClientQuery::Members => self.scheduler.run(&from, || respond(members(member)?)).await,
+            ClientQuery::Local(key) => {
+                let read = |ledger: &Ledger, age_ms| {
+                    self.access.effective_acl(ledger).require(
+                        client,
+                        Permission::Read,
+                        key.as_bytes(),
+                    )?;
+                    let (lock, applied) = (ledger.lock(&key), ledger.applied().index);
+                    Ok::<_, Error>(ClientQueryResult::Local(lock, applied, age_ms))
+                };
+                let build = || {
+                    let age_ms = age_ms()?;
+                    respond(member.read_local(|ledger| read(ledger, age_ms))??)
+                };
+                self.scheduler.run(&from, build).await
+            }
+            ClientQuery::LocalLedger(query) => {
+                let build = || {
+                    let age_ms = age_ms()?;
+                    let (result, applied) = member.read_local(|ledger| {
+                        (self.read_ledger(ledger, &from, &query), ledger.applied().index)
+                    })?;
+                    respond(ClientQueryResult::LocalLedger(result?, applied, age_ms))
+                };
+                self.scheduler.run(&from, build).await
+            }
+            ClientQuery::Call(payload) => {
+                let _admitted = self.scheduler.admit_read(&from).await?;
+                from.responses_sent().await?;
+                let (sink, (_, acl)) = (self.sink.clone(), self.member_and_acl()?);
+                let own_permit = match client.and_then(|name| self.access.call_slots(&acl, name)) {
+                    Some(slots) => slots.acquire_owned().await.ok(),
+                    None => None,
+                };
+                let permits = (own_permit, self.calls.clone().acquire_owned().await);
+                let origin = CallOrigin::Client { name: client.map(str::to_owned), acl };
+                let response = tokio::task::spawn_blocking(move || {
+                    // The handler keeps running if the client cancels its request.
+                    let _permits = permits;
+                    sink.handle_call(&origin, &payload)
+                });
+                let failed = |e: JoinError| Error::new(Status::Unavailable, e.to_string());
+                respond(ClientQueryResult::Call(response.await.map_err(failed)??))
+            }
+            ClientQuery::Ledger(query) => {
+                let _admitted = self.scheduler.admit_read(&from).await?;
+                // Wait until the local ledger has caught up with the leader. The scheduler builds
+                // the response later. The read is still linearizable, because any later state of
+                // the local ledger is recent enough.
+                member.read(|_| ()).await.map_err(error_for_peers)?;
+                let build = || {
+                    let result =
+                        member.read_local(|ledger| self.read_ledger(ledger, &from, &query));
+                    respond(ClientQueryResult::Ledger(result??))
+                };
+                self.scheduler.run(&from, build).await
+            }
+        }
+    }
+
+    /// Executes a query, and returns only the data that the client may see.
+    fn read_ledger(
+        &self,
+        ledger: &Ledger,
+        from: &Connection,
+        query: &Query,
+    ) -> Result<QueryResult> {
+        query.check_page_size()?;
+        // A client may always inspect its own sessions. The member forgets who owned a session once
+        // the session has terminated. Any client that knows the key and token may therefore query a
+        // grant of a terminated session. Listing all grants of a terminated session still needs
+        // permission, because the list would reveal the keys that the ledger has not yet cleaned
+        // up.
+        let is_own = |session| self.sessions.owns_all(from, &[session]);
+        let has_ended = |session| ledger.authenticate(session, None) == SessionAuth::Terminated;
+        let is_about_own_sessions = match query {
+            Query::Held { session, .. } => is_own(*session),
+            Query::Grants(grants) => {
+                grants.iter().all(|g| is_own(g.session) || has_ended(g.session))
+            }
+            _ => false,
+        };
+        if is_about_own_sessions {
+            return Ok(ledger.query(query));
+        }
+        let (acl, client) = (self.access.effective_acl(ledger), certified_name(from));
+        acl.check_query(client, query)?;
+        Ok(ledger.query_as(&acl, client, query))
+    }
+
+    fn watch(&self, from: &Connection, pattern: KeyPattern) -> Result<Bytes> {
+        if let KeyPattern::Prefix(prefix) = &pattern
+            && prefix.len() > KEY_MAX
+        {
+            return Err(Error::invalid(
+                "prefix",
+                format_args!("{} bytes exceeds the limit of {KEY_MAX}", prefix.len()),
+            ));
+        }
+        let (member, acl) = self.member_and_acl()?;
+        acl.check_watch(certified_name(from), &pattern)?;
+        let (_, watches) = self.member.get().ok_or(Status::Unavailable)?;
+        self.watches.start(from, pattern, watches, member).map_err(error_for_peers)?;
+        acknowledge(member.leader())
+    }
+
+    async fn snapshot_chunk(
+        self: Arc<ClientService>,
+        from: Connection,
+        is_first: bool,
+    ) -> Result<Bytes> {
+        // Require the admin permission, because a snapshot contains the whole ledger, including the
+        // secret keys of the gossip protocol.
+        let (member, acl) = self.member_and_acl()?;
+        acl.require(certified_name(&from), Permission::Admin, b"")?;
+        if is_first {
+            self.snapshots.start(&from, member).await.map_err(error_for_peers)?;
+        }
+        let respond = || {
+            let chunk = ClientQueryResult::SnapshotChunk(self.snapshots.next_chunk(&from));
+            reply(&ClientResponse { leader: None, results: Vec::new(), query_result: Some(chunk) })
+        };
+        self.scheduler.run(&from, respond).await
+    }
+
+    fn admin(&self, from: &Connection, command: AdminCommand) -> ResponseFuture {
+        let allowed = self.member_and_acl().and_then(|(member, acl)| {
+            acl.require(certified_name(from), Permission::Admin, b"")?;
+            Ok(member.clone())
+        });
+        let member = match allowed {
+            Ok(member) => member,
+            Err(error) => return reject(error),
+        };
+        Box::pin(async move {
+            member.admin(command).await.map_err(error_for_peers)?;
+            acknowledge(member.leader())
+        })
+    }
+}
+
+/// Submits an admitted request. The result callback owns the quota reservation, so the reservation
+/// lasts until the request is applied even if the client stops waiting.
+fn submit(
+    member: &ConsensusHandle,
+    request: Request,
+    timeout: Duration,
+    admitted: AdmittedRequest,
+) -> oneshot::Receiver<Result<Outcome>> {
+    let (sender, receiver) = oneshot::channel();
+    let request = admitted.proposal(request);
+    let done = move |result: Result<Outcome>| {
+        drop(sender.send(result.and_then(|outcome| admitted.result(outcome))));
+    };
+    // A release may be acknowledged before it commits. The client later verifies that the lock was
+    // freed.
+    member.submit_early(request, timeout, Box::new(done));
+    receiver
+}
+
+async fn wait_for_result(receiver: oneshot::Receiver<Result<Outcome>>) -> Result<Outcome> {
+    receiver.await.unwrap_or_else(|_| Err(Status::Closed.into())).map_err(error_for_peers)
+}
+
+/// Builds the response to an operation on a session that the connection does not own.
+async fn not_owned_result(member: &ConsensusHandle, session: SessionId) -> Result<Outcome> {
+    let mut status = member.read_local(|ledger| ledger.authenticate(session, None))?;
+    if status == SessionAuth::Unknown {
+        status = member
+            .read(|ledger| ledger.authenticate(session, None))
+            .await
+            .map_err(error_for_peers)?;
+    }
+    match status {
+        SessionAuth::WrongSecret => Err(Error::new(
+            Status::Refused,
+            format!("session {} belongs to another client", session.0),
+        )),
+        _ => Ok(Outcome::Rejected(Rejection::NoSession)),
+    }
+}
+
+fn members(member: &ConsensusHandle) -> Result<ClientQueryResult> {
+    let status = member.status()?;
+    if let Some(reason) = status.stop_reason {
+        return Err(error_for_peers(reason));
+    }
+    let row = |m: crate::consensus::MemberStatus| Member {
+        leader: status.leader.as_ref() == Some(&m.name),
+        address: m.client_address,
+        name: m.name,
+        voter: m.voter,
+        log_end: m.log_end,
+        health: m.health,
+    };
+    Ok(ClientQueryResult::Members(status.term, status.members.iter().cloned().map(row).collect()))
+}
+
+fn reply(response: &ClientResponse) -> Result<Bytes> {
+    client::encode_response(response).map(Bytes::from)
+}
+
+fn reject(error: Error) -> ResponseFuture {
+    Box::pin(async move { Err(error) })
+}
+
+impl ConnectionHandler for Arc<ClientService> {
+    fn handle(&self, from: Connection, request: net::IncomingRequest) -> ResponseFuture {
+        if request.method != CALL {
+            return Box::pin(async {
+                Err(Error::new(Status::InvalidArgument, "clients cannot call this RPC method"))
+            });
+        }
+        let request = match client::decode_request(&request.body) {
+            Ok(request) => request,
+            Err(error) => return reject(undecodable(error)),
+        };
+        if self.is_acl_current(&request) {
+            return self.serve(from, request);
+        }
+        let service = self.clone();
+        Box::pin(async move {
+            let admitted = service.scheduler.admit_read(&from).await?;
+            if !service.caught_up.load(SeqCst) {
+                service.member()?.read(|_| ()).await.map_err(error_for_peers)?;
+            }
+            drop(admitted);
+            service.caught_up.store(true, SeqCst);
+            service.serve(from, request).await
+        })
+    }
+
+    fn admit_client(&self, client: &str) -> std::result::Result<(), ConnectionRejection> {
+        let Ok((_, acl)) = self.member_and_acl() else { return Ok(()) };
+        self.access.admit_connection(&acl, client)
+    }
+
+    fn opened(&self, connection: &Connection) {
+        self.access.opened(connection);
+        self.scheduler.opened(connection);
+    }
+
+    fn closed(&self, connection: &Connection, _reason: &Error) {
+        self.access.closed(connection);
+        self.scheduler.closed(connection);
+        self.sessions.closed(connection);
+        self.watches.closed(connection);
+        self.snapshots.closed(connection);
+        let (Party::Node(name) | Party::Client(name)) = &connection.remote().hello.party;
+        self.sink.disconnected(name);
+    }
+}
+
+/// Encodes a response without results.
+fn acknowledge(leader: Option<String>) -> Result<Bytes> {
+    reply(&ClientResponse { leader, results: Vec::new(), query_result: None })
+}

@@ -1,0 +1,158 @@
+//! Tracks which connections may use each client session, and which connection receives the
+//! session's events.
+//!
+//! A client supplies a *secret* when it opens a session. After a reconnect, it *attaches* the
+//! session to the new connection by presenting that secret again.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Mutex, MutexGuard};
+
+use super::access::certified_name;
+use crate::base::mutant::mutant;
+use crate::base::sync::lock;
+use crate::base::{Key, Result, SessionId};
+use crate::client::SessionEvent;
+use crate::ledger::replication::is_shard_host_lock;
+use crate::ledger::{ClaimOp, ComponentOp, Event, GateOp, IssuedLeaseOp, Op, Request};
+use crate::net::Connection;
+
+#[derive(Default)]
+struct SessionOwners {
+    /// For each session, the connection that attached the session most recently. That connection
+    /// receives the session's events.
+    listeners_by_session: HashMap<SessionId, Connection>,
+    /// Sessions that each connection may use, keyed by connection ID.
+    owned: HashMap<u64, HashSet<SessionId>>,
+}
+
+/// Session ownership table. A connection owns a session if it opened the session or presented the
+/// session's secret.
+#[derive(Default)]
+pub(super) struct ClientSessions(Mutex<SessionOwners>);
+
+impl ClientSessions {
+    fn inner(&self) -> MutexGuard<'_, SessionOwners> {
+        // Mutex poisoning can be ignored: single insertions and removals leave the maps consistent.
+        lock(&self.0)
+    }
+
+    /// Returns whether any session is attached to a connection.
+    pub fn any_attached(&self) -> bool {
+        !self.inner().listeners_by_session.is_empty()
+    }
+
+    /// Lets the connection use the session, and routes the session's events to that connection.
+    pub fn attach(&self, connection: &Connection, session: SessionId) {
+        let mut inner = self.inner();
+        inner.owned.entry(connection.id()).or_default().insert(session);
+        inner.listeners_by_session.insert(session, connection.clone());
+    }
+
+    /// Returns, for each request, whether the connection owns the request's session. Requests
+    /// without a session (session ID 0) are always allowed.
+    pub fn may_run(&self, connection: &Connection, requests: &[Request]) -> Vec<bool> {
+        let inner = self.inner();
+        let owned = inner.owned.get(&connection.id());
+        let owns = |session: SessionId| {
+            session.0 == 0 || owned.is_some_and(|owned| owned.contains(&session))
+        };
+        requests.iter().map(|r| owns(r.session) || mutant!("session-owner-unchecked")).collect()
+    }
+
+    /// Returns whether the connection owns all of these sessions.
+    pub fn owns_all(&self, connection: &Connection, sessions: &[SessionId]) -> bool {
+        let inner = self.inner();
+        let owned = inner.owned.get(&connection.id());
+        owned.is_some_and(|owned| sessions.iter().all(|session| owned.contains(session)))
+    }
+
+    /// Groups client events by destination connection, and removes terminated sessions.
+    pub fn route_events(&self, events: &[Event]) -> Vec<(Connection, Vec<SessionEvent>)> {
+        let mut inner = self.inner();
+        if inner.listeners_by_session.is_empty() {
+            return Vec::new();
+        }
+        let mut by_connection: HashMap<u64, (Connection, Vec<SessionEvent>)> = HashMap::new();
+        for (session, event) in events.iter().filter_map(SessionEvent::from_event) {
+            let Some(connection) = inner.listeners_by_session.get(&session) else { continue };
+            let connection_id = connection.id();
+            let (_, batch) = by_connection
+                .entry(connection_id)
+                .or_insert_with(|| (connection.clone(), Vec::new()));
+            if matches!(event, SessionEvent::SessionEnded(..)) {
+                inner.listeners_by_session.remove(&session);
+                if let Some(owned) = inner.owned.get_mut(&connection_id) {
+                    owned.remove(&session);
+                }
+            }
+            batch.push(event);
+        }
+        by_connection.into_values().collect()
+    }
+
+    /// Detaches the sessions of a closed connection.
+    pub fn closed(&self, connection: &Connection) {
+        let mut inner = self.inner();
+        for session in inner.owned.remove(&connection.id()).unwrap_or_default() {
+            // The client may already have attached the session to a newer connection.
+            if inner.listeners_by_session.get(&session).is_some_and(|c| c.id() == connection.id()) {
+                inner.listeners_by_session.remove(&session);
+            }
+        }
+    }
+
+    /// Returns the connections that receive session events.
+    pub fn listeners(&self) -> Vec<Connection> {
+        let inner = self.inner();
+        let listeners: HashMap<u64, &Connection> =
+            inner.listeners_by_session.values().map(|c| (c.id(), c)).collect();
+        listeners.into_values().cloned().collect()
+    }
+}
+
+/// Converts a session secret to the form stored in the ledger. If the client presented a
+/// certificate, the secret is hashed with the certificate's name, so that a secret stolen from the
+/// client's disk is useless to other clients.
+pub(super) fn stored_secret(connection: &Connection, secret: u128) -> u128 {
+    let Some(name) = certified_name(connection) else { return secret };
+    let mut digest = ring::digest::Context::new(&ring::digest::SHA256);
+    digest.update(b"tenure session");
+    digest.update(&secret.to_le_bytes());
+    digest.update(name.as_bytes());
+    let mut hashed = [0; 16];
+    hashed.copy_from_slice(&digest.finish().as_ref()[..16]);
+    u128::from_le_bytes(hashed)
+}
+
+/// Checks that a client's operation does not use a name that is reserved for the library. The
+/// internal locks of replica groups and shards are exempt, because their holders may be clients.
+///
+/// # Errors
+/// [`crate::base::Status::InvalidArgument`], the same error that the library's API returns for a
+/// reserved name.
+pub(super) fn check_names(op: &Op) -> Result<()> {
+    let keys = match op {
+        Op::Acquire { key, .. } => std::slice::from_ref(key),
+        Op::AcquireAll { keys, .. } => keys,
+        Op::Component(
+            ComponentOp::IssuedLeases(IssuedLeaseOp::Promote { lease_key: key, .. })
+            | ComponentOp::Gates(GateOp::Campaign { lease_key: key, .. })
+            | ComponentOp::Claims(ClaimOp::Claim { job: key, .. }),
+        ) => std::slice::from_ref(key),
+        _ => &[],
+    };
+    let reserved = keys.iter().find(|key| key.is_reserved() && !is_shard_host_lock(key));
+    reserved.map_or(Ok(()), |key| Err(Key::reserved(key.as_bytes())))
+}
+
+/// Converts the secrets in a client's request to the form stored in the ledger.
+pub(super) fn hash_secrets(connection: &Connection, request: &mut Request) {
+    match &mut request.op {
+        Op::OpenSession { secret, .. } => *secret = stored_secret(connection, *secret),
+        Op::TakeOver { old_secret, secret, .. } => {
+            *old_secret = stored_secret(connection, *old_secret);
+            *secret = stored_secret(connection, *secret);
+        }
+        _ => {}
+    }
+}

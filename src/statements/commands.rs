@@ -1,0 +1,222 @@
+//! Executes cluster administration commands, such as `DRAIN NODE` and `RELEASE LOCK`.
+
+use std::time::Duration;
+
+use super::rows::Row;
+use super::statement::{AdminStatement, NamedLock};
+use super::table::{MIGRATION_COMMAND, SqlValue};
+use crate::base::escape::escape;
+use crate::base::suggestions::did_you_mean_name;
+use crate::base::{Error, Result, Status};
+use crate::ledger::replication::RouteCommand;
+use crate::node::{Node, Session};
+use crate::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
+use crate::replication::{
+    ReadLevel, ShardCommand, ShardOptions, ShardPlan, format_ranges, parse_ranges,
+};
+use crate::status::MigrationOverview;
+
+/// Reason that holders see when an operator revokes a lock.
+const REVOKE_REASON: &str = "revoked by an operator";
+/// Maximum number of locks per scan when looking for a spelling suggestion.
+const SUGGESTION_SCAN_LIMIT: usize = 1_000;
+/// TTL of the temporary session for an orchestrator command.
+const SESSION_TTL: Duration = Duration::from_secs(30);
+
+/// Executes a command and returns its result rows.
+///
+/// # Errors
+/// Any error from the cluster.
+pub(super) fn execute_command(node: &Node, statement: &AdminStatement) -> Result<Vec<Row>> {
+    let state = |name: &str, state: &str| vec![vec![SqlValue::text(name), SqlValue::text(state)]];
+    let shards = || node.shards(None, &ShardOptions::default());
+    let execute = |change: RouteCommand| shards()?.execute(change.into());
+    Ok(match statement {
+        AdminStatement::DrainNode(name) => {
+            execute(RouteCommand::Evacuate(name.clone()))?;
+            state(name, "evacuating")
+        }
+        AdminStatement::UndrainNode(name) => {
+            execute(RouteCommand::Restore(name.clone()))?;
+            state(name, "active")
+        }
+        AdminStatement::TransferLeader(to) => {
+            node.transfer_leader(to.as_deref())?;
+            to.as_ref().map_or_else(Vec::new, |to| state(to, "leader"))
+        }
+        AdminStatement::Rebalance { dry_run: true } => {
+            shards()?.plan(None)?.changes.iter().map(planned_row).collect()
+        }
+        AdminStatement::Rebalance { dry_run: false } => {
+            shards()?.execute(ShardCommand::Rebalance)?;
+            migration_rows(node, |_| true)?
+        }
+        AdminStatement::MoveShards { shards: moved, to } => {
+            let id = execute(RouteCommand::Migrate {
+                ranges: parse_ranges(moved)?,
+                to: to.clone(),
+                budget_ms: 0,
+            })?;
+            migration_rows(node, |moved| moved.id == id)?
+        }
+        AdminStatement::AbortMigration(id) => {
+            execute(RouteCommand::Abort(*id))?;
+            let mut row = vec![SqlValue::Null; MIGRATION_COMMAND.len()];
+            row[0] = SqlValue::integer(*id);
+            row[MIGRATION_COMMAND.len() - 1] = SqlValue::text("aborted");
+            vec![row]
+        }
+        AdminStatement::DecommissionNode { node: name, dry_run } => {
+            let change = RouteCommand::Decommission(vec![name.clone()]);
+            let plan = match dry_run {
+                true => shards()?.plan(Some(change.into()))?,
+                false => execute(change).map(|_| ShardPlan::default())?,
+            };
+            decommission_rows(name, &plan)
+        }
+        AdminStatement::ReleaseLock(lock) => {
+            let holders = holders(node, &lock.key)?;
+            let had_holders = node.session().force_release(&lock.key, Duration::ZERO)?;
+            check_held(node, lock, had_holders || !holders.is_empty())?;
+            holders
+        }
+        AdminStatement::RevokeLock(lock) => {
+            let holders = holders(node, &lock.key)?;
+            let notified = node.session().revoke(&lock.key, None, REVOKE_REASON, None)?;
+            check_held(node, lock, notified > 0 || !holders.is_empty())?;
+            holders
+        }
+        AdminStatement::PauseSchedule(id) => {
+            run_schedule_command(node, id, "paused", |orchestrator| {
+                orchestrator.pause(Some(id), "PAUSE SCHEDULE", i64::MAX).map(|()| None)
+            })?
+        }
+        AdminStatement::ResumeSchedule(id) => {
+            run_schedule_command(node, id, "resumed", |orchestrator| {
+                orchestrator.unpause(Some(id)).map(|()| None)
+            })?
+        }
+        AdminStatement::RunSchedule(id) => {
+            run_schedule_command(node, id, "requested", |orchestrator| {
+                orchestrator.run_now(id, &RunNow::default()).map(Some)
+            })?
+        }
+    })
+}
+
+/// Formats a planned rebalancing step as a row.
+fn planned_row(change: &RouteCommand) -> Row {
+    let (shards, source, target) = if let RouteCommand::Migrate { ranges, to, .. } = change {
+        (format_ranges(ranges), "", to.as_str())
+    } else if let RouteCommand::ChangeReplica { node, replaces, .. } = change {
+        (String::new(), replaces.as_str(), node.as_str())
+    } else {
+        Default::default()
+    };
+    let texts = [shards.as_str(), source, target, "planned"].map(SqlValue::text);
+    [SqlValue::Null].into_iter().chain(texts).collect()
+}
+
+/// Returns the migrations in progress that match `is_wanted`.
+fn migration_rows(node: &Node, is_wanted: impl Fn(&MigrationOverview) -> bool) -> Result<Vec<Row>> {
+    let row = |migration: MigrationOverview| {
+        vec![
+            SqlValue::integer(migration.id),
+            SqlValue::text(migration.shards),
+            SqlValue::text(migration.from),
+            SqlValue::text(migration.to),
+            SqlValue::text(migration.step),
+        ]
+    };
+    Ok(node
+        .reader(ReadLevel::Strong)
+        .migrations()?
+        .into_iter()
+        .filter(is_wanted)
+        .map(row)
+        .collect())
+}
+
+fn decommission_rows(name: &str, plan: &ShardPlan) -> Vec<Row> {
+    let allowed = plan.rejections.is_empty();
+    let row = |group: &str, step: String, reason: &str| {
+        let step = SqlValue::Text(step);
+        vec![SqlValue::text(group), step, SqlValue::Boolean(allowed), SqlValue::text(reason)]
+    };
+    if !allowed {
+        return plan
+            .rejections
+            .iter()
+            .map(|reason| row("", format!("cannot decommission {name}"), reason))
+            .collect();
+    }
+    let mut rows = vec![row("", format!("decommission {name}"), "")];
+    for change in &plan.changes {
+        if let RouteCommand::Switchover { group, node } = change {
+            rows.push(row(group, format!("{node} becomes primary"), ""));
+        } else if let RouteCommand::ChangeReplica { group, node, replaces } = change {
+            let action = match (node.as_str(), replaces.as_str()) {
+                ("", old) => format!("{old} is removed"),
+                (new, "") => format!("{new} is added"),
+                (new, old) => format!("{new} replaces {old}"),
+            };
+            rows.push(row(group, action, ""));
+        } else if let RouteCommand::Migrate { ranges, to, .. } = change {
+            rows.push(row(to, format!("{to} receives shards {}", format_ranges(ranges)), ""));
+        } else if let RouteCommand::Abort(id) = change {
+            rows.push(row("", format!("migration {id} is aborted"), ""));
+        }
+    }
+    rows.extend(plan.notes.iter().map(|note| row("", "note".to_owned(), note)));
+    rows
+}
+
+/// Returns one row per current holder of a lock. Call this before releasing or revoking the lock.
+fn holders(node: &Node, key: &[u8]) -> Result<Vec<Row>> {
+    let holders = node.session().contenders(key)?.holders.into_iter().map(|holder| {
+        vec![SqlValue::bytes(key), SqlValue::integer(holder.token.0), SqlValue::text(holder.node)]
+    });
+    Ok(holders.collect())
+}
+
+/// Fails if the lock had no holders, unless the statement has `IF EXISTS`. Without this check, a
+/// misspelled name would look like a free lock.
+///
+/// # Errors
+/// [`Status::NotFound`], suggesting a similar name if there is one.
+fn check_held(node: &Node, lock: &NamedLock, had_holders: bool) -> Result<()> {
+    if had_holders || lock.if_exists {
+        return Ok(());
+    }
+    let name = escape(&lock.key);
+    // Most typos are near the end of a name. A scan of all locks may reach its limit before it
+    // finds the intended name, so also scan the locks that share the first half of the name.
+    let scan = |prefix| node.locks(prefix, SUGGESTION_SCAN_LIMIT).unwrap_or_default();
+    let held = [scan(&lock.key[..lock.key.len() / 2]), scan(b"")].concat();
+    let held = held.iter().filter(|entry| !entry.holders.is_empty());
+    let hint = did_you_mean_name(&lock.key, held.map(|entry| entry.key.as_bytes()));
+    Err(Error::new(Status::NotFound, format!("lock \"{name}\" is not held{hint}")))
+}
+
+/// Temporary session for one orchestrator command. A session can have only one orchestrator, and
+/// the node's default session may already have an orchestrator.
+struct CommandSession(Session);
+
+impl Drop for CommandSession {
+    fn drop(&mut self) {
+        self.0.close_later();
+    }
+}
+
+fn run_schedule_command(
+    node: &Node,
+    id: &str,
+    state: &str,
+    command: impl FnOnce(&Orchestrator) -> Result<Option<u64>>,
+) -> Result<Vec<Row>> {
+    let session = CommandSession(node.open_session(node.id().as_str(), SESSION_TTL)?);
+    let options = OrchestratorOptions { drive: false, ..OrchestratorOptions::default() };
+    let run = command(&session.0.orchestrator(options, true)?)?;
+    let run = run.map_or(SqlValue::Null, SqlValue::integer);
+    Ok(vec![vec![SqlValue::text(id), run, SqlValue::text(state)]])
+}

@@ -1,0 +1,514 @@
+//! Hand-written parser for [`Statement`].
+
+use std::time::Duration;
+
+use super::lexer::{Lexeme, SpannedLexeme, tokenize};
+use super::parameters::SessionParameter;
+use super::sqlstate::{SqlState, StatementError};
+use super::statement::{
+    AdminStatement, Definition, DefinitionAction, NamedLock, Parameter, RoutingKey, RowFilter,
+    Statement,
+};
+use super::table::Table;
+use crate::base::suggestions::did_you_mean;
+use crate::replication::ReadLevel;
+
+/// Leading keywords of all statements, for spelling suggestions.
+const VERBS: &[&str] = &[
+    "ABORT",
+    "ALTER",
+    "BEGIN",
+    "COMMIT",
+    "CREATE",
+    "DECOMMISSION",
+    "DISCARD",
+    "DRAIN",
+    "DROP",
+    "END",
+    "MOVE",
+    "PAUSE",
+    "REBALANCE",
+    "RELEASE",
+    "RESET",
+    "RESUME",
+    "REVOKE",
+    "ROLLBACK",
+    "RUN",
+    "SAVEPOINT",
+    "SET",
+    "SHOW",
+    "START",
+    "TRANSFER",
+    "UNDRAIN",
+];
+
+/// Maximum `tenure.ddl_wait`, in seconds.
+const DEFINITION_WAIT_MAX_S: u64 = 3_600;
+
+type Parsed<T> = Result<T, StatementError>;
+
+struct Parser {
+    lexemes: Vec<SpannedLexeme>,
+    next: usize,
+    /// Statement length, in bytes.
+    length: usize,
+}
+
+/// Parses one statement, with an optional trailing semicolon.
+///
+/// # Errors
+/// [`SqlState::SyntaxError`], with the byte offset; [`SqlState::UndefinedTable`],
+/// [`SqlState::UndefinedObject`], [`SqlState::InvalidParameterValue`] and
+/// [`SqlState::FeatureNotSupported`].
+pub(super) fn parse(text: &str) -> Parsed<Statement> {
+    let mut parser = Parser { lexemes: tokenize(text)?, next: 0, length: text.len() };
+    let statement = parser.statement()?;
+    while parser.eat_symbol(';') {}
+    match parser.peek() {
+        None => Ok(statement),
+        Some(_) => {
+            let (at, token) = parser.current();
+            let text = format!("unexpected {token:?} at byte {at}");
+            Err(StatementError::new(SqlState::SyntaxError, text))
+        }
+    }
+}
+
+impl Parser {
+    fn peek(&self) -> Option<&Lexeme> {
+        self.lexemes.get(self.next).map(|(_, lexeme)| lexeme)
+    }
+
+    /// Returns the offset and text of the next token. The text is empty at the end of input.
+    fn current(&self) -> (usize, String) {
+        let Some((at, lexeme)) = self.lexemes.get(self.next) else {
+            return (self.length, String::new());
+        };
+        let text = match lexeme {
+            Lexeme::Word(word) => word.clone(),
+            Lexeme::Text(text) => format!("'{}'", text.escape_ascii()),
+            Lexeme::Symbol(symbol) => symbol.to_string(),
+        };
+        (*at, text)
+    }
+
+    fn unexpected(&self, expected: &str) -> StatementError {
+        let text = match self.current() {
+            (at, token) if token.is_empty() => {
+                format!("expected {expected} at end of input, byte {at}")
+            }
+            (at, token) => format!("expected {expected} before {token:?}, at byte {at}"),
+        };
+        StatementError::new(SqlState::SyntaxError, text)
+    }
+
+    /// Consumes the next token if it is this keyword, ignoring case.
+    fn eat_keyword(&mut self, keyword: &str) -> bool {
+        let matched =
+            matches!(self.peek(), Some(Lexeme::Word(w)) if w.eq_ignore_ascii_case(keyword));
+        self.next += usize::from(matched);
+        matched
+    }
+
+    fn eat_symbol(&mut self, expected: char) -> bool {
+        let matched = matches!(self.peek(), Some(Lexeme::Symbol(symbol)) if *symbol == expected);
+        self.next += usize::from(matched);
+        matched
+    }
+
+    fn expect_keyword(&mut self, keyword: &str) -> Parsed<()> {
+        if self.eat_keyword(keyword) { Ok(()) } else { Err(self.unexpected(keyword)) }
+    }
+
+    /// Consumes a word or a string literal, preserving case.
+    fn bytes(&mut self, expected: &str) -> Parsed<Vec<u8>> {
+        let bytes = match self.peek() {
+            Some(Lexeme::Word(word)) => word.clone().into_bytes(),
+            Some(Lexeme::Text(text)) => text.clone(),
+            Some(Lexeme::Symbol(_)) | None => return Err(self.unexpected(expected)),
+        };
+        self.next += 1;
+        Ok(bytes)
+    }
+
+    fn name(&mut self, expected: &str) -> Parsed<String> {
+        let at = self.lexemes.get(self.next).map_or(self.length, |(at, _)| *at);
+        String::from_utf8(self.bytes(expected)?).map_err(|_| {
+            let text = format!("{expected} must be valid UTF-8, at byte {at}");
+            StatementError::new(SqlState::SyntaxError, text)
+        })
+    }
+
+    fn number(&mut self, expected: &str) -> Parsed<u64> {
+        let start = self.next;
+        let number = self.name(expected)?.parse();
+        number.map_err(|_| {
+            self.next = start;
+            self.unexpected(expected)
+        })
+    }
+
+    /// Consumes an optional `DRY RUN`.
+    fn dry_run(&mut self) -> Parsed<bool> {
+        if !self.eat_keyword("DRY") {
+            return Ok(false);
+        }
+        self.expect_keyword("RUN").map(|()| true)
+    }
+
+    fn statement(&mut self) -> Parsed<Statement> {
+        let start = self.next;
+        let verb = self.name("a statement")?.to_ascii_uppercase();
+        Ok(match verb.as_str() {
+            "SHOW" => self.show()?,
+            "SET" => self.set()?,
+            "CREATE" => self.create()?,
+            "ALTER" => self.alter()?,
+            "DROP" => {
+                let kind = self.name("an object kind")?.to_ascii_lowercase();
+                let if_exists = self.if_exists()?;
+                let name = self.name("a name")?;
+                let action =
+                    DefinitionAction::Drop { cascade: self.eat_keyword("CASCADE"), if_exists };
+                Statement::Define(Definition { kind, name, action })
+            }
+            "BEGIN" => {
+                self.optional_transaction();
+                Statement::Begin { read_only: self.transaction_modes()? }
+            }
+            "START" => {
+                self.expect_keyword("TRANSACTION")?;
+                Statement::Begin { read_only: self.transaction_modes()? }
+            }
+            "COMMIT" | "END" => {
+                self.optional_transaction();
+                Statement::Commit
+            }
+            "ROLLBACK" => {
+                self.optional_transaction();
+                match self.eat_keyword("TO") {
+                    true => Statement::RollbackTo(self.savepoint()?),
+                    false => Statement::Rollback,
+                }
+            }
+            "SAVEPOINT" => Statement::Savepoint(self.name("a savepoint name")?),
+            "RESET" if self.eat_keyword("ALL") => Statement::ResetParameters,
+            "RESET" => match self.parameter()? {
+                Parameter::ReadAge => return Err(read_only()),
+                parameter @ (Parameter::ReadConsistency
+                | Parameter::DefinitionWait
+                | Parameter::Session(_)) => Statement::ResetParameter(parameter),
+            },
+            "DISCARD" => self.expect_keyword("ALL").map(|()| Statement::Discard)?,
+            "RELEASE" if !self.eat_keyword("LOCK") => {
+                Statement::ReleaseSavepoint(self.savepoint()?)
+            }
+            _ => Statement::Admin(self.admin_statement(&verb, start)?),
+        })
+    }
+
+    /// Parses the rest of a statement whose first token, at index `start`, is `verb`. For
+    /// `RELEASE`, the caller has also consumed `LOCK`.
+    fn admin_statement(&mut self, verb: &str, start: usize) -> Parsed<AdminStatement> {
+        Ok(match verb {
+            "DRAIN" => AdminStatement::DrainNode(self.node()?),
+            "UNDRAIN" => AdminStatement::UndrainNode(self.node()?),
+            "TRANSFER" => {
+                self.expect_keyword("LEADER")?;
+                let to = self.eat_keyword("TO").then(|| self.name("a member")).transpose()?;
+                AdminStatement::TransferLeader(to)
+            }
+            "REBALANCE" => AdminStatement::Rebalance { dry_run: self.dry_run()? },
+            "MOVE" => {
+                if !self.eat_keyword("SHARDS") {
+                    self.expect_keyword("SHARD")?;
+                }
+                let shards = self.name("a shard")?;
+                self.expect_keyword("TO")?;
+                AdminStatement::MoveShards { shards, to: self.name("a group")? }
+            }
+            "ABORT" => {
+                self.expect_keyword("MIGRATION")?;
+                AdminStatement::AbortMigration(self.number("a migration ID")?)
+            }
+            "DECOMMISSION" => {
+                let node = self.node()?;
+                AdminStatement::DecommissionNode { node, dry_run: self.dry_run()? }
+            }
+            "RELEASE" => AdminStatement::ReleaseLock(self.lock()?),
+            "REVOKE" => {
+                self.expect_keyword("LOCK")?;
+                AdminStatement::RevokeLock(self.lock()?)
+            }
+            "PAUSE" => AdminStatement::PauseSchedule(self.schedule()?),
+            "RESUME" => AdminStatement::ResumeSchedule(self.schedule()?),
+            "RUN" => AdminStatement::RunSchedule(self.schedule()?),
+            "SELECT" | "WITH" => {
+                let text = "SELECT is only available through `tenure sql serve` and the PostgreSQL \
+                     views; use SHOW here, as in SHOW LOCKS LIKE 'orders/%' LIMIT 10";
+                return Err(StatementError::new(SqlState::FeatureNotSupported, text));
+            }
+            _ => {
+                self.next = start;
+                let (at, token) = self.current();
+                let hint = match did_you_mean(verb, VERBS.iter().copied()) {
+                    none if none.is_empty() => "; see docs/reference/statements.md".to_owned(),
+                    hint => hint,
+                };
+                let text = format!("unknown statement {token:?}, at byte {at}{hint}");
+                return Err(StatementError::new(SqlState::SyntaxError, text));
+            }
+        })
+    }
+
+    /// Consumes an optional `IF EXISTS`.
+    fn if_exists(&mut self) -> Parsed<bool> {
+        if !self.eat_keyword("IF") {
+            return Ok(false);
+        }
+        self.expect_keyword("EXISTS").map(|()| true)
+    }
+
+    fn create(&mut self) -> Parsed<Statement> {
+        let kind = self.name("an object kind")?.to_ascii_lowercase();
+        let if_not_exists = self.eat_keyword("IF");
+        if if_not_exists {
+            self.expect_keyword("NOT")?;
+            self.expect_keyword("EXISTS")?;
+        }
+        let name = self.name("a name")?;
+        let parent = self.eat_keyword("ON").then(|| self.name("a parent name")).transpose()?;
+        self.expect_keyword("AS")?;
+        let payload = self.bytes("a definition")?;
+        let action = DefinitionAction::Create { parent, payload, if_not_exists };
+        Ok(Statement::Define(Definition { kind, name, action }))
+    }
+
+    fn alter(&mut self) -> Parsed<Statement> {
+        let kind = self.name("an object kind")?.to_ascii_lowercase();
+        let (if_exists, name) = (self.if_exists()?, self.name("a name")?);
+        let mut action = if self.eat_keyword("RENAME") {
+            self.expect_keyword("TO")?;
+            DefinitionAction::Rename { to: self.name("a new name")?, expected: None, if_exists }
+        } else {
+            self.expect_keyword("AS")?;
+            let payload = self.bytes("a definition")?;
+            DefinitionAction::Replace { payload, expected: None, if_exists }
+        };
+        if self.eat_keyword("EXPECT") {
+            self.expect_keyword("VERSION")?;
+            let version = self.number("a version")?;
+            if let DefinitionAction::Replace { expected, .. }
+            | DefinitionAction::Rename { expected, .. } = &mut action
+            {
+                *expected = Some(version);
+            }
+        }
+        Ok(Statement::Define(Definition { kind, name, action }))
+    }
+
+    fn node(&mut self) -> Parsed<String> {
+        self.expect_keyword("NODE")?;
+        self.name("a node")
+    }
+
+    /// Parses `[IF EXISTS] 'key'`.
+    fn lock(&mut self) -> Parsed<NamedLock> {
+        let if_exists = self.if_exists()?;
+        Ok(NamedLock { if_exists, key: self.bytes("a lock name")? })
+    }
+
+    fn schedule(&mut self) -> Parsed<String> {
+        self.expect_keyword("SCHEDULE")?;
+        self.name("a schedule ID")
+    }
+
+    fn show(&mut self) -> Parsed<Statement> {
+        if self.eat_keyword("ROUTING") {
+            return Ok(Statement::ShowRouting(match self.peek() {
+                Some(Lexeme::Text(_)) => RoutingKey::Key(self.bytes("a key")?),
+                Some(Lexeme::Word(_) | Lexeme::Symbol(_)) | None => {
+                    let expected = "a quoted key or a shard number";
+                    let start = self.next;
+                    let shard = u32::try_from(self.number(expected)?);
+                    RoutingKey::Shard(shard.map_err(|_| {
+                        self.next = start;
+                        self.unexpected(expected)
+                    })?)
+                }
+            }));
+        }
+        if self.eat_keyword("SCHEMA") {
+            return self.expect_keyword("VERSION").map(|()| Statement::ShowSchemaVersion);
+        }
+        if let Some(parameter) = self.multi_word_parameter()? {
+            return Ok(Statement::ShowParameter(parameter));
+        }
+        let name = self.name("a table")?.to_ascii_lowercase();
+        if let Some(parameter) = parameter(&name) {
+            return Ok(Statement::ShowParameter(parameter));
+        }
+        let plain = name.strip_prefix("tenure.").unwrap_or(&name);
+        let Some(table) = Table::ALL.iter().copied().find(|table| table.name() == plain) else {
+            let hint = did_you_mean(plain, Table::ALL.iter().map(|table| table.name()));
+            let tables =
+                || Table::ALL.iter().map(|table| table.name()).collect::<Vec<_>>().join(", ");
+            let hint =
+                if hint.is_empty() { format!("; the tables are {}", tables()) } else { hint };
+            let text = format!("table {name:?} does not exist{hint}");
+            return Err(StatementError::new(SqlState::UndefinedTable, text));
+        };
+        Ok(Statement::Show { table, filter: self.filter()? })
+    }
+
+    fn filter(&mut self) -> Parsed<RowFilter> {
+        let mut filter = RowFilter { prefix: Vec::new(), limit: None };
+        if self.eat_keyword("LIKE") {
+            let pattern = self.bytes("a pattern such as 'orders/%'")?;
+            let prefix = pattern.strip_suffix(b"%").filter(|prefix| !prefix.contains(&b'%'));
+            filter.prefix = prefix.map(<[u8]>::to_vec).ok_or_else(|| {
+                let text = "LIKE supports only prefix patterns, such as 'orders/%'";
+                StatementError::new(SqlState::FeatureNotSupported, text)
+            })?;
+        }
+        if self.eat_keyword("LIMIT") {
+            filter.limit = Some(self.number("a number of rows")? as usize);
+        }
+        Ok(filter)
+    }
+
+    /// Consumes an optional multi-word parameter name, such as `TIME ZONE`.
+    fn multi_word_parameter(&mut self) -> Parsed<Option<Parameter>> {
+        let name = if self.eat_keyword("TRANSACTION") {
+            self.expect_keyword("ISOLATION")?;
+            self.expect_keyword("LEVEL")?;
+            "transaction_isolation"
+        } else if self.eat_keyword("TIME") {
+            self.expect_keyword("ZONE")?;
+            "timezone"
+        } else {
+            return Ok(None);
+        };
+        Ok(parameter(name))
+    }
+
+    fn parameter(&mut self) -> Parsed<Parameter> {
+        let name = self.name("a parameter")?;
+        parameter(&name.to_ascii_lowercase()).ok_or_else(|| {
+            let text = format!("unrecognized parameter {name:?}; see docs/reference/statements.md");
+            StatementError::new(SqlState::UndefinedObject, text)
+        })
+    }
+
+    /// Consumes the optional noise word `WORK` or `TRANSACTION`.
+    fn optional_transaction(&mut self) {
+        let _ = self.eat_keyword("WORK") || self.eat_keyword("TRANSACTION");
+    }
+
+    /// Parses `[SAVEPOINT] name`.
+    fn savepoint(&mut self) -> Parsed<String> {
+        self.eat_keyword("SAVEPOINT");
+        self.name("a savepoint name")
+    }
+
+    /// Parses transaction modes such as `ISOLATION LEVEL READ COMMITTED` and `READ ONLY`. Returns
+    /// whether the transaction is read-only, or `None` if unspecified.
+    fn transaction_modes(&mut self) -> Parsed<Option<bool>> {
+        let mut read_only = None;
+        loop {
+            if self.eat_keyword("ISOLATION") {
+                self.expect_keyword("LEVEL")?;
+                if self.eat_keyword("READ") {
+                    if !self.eat_keyword("UNCOMMITTED") {
+                        self.expect_keyword("COMMITTED")?;
+                    }
+                } else if self.eat_keyword("SERIALIZABLE") || self.eat_keyword("REPEATABLE") {
+                    let text = "the only supported isolation level is READ COMMITTED";
+                    return Err(StatementError::new(SqlState::FeatureNotSupported, text));
+                } else {
+                    return Err(self.unexpected("READ COMMITTED"));
+                }
+            } else if self.eat_keyword("READ") {
+                read_only = Some(self.eat_keyword("ONLY"));
+                if read_only == Some(false) {
+                    self.expect_keyword("WRITE")?;
+                }
+            } else if self.eat_keyword("NOT") {
+                self.expect_keyword("DEFERRABLE")?;
+            } else if !self.eat_keyword("DEFERRABLE") {
+                return Ok(read_only);
+            }
+            self.eat_symbol(',');
+        }
+    }
+
+    fn set(&mut self) -> Parsed<Statement> {
+        if self.eat_keyword("LOCAL") {
+            let text = "SET LOCAL is not supported; use SET, which ROLLBACK undoes";
+            return Err(StatementError::new(SqlState::FeatureNotSupported, text));
+        }
+        if self.eat_keyword("SESSION") && self.eat_keyword("CHARACTERISTICS") {
+            self.expect_keyword("AS")?;
+            self.expect_keyword("TRANSACTION")?;
+            let read_only = self.transaction_modes()?;
+            return Ok(Statement::SetTransaction { session_default: true, read_only });
+        }
+        if self.eat_keyword("TRANSACTION") {
+            let read_only = self.transaction_modes()?;
+            return Ok(Statement::SetTransaction { session_default: false, read_only });
+        }
+        let parameter = match self.multi_word_parameter()? {
+            Some(parameter) => parameter,
+            None => {
+                let parameter = self.parameter()?;
+                if !self.eat_symbol('=') {
+                    self.expect_keyword("TO")?;
+                }
+                parameter
+            }
+        };
+        if self.eat_keyword("DEFAULT") && parameter != Parameter::ReadAge {
+            return Ok(Statement::ResetParameter(parameter));
+        }
+        let mut value = self.name("a value")?;
+        while matches!(parameter, Parameter::Session(_)) && self.eat_symbol(',') {
+            value = format!("{value}, {}", self.name("a value")?);
+        }
+        match parameter {
+            Parameter::Session(parameter) => {
+                let value = parameter.normalize(value)?;
+                Ok(Statement::SetSessionParameter { parameter, value })
+            }
+            Parameter::ReadConsistency => {
+                Ok(Statement::SetReadConsistency(ReadLevel::parse(&value)?))
+            }
+            Parameter::DefinitionWait => {
+                let seconds =
+                    value.parse().ok().filter(|seconds| *seconds <= DEFINITION_WAIT_MAX_S);
+                let seconds = seconds.ok_or_else(|| {
+                    let text = format!(
+                        "ddl_wait: expected 0 to {DEFINITION_WAIT_MAX_S} seconds, got {value:?}"
+                    );
+                    StatementError::new(SqlState::InvalidParameterValue, text)
+                })?;
+                Ok(Statement::SetDefinitionWait(Duration::from_secs(seconds)))
+            }
+            Parameter::ReadAge => Err(read_only()),
+        }
+    }
+}
+
+/// Looks up a parameter by its lowercase name.
+pub(super) fn parameter(name: &str) -> Option<Parameter> {
+    match name {
+        "tenure.read_consistency" => Some(Parameter::ReadConsistency),
+        "tenure.ddl_wait" => Some(Parameter::DefinitionWait),
+        "tenure.read_age_ms" => Some(Parameter::ReadAge),
+        _ => SessionParameter::find(name).map(Parameter::Session),
+    }
+}
+
+fn read_only() -> StatementError {
+    let text = "cannot set tenure.read_age_ms: the parameter is read-only";
+    StatementError::new(SqlState::InvalidParameterValue, text)
+}

@@ -1,0 +1,533 @@
+//! Builds system table rows from the ledger and from process status reports.
+
+use std::collections::BTreeMap;
+
+use super::sqlstate::{SqlState, StatementError};
+use super::statement::{ROWS_MAX, RoutingKey, RowFilter};
+use super::table::{SqlValue, Table};
+use crate::base::clock::NS_PER_MS;
+use crate::base::{Error, Key, Result, Status};
+use crate::engine::LedgerReader;
+use crate::ledger::schedules::RunInfo;
+use crate::ledger::{LockMode, LockView};
+use crate::node::{Node, PeerState};
+use crate::replication::{GroupStatus, ReplicaStatus};
+use crate::status;
+use crate::status::{LevelReader, NodeCallbackError, RangeOverview, next_ticks};
+
+/// Page size range for lock scans. The page size follows the statement's `LIMIT`. A lock may yield
+/// no rows: `SHOW WAITERS` skips the locks that have no waiters. Without a minimum page size,
+/// `LIMIT 1` could then fetch thousands of locks one at a time.
+const LOCK_PAGE_SIZE: std::ops::RangeInclusive<usize> = 64..=1_024;
+/// Page size for schedule scans.
+const SCHEDULE_PAGE_SIZE: u32 = 200;
+/// Number of hash slots in Redis Cluster.
+const REDIS_SLOTS: u32 = 16_384;
+
+pub(super) type Row = Vec<SqlValue>;
+
+/// Returns the rows of a table that match a filter, in the table's order.
+///
+/// # Errors
+/// [`SqlState::ProgramLimitExceeded`] if the result exceeds 100 000 rows, and any error from the
+/// cluster.
+pub(super) fn rows(
+    node: &Node,
+    reader: &LevelReader<'_>,
+    table: Table,
+    filter: &RowFilter,
+) -> std::result::Result<Vec<Row>, StatementError> {
+    // Fetch one extra row to detect an oversized result.
+    let limit = filter.limit.unwrap_or(ROWS_MAX + 1).min(ROWS_MAX + 1);
+    let prefix = &filter.prefix;
+    let mut rows = match table {
+        Table::Alerts => alerts(node),
+        Table::CallbackErrors => reader.callback_errors()?.iter().map(callback_error).collect(),
+        Table::Changes => changes(node)?,
+        Table::Events => events(node, reader)?,
+        Table::Groups => reader.groups(prefix)?.iter().map(group).collect(),
+        Table::Hosts => hosts(node)?,
+        Table::Objects => objects(node)?,
+        Table::Gates => gates(node)?,
+        Table::Leases => leases(reader, prefix, limit)?,
+        Table::Locks => scan_locks(reader, prefix, limit, holder_rows)?,
+        Table::Members => members(node),
+        Table::Migrations => migrations(reader)?,
+        Table::Peers => peers(node)?,
+        Table::Ranges => reader.ranges(None)?.1.iter().map(range).collect(),
+        Table::Replicas => reader.groups(prefix)?.iter().flat_map(replicas).collect(),
+        Table::Runs => runs(reader)?,
+        Table::Schedules => schedules(node, reader)?,
+        Table::Sessions => sessions(reader)?,
+        Table::Waiters => scan_locks(reader, prefix, limit, waiter_rows)?,
+    };
+    if !prefix.is_empty()
+        && let Some(at) = table.columns().iter().position(|c| c.name == table.name_column())
+    {
+        // Match the decoded name, because the row may hold it in hex.
+        rows.retain(|row| match row.get(at) {
+            Some(SqlValue::Text(name)) => SqlValue::decode_text(name).starts_with(prefix),
+            _ => false,
+        });
+    }
+    rows.truncate(limit);
+    if rows.len() > ROWS_MAX {
+        let text =
+            format!("the result has more than {ROWS_MAX} rows; add LIKE 'prefix%' or LIMIT n");
+        return Err(StatementError::new(SqlState::ProgramLimitExceeded, text));
+    }
+    Ok(rows)
+}
+
+/// Returns the route for a key or a shard.
+///
+/// # Errors
+/// [`SqlState::UndefinedObject`] if the shard does not exist. [`SqlState::FeatureNotSupported`] if
+/// the argument is a key and the shard count differs from Redis Cluster's. Tenure knows only Redis
+/// Cluster's mapping from keys to shards.
+pub(super) fn routing(
+    reader: &LevelReader<'_>,
+    key: &RoutingKey,
+) -> std::result::Result<Row, StatementError> {
+    let shard = match key {
+        RoutingKey::Shard(shard) => *shard,
+        RoutingKey::Key(key) => redis_slot(key),
+    };
+    let (shards, ranges) = reader.ranges(Some(shard))?;
+    if matches!(key, RoutingKey::Key(_)) && shards != REDIS_SLOTS && shards != 0 {
+        let text = format!(
+            "cannot route a key: only the host can map keys to these {shards} shards; specify the \
+             shard number, as in SHOW ROUTING 17"
+        );
+        return Err(StatementError::new(SqlState::FeatureNotSupported, text));
+    }
+    let range = ranges.first().ok_or_else(|| {
+        let text = match shards {
+            0 => "no shards are defined; see docs/guides/shards.md".to_owned(),
+            _ => {
+                format!("shard {shard} does not exist: there are {shards} shards, numbered from 0")
+            }
+        };
+        StatementError::new(SqlState::UndefinedObject, text)
+    })?;
+    let (primary, token) = primary_columns(range);
+    Ok(vec![
+        SqlValue::integer(shard),
+        SqlValue::text(&range.group),
+        primary,
+        SqlValue::text(&range.address),
+        token,
+    ])
+}
+
+/// Returns a key's Redis Cluster hash slot: the CRC-16 (XMODEM) of the key modulo 16384. If the
+/// first `{...}` in the key is not empty, only this hash tag is hashed.
+fn redis_slot(key: &[u8]) -> u32 {
+    let tagged = key.iter().position(|byte| *byte == b'{').and_then(|open| {
+        let inside = &key[open + 1..];
+        inside.iter().position(|byte| *byte == b'}').map(|end| &inside[..end])
+    });
+    let hashed = tagged.filter(|tag| !tag.is_empty()).unwrap_or(key);
+    let crc = hashed.iter().fold(0_u16, |crc, byte| {
+        (0..8).fold(crc ^ u16::from(*byte) << 8, |crc, _| {
+            crc << 1 ^ if crc & 0x8000 == 0 { 0 } else { 0x1021 }
+        })
+    });
+    u32::from(crc) % REDIS_SLOTS
+}
+
+fn changes(node: &Node) -> Result<Vec<Row>> {
+    let changes = node.catalog_changes(ROWS_MAX)?.into_iter().map(|change| {
+        vec![
+            SqlValue::integer(change.version),
+            SqlValue::text(change.id),
+            SqlValue::text(change.by),
+            SqlValue::integer(change.age_ms),
+            SqlValue::integer(change.steps),
+            SqlValue::Boolean(change.converged),
+            SqlValue::text(change.pending_hosts.join(" ")),
+        ]
+    });
+    Ok(changes.collect())
+}
+
+fn hosts(node: &Node) -> Result<Vec<Row>> {
+    let hosts = node.catalog_hosts()?.into_iter().map(|host| {
+        vec![
+            SqlValue::text(host.node),
+            SqlValue::integer(host.applied),
+            SqlValue::integer(host.old_leases),
+            SqlValue::integer(host.oldest_ms),
+            SqlValue::text(host.stalled),
+        ]
+    });
+    Ok(hosts.collect())
+}
+
+fn objects(node: &Node) -> Result<Vec<Row>> {
+    let (table, _) = node.catalog_objects()?;
+    let parent = |id: u64| table.after(id.wrapping_sub(1)).next().filter(|object| object.id == id);
+    let objects = table.after(0).map(|object| {
+        let parent = parent(object.parent).filter(|_| object.parent != 0);
+        vec![
+            SqlValue::integer(object.id),
+            SqlValue::text(&*object.name.kind),
+            SqlValue::text(&object.name.name),
+            parent.map_or(SqlValue::Null, |parent| SqlValue::text(&parent.name.name)),
+            SqlValue::integer(object.version),
+            SqlValue::integer(object.changed),
+            SqlValue::bytes(&object.payload),
+        ]
+    });
+    Ok(objects.collect())
+}
+
+/// Returns the schema version that each catalog host has applied.
+///
+/// # Errors
+/// Any error from the cluster.
+pub(super) fn schema_version(node: &Node) -> Result<Vec<Row>> {
+    let (position, hosts) = (node.catalog_position()?, node.catalog_hosts()?);
+    let min_applied = hosts.iter().map(|host| host.applied).min().unwrap_or(position.version);
+    let rows = hosts.into_iter().map(|host| {
+        let versions = [host.applied, min_applied, position.version].map(SqlValue::integer);
+        [SqlValue::text(host.node)].into_iter().chain(versions).collect()
+    });
+    Ok(rows.collect())
+}
+
+fn alerts(node: &Node) -> Vec<Row> {
+    let alerts = &status::view(node, true).alerts;
+    let row = |alert: &status::alerts::Alert| {
+        vec![
+            SqlValue::text(alert.id),
+            SqlValue::text(alert.level.as_str()),
+            SqlValue::text(&alert.title),
+            SqlValue::text(&alert.text),
+            alert.since.map_or(SqlValue::Null, |since| SqlValue::Timestamp(since as i64)),
+            SqlValue::text(&alert.fix),
+            SqlValue::text(&alert.node),
+            SqlValue::text(&alert.subject),
+        ]
+    };
+    alerts.iter().map(row).collect()
+}
+
+fn gates(node: &Node) -> Result<Vec<Row>> {
+    let status = status::view(node, true);
+    // If the ledger is unreadable, an empty result would wrongly suggest that there are no gates.
+    if status.gates.is_empty() && status.is_cluster() && !status.ledger_known {
+        let message = "cannot list the gates: the ledger is not readable; check that the cluster \
+                       has a quorum, and that this client may read all keys";
+        return Err(Error::new(Status::Unavailable, message));
+    }
+    let row = |gate: &status::view::GateRow| {
+        vec![
+            SqlValue::text(&gate.node),
+            SqlValue::text(&gate.name),
+            SqlValue::text(&gate.phase),
+            SqlValue::integer(gate.epoch),
+            SqlValue::integer(gate.remaining_ms),
+            gate.rejected_1h.map_or(SqlValue::Null, SqlValue::integer),
+            SqlValue::text(gate.reason.as_deref().unwrap_or_default()),
+            SqlValue::text(&gate.lease),
+            SqlValue::text(gate.lease_key.as_deref().unwrap_or_default()),
+            SqlValue::text(gate.candidates.join(" ")),
+        ]
+    };
+    Ok(status.gates.iter().map(row).collect())
+}
+
+fn members(node: &Node) -> Vec<Row> {
+    let row = |member: &status::view::MemberRow| {
+        vec![
+            SqlValue::text(&member.name),
+            SqlValue::text(&member.address),
+            SqlValue::text(&member.state),
+            SqlValue::Boolean(member.role == "leader"),
+            SqlValue::Boolean(member.role != "learner"),
+            member.behind.map_or(SqlValue::Null, SqlValue::integer),
+            SqlValue::text(member.version.as_deref().unwrap_or_default()),
+        ]
+    };
+    status::view(node, true).members.iter().map(row).collect()
+}
+
+/// Returns one row per other process: the cluster members, and the peers known through gossip.
+fn peers(node: &Node) -> Result<Vec<Row>> {
+    let gossip = match node.peers() {
+        // Gossip is disabled.
+        Err(error) if error.status() == Status::Misuse => Vec::new(),
+        known => known?,
+    };
+    let (own, unreachable) = (node.id().as_str(), node.unreachable_members());
+    let member_row = |member: &status::view::MemberRow| {
+        let state = match member.state.as_str() {
+            _ if member.rtt_us.is_some() => PeerState::Alive.as_str(),
+            "unreachable" => PeerState::Suspect.as_str(),
+            _ => "",
+        };
+        let row = vec![
+            SqlValue::text(own),
+            SqlValue::text(&member.name),
+            SqlValue::text(state),
+            SqlValue::text(if unreachable.contains(&member.name) { "open" } else { "closed" }),
+            SqlValue::optional(member.unreachable_ms),
+            SqlValue::text(&member.address),
+            SqlValue::optional(member.rtt_us.map(|us| us.div_ceil(1_000))),
+        ];
+        (member.name.clone(), row)
+    };
+    let status = status::view(node, true);
+    let others = status.members.iter().filter(|member| member.name != own);
+    let mut rows: BTreeMap<String, Row> = others.map(member_row).collect();
+    for peer in gossip {
+        let round_trip = rows.remove(&peer.node).and_then(|mut row| row.pop());
+        let row = vec![
+            SqlValue::text(own),
+            SqlValue::text(&peer.node),
+            SqlValue::text(peer.state),
+            SqlValue::text(peer.breaker),
+            SqlValue::integer(peer.since_ms),
+            SqlValue::text(peer.address),
+            round_trip.unwrap_or(SqlValue::Null),
+        ];
+        rows.insert(peer.node, row);
+    }
+    Ok(rows.into_values().collect())
+}
+
+fn leases(reader: &LevelReader<'_>, prefix: &[u8], limit: usize) -> Result<Vec<Row>> {
+    let leases = reader.issued_leases(prefix, limit)?.into_iter().map(|lease| {
+        vec![
+            SqlValue::bytes(lease.lease_key.as_bytes()),
+            SqlValue::text(lease.holder),
+            SqlValue::integer(lease.epoch),
+            SqlValue::integer(lease.remaining_ms),
+        ]
+    });
+    Ok(leases.collect())
+}
+
+fn sessions(reader: &LevelReader<'_>) -> Result<Vec<Row>> {
+    let sessions = reader.sessions()?.into_iter().map(|session| {
+        vec![
+            SqlValue::integer(session.id.0),
+            SqlValue::text(session.name),
+            SqlValue::integer(session.ttl_ms),
+            SqlValue::integer(session.remaining_ms),
+        ]
+    });
+    Ok(sessions.collect())
+}
+
+/// Scans the locks whose keys start with `prefix` and converts them to rows with `append_rows`.
+/// Stops after the page that reaches `limit` rows, so the result may exceed `limit`.
+fn scan_locks(
+    reader: &LevelReader<'_>,
+    prefix: &[u8],
+    limit: usize,
+    append_rows: fn(&LockView, &mut Vec<Row>),
+) -> Result<Vec<Row>> {
+    let (mut rows, mut after): (Vec<Row>, Option<Key>) = (Vec::new(), None);
+    let page_size = limit.clamp(*LOCK_PAGE_SIZE.start(), *LOCK_PAGE_SIZE.end());
+    loop {
+        let page = reader.locks(prefix, after.as_ref(), page_size)?;
+        page.iter().for_each(|lock| append_rows(lock, &mut rows));
+        if page.len() < page_size || rows.len() >= limit {
+            return Ok(rows);
+        }
+        after = page.last().map(|lock| lock.key.clone());
+    }
+}
+
+fn holder_rows(lock: &LockView, rows: &mut Vec<Row>) {
+    rows.extend(lock.holders.iter().map(|holder| {
+        vec![
+            SqlValue::integer(holder.token.0),
+            SqlValue::bytes(lock.key.as_bytes()),
+            SqlValue::text(&holder.name),
+            SqlValue::integer(holder.session.0),
+            SqlValue::Text(match holder.mode {
+                LockMode::Exclusive => "exclusive".to_owned(),
+                LockMode::Shared => "shared".to_owned(),
+                LockMode::Semaphore { units, limit } => format!("{units} of {limit}"),
+            }),
+            SqlValue::integer(holder.held_ms),
+            SqlValue::integer(holder.remaining_ms),
+            SqlValue::integer(lock.waiters.len()),
+            SqlValue::bytes(&holder.metadata),
+        ]
+    }));
+}
+
+fn waiter_rows(lock: &LockView, rows: &mut Vec<Row>) {
+    rows.extend(lock.waiters.iter().zip(1_i64..).map(|(waiter, position)| {
+        vec![
+            SqlValue::integer(waiter.req),
+            SqlValue::bytes(lock.key.as_bytes()),
+            SqlValue::Integer(position),
+            SqlValue::text(&waiter.name),
+            SqlValue::integer(waiter.waited_ms),
+        ]
+    }));
+}
+
+fn primary_columns(range: &RangeOverview) -> (SqlValue, SqlValue) {
+    match &range.primary {
+        Some((name, token)) => (SqlValue::text(name), SqlValue::integer(token.0)),
+        None => (SqlValue::Null, SqlValue::Null),
+    }
+}
+
+fn range(range: &RangeOverview) -> Row {
+    let (primary, token) = primary_columns(range);
+    vec![
+        SqlValue::integer(range.first),
+        SqlValue::integer(range.last),
+        SqlValue::text(&range.group),
+        primary,
+        SqlValue::text(&range.address),
+        token,
+        SqlValue::text(range.replicas.join(" ")),
+    ]
+}
+
+fn group(group: &GroupStatus) -> Row {
+    vec![
+        SqlValue::text(&group.name),
+        SqlValue::text(group.mode.as_str()),
+        SqlValue::text(group.primary.as_deref().unwrap_or_default()),
+        SqlValue::optional(group.epoch),
+        SqlValue::integer(group.size),
+        SqlValue::integer(group.in_sync_count()),
+        SqlValue::integer(group.min_in_sync),
+        SqlValue::Boolean(group.durable),
+        SqlValue::optional(group.floor.map(|floor| floor.epoch)),
+        SqlValue::optional(group.floor.map(|floor| floor.offset)),
+        SqlValue::optional(group.epoch.map(|_| group.max_loss_ms)),
+        SqlValue::integer(group.shards),
+        SqlValue::text(group.unsafe_options.join(" ")),
+        SqlValue::text(group.problems.join("; ")),
+    ]
+}
+
+fn replicas(group: &GroupStatus) -> Vec<Row> {
+    let row = |replica: &ReplicaStatus| {
+        vec![
+            SqlValue::text(&group.name),
+            SqlValue::text(&replica.node),
+            SqlValue::text(&replica.address),
+            SqlValue::Boolean(group.primary.as_ref() == Some(&replica.node)),
+            SqlValue::Boolean(replica.alive),
+            SqlValue::Boolean(replica.in_sync),
+            SqlValue::Boolean(replica.proven),
+            SqlValue::text(replica.data),
+            SqlValue::optional(replica.position.map(|position| position.epoch)),
+            SqlValue::optional(replica.position.map(|position| position.offset)),
+            SqlValue::optional(replica.lag_ms),
+            SqlValue::optional(replica.lag_offset),
+            SqlValue::text(replica.state),
+        ]
+    };
+    group.replicas.iter().map(row).collect()
+}
+
+fn callback_error(NodeCallbackError { node, error }: &NodeCallbackError) -> Row {
+    vec![
+        SqlValue::text(node),
+        SqlValue::text(&error.callback),
+        SqlValue::text(&error.group),
+        SqlValue::Boolean(error.is_failing),
+        SqlValue::text(&error.message),
+    ]
+}
+
+fn events(node: &Node, reader: &LevelReader<'_>) -> Result<Vec<Row>> {
+    let events = node.read_events(reader, 0)?.events.into_iter().rev().map(|event| {
+        let (at_ms, _, text) = status::events::line(&event);
+        vec![
+            SqlValue::integer(event.number),
+            SqlValue::Timestamp(at_ms as i64),
+            SqlValue::text(event.kind),
+            SqlValue::text(event.name),
+            SqlValue::text(event.holder),
+            SqlValue::text(event.successor),
+            SqlValue::optional(event.max_loss_ms),
+            SqlValue::text(text),
+        ]
+    });
+    Ok(events.collect())
+}
+
+fn migrations(reader: &LevelReader<'_>) -> Result<Vec<Row>> {
+    let row = |migration: crate::status::MigrationOverview| {
+        vec![
+            SqlValue::integer(migration.id),
+            SqlValue::text(migration.shards),
+            SqlValue::text(migration.from),
+            SqlValue::text(migration.to),
+            SqlValue::text(migration.step),
+            SqlValue::integer(migration.copied),
+            SqlValue::optional(Some(migration.total).filter(|total| *total != 0)),
+            SqlValue::milliseconds(migration.age),
+            SqlValue::milliseconds(migration.idle),
+            SqlValue::text(migration.note),
+        ]
+    };
+    Ok(reader.migrations()?.into_iter().map(row).collect())
+}
+
+fn runs(reader: &LevelReader<'_>) -> Result<Vec<Row>> {
+    let row = |run: RunInfo| {
+        vec![
+            SqlValue::integer(run.run),
+            if run.token.0 == 0 { SqlValue::Null } else { SqlValue::integer(run.token.0) },
+            SqlValue::text(run.schedule),
+            SqlValue::text(run.target),
+            SqlValue::Timestamp(run.tick_ms),
+            SqlValue::integer(run.attempt),
+            SqlValue::text(run.node),
+            SqlValue::text(run.state.as_str()),
+            SqlValue::Real(f64::from(run.progress) / 1000.0),
+            SqlValue::text(run.reason),
+        ]
+    };
+    Ok(reader.active_runs(ROWS_MAX as u32 + 1)?.into_iter().map(row).collect())
+}
+
+fn schedules(node: &Node, reader: &LevelReader<'_>) -> Result<Vec<Row>> {
+    let now_ms = (node.clock().realtime_ns() / NS_PER_MS) as i64;
+    let (mut rows, mut page) = (Vec::new(), reader.list_schedules("", SCHEDULE_PAGE_SIZE)?);
+    while let Some(end) = page.last() {
+        rows.extend(page.iter().map(|schedule| {
+            let (definition, last) = (&schedule.definition, schedule.last.as_ref());
+            let next = next_ticks(definition, now_ms);
+            vec![
+                SqlValue::text(&definition.id),
+                SqlValue::Boolean(definition.enabled),
+                SqlValue::Boolean(schedule.paused.is_some()),
+                next.first().map_or(SqlValue::Null, |tick| SqlValue::Timestamp(*tick)),
+                last.map_or(SqlValue::Null, |record| SqlValue::Timestamp(record.tick_ms)),
+                SqlValue::text(last.map_or("", |record| record.state.as_str())),
+            ]
+        }));
+        page = reader.list_schedules(&end.definition.id, SCHEDULE_PAGE_SIZE)?;
+    }
+    Ok(rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::redis_slot;
+
+    /// The test vectors come from the Redis Cluster specification.
+    #[test]
+    fn slots_match_redis_cluster() {
+        assert_eq!(redis_slot(b"123456789"), 0x31c3);
+        assert_eq!(redis_slot(b"{user1000}.following"), redis_slot(b"{user1000}.followers"));
+        assert_eq!(redis_slot(b"foo{}{bar}"), 8363);
+        assert_ne!(redis_slot(b"foo{}{bar}"), redis_slot(b"bar"));
+        assert_eq!(redis_slot(b"foo{{bar}}zap"), redis_slot(b"{bar"));
+    }
+}

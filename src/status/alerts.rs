@@ -1,0 +1,976 @@
+//! Alert rules. The status page, `tenure status` and the alert metrics all use these rules, and the
+//! Prometheus rules are based on those metrics. `docs/operations/monitoring.md` has a section for
+//! each rule.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+
+use super::format::{
+    count, escaped, format_duration, list, name_argument, name_list, responding_members,
+    shell_quote,
+};
+use super::view::{GateRow, MemberRow, ScheduleRow, StatusView};
+use crate::catalog::CatalogHostRow;
+use crate::node::ProcessInfo;
+use crate::replication::GroupStatus;
+use crate::status::NodeCallbackError;
+
+/// Alert when a certificate expires in fewer than this many seconds.
+const CERTIFICATE_WARNING_S: i64 = 14 * 86_400;
+/// Alert when p99 fsync latency exceeds this many microseconds.
+const SLOW_FSYNC_US: u64 = 50_000;
+
+/// Alert severity.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AlertLevel {
+    /// No problem.
+    #[default]
+    Ok,
+    /// Informational: no action is required.
+    Info,
+    /// Warning: action is required within hours or days.
+    Warning,
+    /// Critical: immediate action is required.
+    Critical,
+}
+
+impl AlertLevel {
+    /// Returns the level's name as it appears in JSON.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            AlertLevel::Ok => "ok",
+            AlertLevel::Info => "info",
+            AlertLevel::Warning => "warning",
+            AlertLevel::Critical => "critical",
+        }
+    }
+}
+
+/// An active alert.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Alert {
+    /// ID of the rule that raised the alert.
+    pub id: &'static str,
+    /// Severity, which is fixed per rule.
+    pub level: AlertLevel,
+    /// One-line summary, without a trailing period.
+    pub title: String,
+    /// Explanation and remedy.
+    pub text: String,
+    /// When the alert was first seen, in Unix milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since: Option<u64>,
+    /// The suggested fix: a complete command or a setting change. Empty if there is none.
+    pub fix: String,
+    /// The affected member or server. Empty if the alert is not about one.
+    pub node: String,
+    /// The affected gate, group, schedule or migration. Empty if the alert is not about one.
+    pub subject: String,
+}
+
+/// An alert without its rule's ID and severity.
+#[derive(Default)]
+struct Finding {
+    node: String,
+    subject: String,
+    title: String,
+    text: String,
+    fix: String,
+}
+
+/// A rule that derives alerts from a status.
+pub struct AlertRule {
+    /// Stable ID.
+    pub id: &'static str,
+    /// Severity of the rule's alerts.
+    pub level: AlertLevel,
+    evaluate: fn(&StatusView) -> Vec<Finding>,
+}
+
+const fn rule(
+    id: &'static str,
+    level: AlertLevel,
+    evaluate: fn(&StatusView) -> Vec<Finding>,
+) -> AlertRule {
+    AlertRule { id, level, evaluate }
+}
+
+/// All alert rules, most severe first.
+pub const RULES: [AlertRule; 28] = [
+    rule("no_quorum", AlertLevel::Critical, no_quorum),
+    rule("node_poisoned", AlertLevel::Critical, node_poisoned),
+    rule("member_unreachable", AlertLevel::Critical, member_unreachable),
+    rule("member_lagging", AlertLevel::Critical, member_lagging),
+    rule("group_no_primary", AlertLevel::Critical, group_no_primary),
+    rule("group_below_min_in_sync", AlertLevel::Critical, group_below_min_in_sync),
+    rule("gate_no_holder", AlertLevel::Critical, gate_no_holder),
+    rule("writes_rejected", AlertLevel::Critical, writes_rejected),
+    rule("writes_unguarded", AlertLevel::Critical, writes_unguarded),
+    rule("entries_skipped", AlertLevel::Critical, entries_skipped),
+    rule("disk_full", AlertLevel::Critical, disk_full),
+    rule("no_fault_tolerance", AlertLevel::Warning, no_fault_tolerance),
+    rule("group_under_replicated", AlertLevel::Warning, group_under_replicated),
+    rule("callback_failing", AlertLevel::Warning, callback_failing),
+    rule("renewal_late", AlertLevel::Warning, renewal_late),
+    rule("clock_unreliable", AlertLevel::Warning, clock_unreliable),
+    rule("disk_slow", AlertLevel::Warning, disk_slow),
+    rule("certificate_expires", AlertLevel::Warning, certificate_expires),
+    rule("certificate_reload", AlertLevel::Warning, certificate_reload),
+    rule("schedule_failed", AlertLevel::Warning, schedule_failed),
+    rule("schedule_stuck", AlertLevel::Warning, schedule_stuck),
+    rule("schedule_missed", AlertLevel::Warning, schedule_missed),
+    rule("migration_stalled", AlertLevel::Warning, migration_stalled),
+    rule("host_stalled", AlertLevel::Warning, host_stalled),
+    rule("catalog_check_hung", AlertLevel::Warning, catalog_check_hung),
+    rule("ops_listen_failed", AlertLevel::Info, ops_listen_failed),
+    rule("version_skew", AlertLevel::Info, version_skew),
+    rule("unsafe_option", AlertLevel::Info, unsafe_option),
+];
+
+/// Evaluates all rules and returns the active alerts, in the order of [`RULES`].
+pub fn active_alerts(status: &StatusView) -> Vec<Alert> {
+    let evaluate_rule = |rule: &AlertRule| {
+        let (id, level) = (rule.id, rule.level);
+        (rule.evaluate)(status).into_iter().map(move |finding| Alert {
+            id,
+            level,
+            title: finding.title,
+            text: finding.text,
+            since: None,
+            fix: finding.fix,
+            node: finding.node,
+            subject: finding.subject,
+        })
+    };
+    RULES.iter().flat_map(evaluate_rule).collect()
+}
+
+/// Numbers of voters.
+#[derive(Clone, Copy, Debug)]
+pub struct VoterCounts {
+    /// All voters.
+    pub total: usize,
+    /// The size of a quorum.
+    pub quorum: usize,
+    /// Voters that responded to the status query.
+    pub responding: usize,
+    /// Voters that are replicating.
+    pub healthy: usize,
+    /// Voters whose health is not known.
+    pub unknown: usize,
+}
+
+/// Counts the voters of a status.
+pub fn voter_counts(status: &StatusView) -> VoterCounts {
+    let voters = status.members.iter().filter(|member| member.role != "learner");
+    let count = |filter: fn(&MemberRow) -> bool| voters.clone().filter(|m| filter(m)).count();
+    let total = voters.clone().count();
+    VoterCounts {
+        total,
+        quorum: total / 2 + 1,
+        responding: count(|member| member.rtt_us.is_some()),
+        healthy: count(MemberRow::is_healthy),
+        unknown: count(|member| member.state == "unknown"),
+    }
+}
+
+/// Returns a `tenure` command that connects to the cluster, or an empty string for a standalone
+/// node.
+fn command(status: &StatusView, arguments: &str) -> String {
+    status.command.as_ref().map_or_else(String::new, |tenure| format!("{tenure} {arguments}"))
+}
+
+/// Returns the command that tests a member's machine, including the disk if the member has a data
+/// directory.
+fn doctor(member: &MemberRow) -> String {
+    match member.process.data_dir.as_str() {
+        "" => "tenure doctor".to_owned(),
+        data_dir => format!("tenure doctor --data-dir {}", shell_quote(data_dir)),
+    }
+}
+
+/// Returns a finding about `node`. Its text tells the operator to run `fix` on that node's machine.
+fn machine_finding(node: &str, title: String, text: &str, fix: String) -> Finding {
+    let text = format!("{text} Run the suggested command on the machine of {}.", escaped(node));
+    Finding { node: node.to_owned(), subject: String::new(), title, text, fix }
+}
+
+fn no_quorum(status: &StatusView) -> Vec<Finding> {
+    if status.leader.is_some() || !status.is_cluster() {
+        return Vec::new();
+    }
+    let VoterCounts { responding, quorum, total, .. } = voter_counts(status);
+    // There is no leader. Without a leader, a responding member has an `error` only while the
+    // member is waiting to join the cluster.
+    let mut responded = status.members.iter().filter(|member| member.rtt_us.is_some());
+    let waiting = responded.find_map(|member| Some((&member.name, member.error.as_ref()?)));
+    let (title, text) = if let Some((name, reason)) = waiting {
+        ("No leader".to_owned(), format!("{} is not a member yet: {reason}.", escaped(name)))
+    } else if status.whole_cluster && responding < quorum {
+        let text = format!(
+            "A quorum requires {quorum} members. Start the other members with their existing data \
+             directories. Do not wipe a directory: a member that has lost its state is rejected."
+        );
+        (format!("No quorum: {}", responding_members(responding, total)), text)
+    } else {
+        let text = "Locks and leases cannot be acquired or renewed. An election takes less than \
+             a second; if the alert persists, check the members.";
+        ("No leader".to_owned(), text.to_owned())
+    };
+    vec![Finding { title, text, fix: command(status, "member list"), ..Finding::default() }]
+}
+
+fn node_poisoned(status: &StatusView) -> Vec<Finding> {
+    let poisoned = status.members.iter().filter(|member| !member.poisoned.is_empty());
+    let finding = |member: &MemberRow| {
+        let title = format!("{} is poisoned and rejects all calls", escaped(&member.name));
+        let text = format!("Cause: {}. Fix the cause and restart the process.", member.poisoned);
+        machine_finding(&member.name, title, &text, doctor(member))
+    };
+    poisoned.map(finding).collect()
+}
+
+fn member_unreachable(status: &StatusView) -> Vec<Finding> {
+    let finding = |member: &MemberRow| Finding {
+        node: member.name.clone(),
+        subject: String::new(),
+        title: format!("{} is unreachable", escaped(&member.name)),
+        text: "Restart the process with its existing data directory, or check the network. If \
+               the member has gates, they close when their leases expire."
+            .to_owned(),
+        fix: command(status, "member list"),
+    };
+    status.members.iter().filter(|member| member.is_unreachable()).map(finding).collect()
+}
+
+fn member_lagging(status: &StatusView) -> Vec<Finding> {
+    let finding = |member: &MemberRow| Finding {
+        node: member.name.clone(),
+        subject: String::new(),
+        title: format!("{} is not replicating the log or cannot commit", escaped(&member.name)),
+        text: format!(
+            "The member responds, but cannot be relied on for a quorum. Unless it is catching up \
+             after a restart, check its disk, that it can reach the leader, and that the leader \
+             can reach it at {}.",
+            member.address
+        ),
+        fix: command(status, "member list"),
+    };
+    status.members.iter().filter(|member| member.is_lagging()).map(finding).collect()
+}
+
+fn group_finding(status: &StatusView, group: &GroupStatus, title: String, effect: &str) -> Finding {
+    let details = match group.problems.join("; ") {
+        problems if problems.is_empty() => String::new(),
+        problems => format!(" Status: {problems}."),
+    };
+    Finding {
+        node: String::new(),
+        subject: group.name.clone(),
+        title,
+        text: format!("{effect}{details}"),
+        fix: command(status, &format!("group status {}", name_argument(&group.name))),
+    }
+}
+
+fn group_no_primary(status: &StatusView) -> Vec<Finding> {
+    let finding = |group: &GroupStatus| {
+        let title = format!("Group {} has no primary", escaped(&group.name));
+        group_finding(status, group, title, "The group rejects writes.")
+    };
+    status.known_groups().filter(|group| group.primary.is_none()).map(finding).collect()
+}
+
+fn group_below_min_in_sync(status: &StatusView) -> Vec<Finding> {
+    let finding = |group: &GroupStatus| {
+        let running = group.replicas.iter().filter(|r| r.alive && r.in_sync).count();
+        let title = format!("Group {} cannot acknowledge writes", escaped(&group.name));
+        let consequence = format!(
+            "Writes wait until {} replicas are running and in sync; currently {running}.",
+            group.min_in_sync
+        );
+        (running < group.min_in_sync as usize)
+            .then(|| group_finding(status, group, title, &consequence))
+    };
+    status.known_groups().filter(|group| group.primary.is_some()).filter_map(finding).collect()
+}
+
+fn group_under_replicated(status: &StatusView) -> Vec<Finding> {
+    let finding = |group: &GroupStatus| {
+        let current = group.in_sync_count();
+        let title = format!("Group {} is under-replicated", escaped(&group.name));
+        let consequence = format!(
+            "In sync: {current} of {}. If the primary fails, an automatic failover may not be \
+             possible.",
+            count(group.size.into(), "replica"),
+        );
+        (current < group.size as usize).then(|| group_finding(status, group, title, &consequence))
+    };
+    status.known_groups().filter(|group| group.primary.is_some()).filter_map(finding).collect()
+}
+
+fn callback_failing(status: &StatusView) -> Vec<Finding> {
+    let failing = status.callback_errors.iter().flatten().filter(|row| row.error.is_failing);
+    let finding = |NodeCallbackError { node, error }: &NodeCallbackError| {
+        let group = match error.group.as_str() {
+            "" => String::new(),
+            group => format!(" for group {}", escaped(group)),
+        };
+        Finding {
+            node: node.clone(),
+            subject: error.group.clone(),
+            title: format!("The {} callback of {} is failing", error.callback, escaped(node)),
+            text: format!("Last error{group}: {}", error.message),
+            fix: command(status, "exec 'SHOW CALLBACK_ERRORS'"),
+        }
+    };
+    failing.map(finding).collect()
+}
+
+fn is_rejecting_writes(status: &StatusView, gate: &GateRow) -> bool {
+    // A standby's gate is closed, so it also rejects writes. If another server has the lease, those
+    // writes were merely sent to the wrong server, which is not an outage.
+    let is_active = |other: &GateRow| other.name == gate.name && other.is_active();
+    gate.rejected_recent > 0 && !status.gates.iter().any(is_active)
+}
+
+fn writes_rejected(status: &StatusView) -> Vec<Finding> {
+    let finding = |gate: &GateRow| Finding {
+        node: gate.node.clone(),
+        subject: gate.name.clone(),
+        title: format!("{} is rejecting writes", escaped(&gate.name)),
+        text: format!(
+            "The gate is closed on {} ({}) and has recently rejected {}. It is not known to be \
+             open on any server.",
+            escaped(&gate.node),
+            gate.reason.as_deref().unwrap_or("reason unknown"),
+            count(gate.rejected_recent, "write"),
+        ),
+        fix: command(status, "gate list"),
+    };
+    status.gates.iter().filter(|gate| is_rejecting_writes(status, gate)).map(finding).collect()
+}
+
+fn gate_no_holder(status: &StatusView) -> Vec<Finding> {
+    let mut by_lease = BTreeMap::new();
+    // The gates of replica groups, whose names start with `g/`, are covered by `group_no_primary`.
+    for gate in status.gates.iter().filter(|g| g.lease == "free" && !g.name.starts_with("g/")) {
+        by_lease.insert(gate.lease_key.as_deref().unwrap_or_default(), gate);
+    }
+    let finding = |(lease_key, gate): (&str, &GateRow)| {
+        let remedy = match name_list(gate.candidates.iter().map(String::as_str)) {
+            candidates if candidates.is_empty() => {
+                "No server is campaigning for the lease; start or resume a server.".to_owned()
+            }
+            candidates => format!("Candidates: {candidates}."),
+        };
+        Finding {
+            node: String::new(),
+            subject: gate.name.clone(),
+            title: format!("Gate {} has no lease holder", escaped(&gate.name)),
+            text: format!("Writes are rejected until a server acquires {lease_key}. {remedy}"),
+            fix: command(status, "events"),
+        }
+    };
+    by_lease.into_iter().map(finding).collect()
+}
+
+fn writes_unguarded(status: &StatusView) -> Vec<Finding> {
+    let passing = status.gates.iter().filter(|gate| gate.passed_recent > 0);
+    let finding = |gate: &GateRow| Finding {
+        node: gate.node.clone(),
+        subject: gate.name.clone(),
+        title: format!("{} is admitting writes without a lease", escaped(&gate.name)),
+        text: format!(
+            "The gate on {} is in {} mode and has recently admitted {} without a valid lease.",
+            escaped(&gate.node),
+            gate.mode,
+            count(gate.passed_recent, "write"),
+        ),
+        fix: "gate.mode = block-write".to_owned(),
+    };
+    passing.map(finding).collect()
+}
+
+fn entries_skipped(status: &StatusView) -> Vec<Finding> {
+    let skipping = status.members.iter().filter(|member| member.skipped_entries > 0);
+    let finding = |member: &MemberRow| Finding {
+        node: member.name.clone(),
+        subject: String::new(),
+        title: format!("{} skipped log entries", escaped(&member.name)),
+        text: format!(
+            "Undecodable entries: {}. All members skip the same entries, so they remain \
+             consistent. Keep the data directory and report this as a bug.",
+            member.skipped_entries,
+        ),
+        fix: "tenure version".to_owned(),
+    };
+    skipping.map(finding).collect()
+}
+
+fn disk_full(status: &StatusView) -> Vec<Finding> {
+    let finding = |member: &MemberRow| {
+        let title = format!("The disk of {} is full", escaped(&member.name));
+        let text = "The member rejects new sessions and locks, but still renews existing ones. \
+                    Free up space in its data directory.";
+        let fix = format!("df -h {}", shell_quote(&member.process.data_dir));
+        machine_finding(&member.name, title, text, fix)
+    };
+    status.members.iter().filter(|member| member.disk_full).map(finding).collect()
+}
+
+fn no_fault_tolerance(status: &StatusView) -> Vec<Finding> {
+    let VoterCounts { healthy, unknown, quorum, total, .. } = voter_counts(status);
+    if !status.whole_cluster || status.leader.is_none() || total < 2 || healthy + unknown > quorum {
+        return Vec::new();
+    }
+    vec![Finding {
+        title: "The cluster cannot tolerate a member failure".to_owned(),
+        text: format!(
+            "{healthy} of {total} voters are healthy, and a quorum requires {quorum}. One more \
+             failure makes the cluster unavailable."
+        ),
+        fix: command(status, "member list"),
+        ..Finding::default()
+    }]
+}
+
+fn renewal_late(status: &StatusView) -> Vec<Finding> {
+    let late = status.gates.iter().filter(|gate| gate.renewal_late && gate.is_open());
+    let finding = |gate: &GateRow| Finding {
+        node: gate.node.clone(),
+        subject: gate.name.clone(),
+        title: format!("Lease renewals for {} are late", escaped(&gate.name)),
+        text: format!(
+            "Renewals reach {} with only {} of the {} TTL remaining. Check for a slow disk, CPU \
+             overload or network delay.",
+            escaped(&gate.node),
+            format_duration(gate.min_remaining_ms.unwrap_or(gate.remaining_ms)),
+            format_duration(gate.ttl_ms),
+        ),
+        fix: command(status, "doctor"),
+    };
+    late.map(finding).collect()
+}
+
+fn clock_unreliable(status: &StatusView) -> Vec<Finding> {
+    let finding = |gate: &GateRow| {
+        let reason = gate.reason.as_deref()?;
+        let title = format!("The clock of {} is unreliable", escaped(&gate.node));
+        let text = format!(
+            "Gate {} stays closed until its lease is confirmed: the machine was suspended or \
+             restored, or two of its own clocks disagree ({reason}).",
+            escaped(&gate.name),
+        );
+        let finding = machine_finding(&gate.node, title, &text, "tenure doctor".to_owned());
+        matches!(reason, "clock" | "suspended" | "restored")
+            .then(|| Finding { subject: gate.name.clone(), ..finding })
+    };
+    status.gates.iter().filter_map(finding).collect()
+}
+
+fn disk_slow(status: &StatusView) -> Vec<Finding> {
+    let finding = |member: &MemberRow| {
+        let p99_us = member.fsync_p99_us.filter(|us| *us > SLOW_FSYNC_US)?;
+        let title = format!("The disk of {} is slow", escaped(&member.name));
+        let text = format!(
+            "Recent p99 fsync latency is {}. It delays every lock acquisition and lease renewal.",
+            format_duration(p99_us / 1_000),
+        );
+        Some(machine_finding(&member.name, title, &text, doctor(member)))
+    };
+    status.members.iter().filter_map(finding).collect()
+}
+
+fn certificate_expires(status: &StatusView) -> Vec<Finding> {
+    let finding = |member: &MemberRow| {
+        let remaining_s =
+            member.certificate_expires_s.filter(|remaining| *remaining < CERTIFICATE_WARNING_S)?;
+        let when = match u64::try_from(remaining_s) {
+            Ok(remaining_s) => format!("expires in {}", format_duration(remaining_s * 1_000)),
+            Err(_) => "has expired".to_owned(),
+        };
+        let title = format!("The certificate of {} {when}", escaped(&member.name));
+        let text = "Replace the certificate files. They are reloaded within 10 seconds, without a \
+                    restart.";
+        let certificate = shell_quote(&member.process.tls_cert);
+        let fix = format!("openssl x509 -enddate -noout -in {certificate}");
+        Some(machine_finding(&member.name, title, text, fix))
+    };
+    status.members.iter().filter_map(finding).collect()
+}
+
+fn certificate_reload(status: &StatusView) -> Vec<Finding> {
+    let finding = |member: &MemberRow| {
+        let error = member.reload_error.as_ref()?;
+        let title = format!("{} cannot reload its certificate", escaped(&member.name));
+        let text = format!("The previous certificate remains in use: {error}.");
+        let ProcessInfo { tls_ca, tls_cert, .. } = &member.process;
+        let fix =
+            format!("openssl verify -CAfile {} {}", shell_quote(tls_ca), shell_quote(tls_cert));
+        Some(machine_finding(&member.name, title, &text, fix))
+    };
+    status.members.iter().filter_map(finding).collect()
+}
+
+fn ops_listen_failed(status: &StatusView) -> Vec<Finding> {
+    let finding = |member: &MemberRow| {
+        let error = member.ops_listen_error.as_ref()?;
+        Some(Finding {
+            node: member.name.clone(),
+            subject: String::new(),
+            title: format!("{} cannot bind its ops_listen address", escaped(&member.name)),
+            text: format!(
+                "Health probes may be reaching another process. The node retries every second. \
+                 {error}"
+            ),
+            fix: "ops_listen = 127.0.0.1:7081".to_owned(),
+        })
+    };
+    status.members.iter().filter_map(finding).collect()
+}
+
+/// Returns an alert for each schedule whose last run finished in one of `states`. Skips paused
+/// schedules, on the assumption that the operator already knows about the problem.
+fn last_run_findings(
+    status: &StatusView,
+    states: &[&str],
+    title: impl Fn(&str) -> String,
+) -> Vec<Finding> {
+    let active = status.schedules.iter().filter(|schedule| schedule.paused.is_none());
+    let affected = active.filter(|schedule| states.contains(&schedule.last_state.as_str()));
+    let finding = |schedule: &ScheduleRow| Finding {
+        node: String::new(),
+        subject: schedule.id.clone(),
+        title: title(&escaped(&schedule.id)),
+        text: schedule.error.clone().unwrap_or_else(|| "No reason was given.".to_owned()),
+        fix: command(status, &format!("schedule history {}", name_argument(&schedule.id))),
+    };
+    affected.map(finding).collect()
+}
+
+fn schedule_failed(status: &StatusView) -> Vec<Finding> {
+    last_run_findings(status, &["failed", "timed_out", "lost"], |id| {
+        format!("The last run of {id} failed")
+    })
+}
+
+fn schedule_stuck(status: &StatusView) -> Vec<Finding> {
+    last_run_findings(status, &["stuck"], |id| format!("A run of {id} ignored a stop request"))
+}
+
+fn schedule_missed(status: &StatusView) -> Vec<Finding> {
+    let mut findings = last_run_findings(status, &["missed"], |id| format!("{id} missed a tick"));
+    let blocked = status
+        .schedules
+        .iter()
+        .filter(|s| !s.blocked_reason.is_empty() && s.last_state != "missed");
+    findings.extend(blocked.map(|schedule| Finding {
+        node: String::new(),
+        subject: schedule.id.clone(),
+        title: format!("{} has no worker", escaped(&schedule.id)),
+        text: format!("Its runs cannot start: {}.", schedule.blocked_reason),
+        fix: command(status, &format!("schedule show {}", name_argument(&schedule.id))),
+    }));
+    findings
+}
+
+fn migration_stalled(status: &StatusView) -> Vec<Finding> {
+    let stuck = status.migrations.iter().filter(|migration| migration.stuck);
+    let finding = |migration: &super::view::MigrationRow| Finding {
+        node: String::new(),
+        subject: migration.id.to_string(),
+        title: format!("Migration {} is stalled", migration.id),
+        text: format!(
+            "The migration from {} to {} has made no progress for a minute. {}",
+            escaped(&migration.from),
+            escaped(&migration.to),
+            migration.text
+        ),
+        fix: command(status, "shard explain"),
+    };
+    stuck.map(finding).collect()
+}
+
+fn host_stalled(status: &StatusView) -> Vec<Finding> {
+    let stalled = status.hosts.iter().filter(|host| !host.stalled.is_empty());
+    let finding = |host: &CatalogHostRow| Finding {
+        node: host.node.clone(),
+        subject: String::new(),
+        title: format!("{} cannot apply a catalog change", escaped(&host.node)),
+        text: format!(
+            "Later changes to the same objects are blocked. The host keeps retrying: {}",
+            host.stalled
+        ),
+        fix: command(status, "exec 'SHOW HOSTS'"),
+    };
+    stalled.map(finding).collect()
+}
+
+fn catalog_check_hung(status: &StatusView) -> Vec<Finding> {
+    let hanging = status.members.iter().filter(|member| !member.hung_checks.is_empty());
+    let finding = |member: &MemberRow| {
+        let title = format!("A catalog check is hung on {}", escaped(&member.name));
+        let text = format!(
+            "The host's validation of a schema change has not returned. The change is rejected in \
+             the meantime, and each hung check occupies a thread until the process exits. \
+             Affected objects: {}.",
+            list(member.hung_checks.iter().map(String::as_str)),
+        );
+        let fix = format!("gdb -batch -ex 'thread apply all bt' -p {}", member.process.pid);
+        machine_finding(&member.name, title, &text, fix)
+    };
+    hanging.map(finding).collect()
+}
+
+fn version_skew(status: &StatusView) -> Vec<Finding> {
+    let mut by_version = BTreeMap::<(Option<u16>, &str), Vec<&str>>::new();
+    for member in &status.members {
+        if let Some(version) = &member.version {
+            by_version.entry((member.level, version)).or_default().push(&member.name);
+        }
+    }
+    if by_version.len() < 2 {
+        return Vec::new();
+    }
+    let versions: Vec<String> = by_version
+        .iter()
+        .map(|((_, version), names)| format!("{version} on {}", name_list(names.iter().copied())))
+        .collect();
+    let levels: BTreeSet<Option<u16>> = by_version.keys().map(|(level, _)| *level).collect();
+    let next = if levels.len() < 2 {
+        "Finish the upgrade or roll it back: both versions use the same data format."
+    } else {
+        "Finish the upgrade: until then, operations that require the newer version are rejected. \
+         You can roll back until such an operation is used."
+    };
+    vec![Finding {
+        node: String::new(),
+        subject: String::new(),
+        title: "Members are running different versions".to_owned(),
+        text: format!("{}. {next}", versions.join("; ")),
+        fix: command(status, "exec 'SHOW MEMBERS'"),
+    }]
+}
+
+fn unsafe_option(status: &StatusView) -> Vec<Finding> {
+    let member_findings = |member: &MemberRow| {
+        let name = member.name.clone();
+        let finding = move |option: &String| Finding {
+            node: name.clone(),
+            subject: String::new(),
+            title: format!("{} has an unsafe option enabled", escaped(&name)),
+            text: format!("{option}."),
+            fix: safe_setting(option),
+        };
+        member.unsafe_options.iter().map(finding).collect::<Vec<_>>()
+    };
+    let group_findings = |group: &GroupStatus| {
+        let finding = |option: &&str| Finding {
+            node: String::new(),
+            subject: group.name.clone(),
+            title: format!("Group {} has an unsafe option enabled", escaped(&group.name)),
+            text: format!("{option}: an election may lose any number of acknowledged writes."),
+            fix: command(
+                status,
+                &format!(
+                    "group alter --no-{} {}",
+                    option.replace('_', "-"),
+                    name_argument(&group.name)
+                ),
+            ),
+        };
+        group.unsafe_options.iter().map(finding).collect::<Vec<_>>()
+    };
+    let members = status.members.iter().flat_map(member_findings);
+    members.chain(status.known_groups().flat_map(group_findings)).collect()
+}
+
+/// Returns the setting change that disables an unsafe option.
+fn safe_setting(option: &str) -> String {
+    let setting = option.split([' ', ':']).find_map(|word| word.split_once('='));
+    match setting {
+        Some(("gate.mode", _)) => "gate.mode = block-write".to_owned(),
+        Some(("gate.clock", _)) => "gate.clock = boottime".to_owned(),
+        Some((name, "true")) => format!("{name} = false"),
+        _ => "tenure doctor".to_owned(),
+    }
+}
+
+/// Checks that each alert fires exactly when its condition holds.
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::base::SessionId;
+    use crate::replication::{CallbackError, ReplicaStatus};
+    use crate::status::view::{MigrationRow, NextTicks};
+
+    fn member(name: &str) -> MemberRow {
+        MemberRow {
+            name: name.to_owned(),
+            address: format!("{name}.example:7001"),
+            role: "voter".to_owned(),
+            state: "healthy".to_owned(),
+            rtt_us: Some(240),
+            version: Some("0.1.0".to_owned()),
+            certificate_expires_s: Some(61 * 86_400),
+            fsync_p99_us: Some(1_000),
+            ..MemberRow::default()
+        }
+    }
+
+    fn gate(name: &str, node: &str, phase: &str) -> GateRow {
+        GateRow {
+            name: name.to_owned(),
+            node: node.to_owned(),
+            phase: phase.to_owned(),
+            mode: "block-write".to_owned(),
+            remaining_ms: 2_700,
+            ttl_ms: 3_000,
+            ..GateRow::default()
+        }
+    }
+
+    fn replica(node: &str) -> ReplicaStatus {
+        let node = node.to_owned();
+        ReplicaStatus {
+            node,
+            state: "in sync",
+            alive: true,
+            in_sync: true,
+            proven: true,
+            ..ReplicaStatus::default()
+        }
+    }
+
+    fn group(status: &mut StatusView) -> &mut GroupStatus {
+        &mut status.groups.as_mut().unwrap()[0]
+    }
+
+    /// A healthy three-member cluster.
+    fn healthy() -> StatusView {
+        StatusView {
+            engine: "raft".to_owned(),
+            whole_cluster: true,
+            command: Some("tenure --connect a:1".to_owned()),
+            leader: Some("a".to_owned()),
+            members: ["a", "b", "c"].map(member).to_vec(),
+            gates: vec![gate("orders", "a", "open"), gate("orders", "b", "closed")],
+            schedules: vec![ScheduleRow {
+                id: "nightly".to_owned(),
+                fires: String::new(),
+                scope: String::new(),
+                tasks: String::new(),
+                next: NextTicks::Times(Vec::new()),
+                far_ms: None,
+                history: Vec::new(),
+                last: String::new(),
+                run: None,
+                paused: None,
+                error: None,
+                last_state: "succeeded".to_owned(),
+                blocked_reason: String::new(),
+            }],
+            hosts: vec![CatalogHostRow {
+                node: "a".to_owned(),
+                session: SessionId(1),
+                applied: 7,
+                old_leases: 0,
+                oldest_ms: 0,
+                stalled: String::new(),
+            }],
+            groups: Some(vec![GroupStatus {
+                name: "bills".to_owned(),
+                primary: Some("x".to_owned()),
+                size: 3,
+                min_in_sync: 2,
+                replicas: ["x", "y", "z"].map(replica).to_vec(),
+                ..GroupStatus::default()
+            }]),
+            // An error from which the callback has recovered.
+            callback_errors: Some(vec![NodeCallbackError {
+                node: "y".to_owned(),
+                error: CallbackError { callback: "follow".to_owned(), ..CallbackError::default() },
+            }]),
+            migrations: vec![MigrationRow { id: 41, ..MigrationRow::default() }],
+            ..StatusView::default()
+        }
+    }
+
+    fn ids(status: &StatusView) -> Vec<&'static str> {
+        active_alerts(status).into_iter().map(|alert| alert.id).collect()
+    }
+
+    /// A change to the healthy status, and the IDs of the alerts that it must raise.
+    type Case = (fn(&mut StatusView), &'static [&'static str]);
+
+    const CASES: &[Case] = &[
+        (|s| s.leader = None, &["no_quorum"]),
+        (|s| s.members[1].poisoned = "the disk failed".to_owned(), &["node_poisoned"]),
+        (
+            |s| s.members[2].state = "unreachable".to_owned(),
+            &["member_unreachable", "no_fault_tolerance"],
+        ),
+        (|s| s.members[2].state = "lagging".to_owned(), &["member_lagging", "no_fault_tolerance"]),
+        (
+            |s| {
+                s.gates.remove(0);
+                s.gates[0].rejected_recent = 4;
+            },
+            &["writes_rejected"],
+        ),
+        (|s| group(s).primary = None, &["group_no_primary"]),
+        (|s| s.groups = None, &[]),
+        (|s| group(s).replicas[1].state = "learner", &["group_under_replicated"]),
+        (|s| group(s).replicas[1].state = "unproven", &["group_under_replicated"]),
+        (|s| group(s).replicas[1].state = "syncing", &["group_under_replicated"]),
+        (|s| group(s).replicas[1].state = "down", &["group_under_replicated"]),
+        (|s| s.gates[1].lease = "free".to_owned(), &["gate_no_holder"]),
+        // The gate on `a` is in an unknown state, so nothing proves that `a` serves the writes that
+        // `b` rejects.
+        (
+            |s| (s.gates[0].phase, s.gates[1].rejected_recent) = ("unknown".to_owned(), 4),
+            &["writes_rejected"],
+        ),
+        (|s| group(s).size = 4, &["group_under_replicated"]),
+        (|s| group(s).replicas.push(ReplicaStatus { state: "learner", ..replica("w") }), &[]),
+        (
+            |s| {
+                let replicas = &mut group(s).replicas;
+                (replicas[1].in_sync, replicas[1].state) = (false, "learner");
+                (replicas[2].alive, replicas[2].state) = (false, "down");
+            },
+            &["group_below_min_in_sync", "group_under_replicated"],
+        ),
+        (|s| s.callback_errors.as_mut().unwrap()[0].error.is_failing = true, &["callback_failing"]),
+        (|s| group(s).unsafe_options.push("unclean_election"), &["unsafe_option"]),
+        (|s| s.gates[0].passed_recent = 1, &["writes_unguarded"]),
+        (|s| s.members[0].skipped_entries = 1, &["entries_skipped"]),
+        (|s| s.members[1].disk_full = true, &["disk_full"]),
+        (|s| drop(s.members.pop()), &["no_fault_tolerance"]),
+        (|s| s.gates[0].renewal_late = true, &["renewal_late"]),
+        (|s| s.gates[1].reason = Some("suspended".to_owned()), &["clock_unreliable"]),
+        (|s| s.members[1].fsync_p99_us = Some(100_000), &["disk_slow"]),
+        (|s| s.members[1].certificate_expires_s = Some(86_400), &["certificate_expires"]),
+        (|s| s.members[1].certificate_expires_s = Some(-1), &["certificate_expires"]),
+        (|s| s.members[1].reload_error = Some("no key".to_owned()), &["certificate_reload"]),
+        (|s| s.schedules[0].last_state = "timed_out".to_owned(), &["schedule_failed"]),
+        (|s| s.schedules[0].last_state = "stuck".to_owned(), &["schedule_stuck"]),
+        (|s| s.schedules[0].last_state = "missed".to_owned(), &["schedule_missed"]),
+        (|s| s.schedules[0].blocked_reason = "no handler".to_owned(), &["schedule_missed"]),
+        (|s| s.migrations[0].stuck = true, &["migration_stalled"]),
+        (|s| s.hosts[0].stalled = "no such type".to_owned(), &["host_stalled"]),
+        (|s| s.members[1].hung_checks.push("index \"i\"".to_owned()), &["catalog_check_hung"]),
+        (|s| s.members[1].ops_listen_error = Some("taken".to_owned()), &["ops_listen_failed"]),
+        (|s| s.members[2].version = Some("0.2.0".to_owned()), &["version_skew"]),
+        (
+            |s| s.members[0].unsafe_options.push("insecure=true: plain".to_owned()),
+            &["unsafe_option"],
+        ),
+    ];
+
+    /// Checks that a suggested command has no placeholder, and has `--connect` if it needs the
+    /// cluster.
+    fn assert_complete(fix: &str) {
+        let words: Vec<&str> = fix.split(" 'SHOW").next().unwrap().split(' ').collect();
+        let is_placeholder = |word: &&str| word.chars().all(|c| c.is_ascii_uppercase());
+        assert!(!words.iter().any(is_placeholder), "{fix}");
+        let is_complete =
+            words[0] != "tenure" || ["--connect", "doctor", "version"].contains(&words[1]);
+        assert!(is_complete, "{fix}");
+    }
+
+    #[test]
+    fn alerts_escape_names() {
+        for (change, _) in CASES {
+            let mut status = healthy();
+            change(&mut status);
+            let mut names: Vec<_> =
+                status.members.iter_mut().map(|member| &mut member.name).collect();
+            names.extend(status.gates.iter_mut().flat_map(|gate| [&mut gate.name, &mut gate.node]));
+            names.extend(status.groups.iter_mut().flatten().map(|group| &mut group.name));
+            names.extend(status.schedules.iter_mut().map(|schedule| &mut schedule.id));
+            names.extend(status.hosts.iter_mut().map(|host| &mut host.node));
+            names.into_iter().for_each(|name| name.push_str("'raw"));
+            for Alert { title, text, .. } in active_alerts(&status) {
+                assert!(!title.contains("'raw") && !text.contains("'raw"), "{title}: {text}");
+            }
+        }
+    }
+
+    #[test]
+    fn each_alert_fires_only_on_its_condition() {
+        assert_eq!(ids(&healthy()), [] as [&str; 0]);
+        for (number, (change, expected)) in CASES.iter().enumerate() {
+            let mut status = healthy();
+            change(&mut status);
+            assert_eq!(ids(&status), *expected, "case {number}");
+            for alert in active_alerts(&status) {
+                assert!(!alert.title.is_empty() && !alert.title.ends_with('.'), "{alert:?}");
+                assert!(!alert.text.is_empty() && !alert.fix.is_empty(), "{alert:?}");
+                assert_complete(&alert.fix);
+                let names_object = !alert.node.is_empty() || !alert.subject.is_empty();
+                let is_global =
+                    ["no_quorum", "no_fault_tolerance", "version_skew"].contains(&alert.id);
+                assert_ne!(names_object, is_global, "{alert:?}");
+            }
+        }
+        let covered: BTreeSet<&str> =
+            CASES.iter().flat_map(|(_, ids)| ids.iter().copied()).collect();
+        let rule_ids: BTreeSet<&str> = RULES.iter().map(|rule| rule.id).collect();
+        assert_eq!(covered, rule_ids, "every rule has a test case");
+        assert_eq!(rule_ids.len(), RULES.len());
+    }
+
+    #[test]
+    fn version_skew_reports_whether_rollback_is_possible() {
+        let mut status = healthy();
+        status.members[2].version = Some("0.1.1".to_owned());
+        let text = |status: &StatusView| active_alerts(status)[0].text.clone();
+        assert!(
+            text(&status).starts_with("0.1.0 on a and b; 0.1.1 on c. Finish the upgrade or roll")
+        );
+        status.members[2].level = Some(2);
+        assert!(text(&status).contains("require the newer version are rejected"));
+    }
+
+    #[test]
+    fn standby_rejecting_writes_raises_no_alert() {
+        let mut status = healthy();
+        status.gates[1].rejected_recent = 9;
+        status.gates.push(GateRow { lease: "held".to_owned(), ..gate("g/bills", "x", "unknown") });
+        status.gates.push(GateRow { rejected_recent: 9, ..gate("g/bills", "b", "closed") });
+        assert_eq!(ids(&status), [] as [&str; 0]);
+    }
+
+    #[test]
+    fn quorum_loss_reports_member_counts() {
+        let mut status = healthy();
+        status.leader = None;
+        for member in &mut status.members[1..] {
+            (member.state, member.rtt_us) = ("unreachable".to_owned(), None);
+        }
+        let alerts = active_alerts(&status);
+        assert_eq!(alerts[0].title, "No quorum: 1 of 3 members reachable");
+        assert_eq!(alerts[1].title, "b is unreachable");
+        assert_eq!(alerts[2].node, "c");
+        assert_eq!(alerts[1].fix, "tenure --connect a:1 member list");
+    }
+
+    #[test]
+    fn unsafe_option_suggests_the_safe_setting() {
+        let remedies = [
+            ("orders: gate.mode=log-only", "gate.mode = block-write"),
+            ("orders: gate.clock=tsc", "gate.clock = boottime"),
+            ("orders: gate.start_open=true", "gate.start_open = false"),
+            ("granter_trust_receipt=true: leases", "granter_trust_receipt = false"),
+            ("fork: gates stay open", "tenure doctor"),
+        ];
+        for (option, remedy) in remedies {
+            assert_eq!(safe_setting(option), remedy);
+        }
+    }
+}

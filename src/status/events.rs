@@ -1,0 +1,304 @@
+//! Cluster event history: merges the events recorded in the ledger with those reported by members.
+//!
+//! Events are sorted by wall-clock time, which is subject to clock skew between members. Only the
+//! sequence numbers of ledger events give a reliable order.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use super::format::{count, format_duration};
+use super::reported::ReportedNode;
+use crate::base::escape::escape;
+use crate::node::Node;
+use crate::status::LedgerEvent;
+
+/// Identical cluster-wide events within this many milliseconds are treated as duplicates.
+const DEDUP_WINDOW_MS: u64 = 60_000;
+/// Maximum number of events that [`SeenEvents`] remembers.
+const SEEN_MAX: usize = 10_000;
+
+/// An event formatted for the status: Unix time in milliseconds, level and text.
+pub(crate) type EventLine = (u64, String, String);
+
+/// Result of [`events`].
+#[derive(Clone, Debug, Serialize)]
+pub struct ClusterEvents {
+    /// Sequence number of the latest ledger event.
+    pub last: u64,
+    /// The events, oldest first.
+    pub events: Vec<ClusterEvent>,
+    /// Why the ledger's events could not be read; `None` if they were read.
+    pub error: Option<String>,
+}
+
+/// An event from the ledger or from a member. In JSON, both kinds have `at_ms`, `level` and `text`.
+#[derive(Clone, Debug, Serialize)]
+#[serde(untagged)]
+pub enum ClusterEvent {
+    /// An event that is replicated in the ledger.
+    Ledger {
+        /// The recorded event.
+        #[serde(flatten)]
+        event: LedgerEvent,
+        /// Severity.
+        level: String,
+        /// Description.
+        text: String,
+    },
+    /// An event that a member keeps in memory.
+    Member(MemberEvent),
+}
+
+impl ClusterEvent {
+    /// Returns the time of the event, in Unix milliseconds.
+    pub fn at_ms(&self) -> u64 {
+        match self {
+            ClusterEvent::Ledger { event, .. } => event.at_ms,
+            ClusterEvent::Member(event) => event.at_ms,
+        }
+    }
+}
+
+/// An event reported by a member.
+#[derive(Clone, Debug, Serialize)]
+pub struct MemberEvent {
+    /// Time of the event on the member's clock, in Unix milliseconds.
+    pub at_ms: u64,
+    /// Severity.
+    pub level: String,
+    /// Description.
+    pub text: String,
+    /// The affected member, or `None` for a cluster-wide event.
+    pub member: Option<String>,
+}
+
+impl MemberEvent {
+    /// Formats the event for the status. Prefixes the member's name if the cluster has several
+    /// members.
+    pub(super) fn line(self, is_only_member: bool) -> EventLine {
+        let text = match self.member {
+            Some(member) if !is_only_member => format!("{member}: {}", self.text),
+            _ => self.text,
+        };
+        (self.at_ms, self.level, text)
+    }
+}
+
+/// Deduplicates the events that members report. These events have no sequence number, and each
+/// report from a member repeats its earlier events.
+#[derive(Debug, Default)]
+pub struct SeenEvents {
+    /// The time at which each event last occurred. The key is the event's member and text.
+    latest_ms: HashMap<(Option<String>, String), u64>,
+}
+
+impl SeenEvents {
+    /// Records an event, and returns whether it is new. Pass the events of a report oldest first.
+    pub fn insert(&mut self, event: &MemberEvent) -> bool {
+        if self.latest_ms.len() >= SEEN_MAX {
+            let oldest_ms = self.latest_ms.values().copied().min();
+            self.latest_ms.retain(|_, at_ms| Some(*at_ms) != oldest_ms);
+        }
+        // Every member reports a cluster-wide event, each with its own timestamp.
+        let window_ms = if event.member.is_some() { 0 } else { DEDUP_WINDOW_MS };
+        let key = (event.member.clone(), event.text.clone());
+        let previous_ms = self.latest_ms.get(&key).copied();
+        self.latest_ms.insert(key, event.at_ms.max(previous_ms.unwrap_or(0)));
+        previous_ms.is_none_or(|previous_ms| event.at_ms.saturating_sub(previous_ms) > window_ms)
+    }
+}
+
+/// Returns the events reported by members, oldest first. Omits events that the ledger records, and
+/// deduplicates cluster-wide events reported by several members.
+pub(super) fn member_events<'a>(
+    reports: impl Iterator<Item = (&'a str, &'a ReportedNode)>,
+) -> Vec<MemberEvent> {
+    let mut events: Vec<MemberEvent> = reports
+        .flat_map(|(name, report)| {
+            let has_ledger = report.status.engine != "lock_service";
+            let shown = report.events.iter().filter(move |e| e.scope != "ledger" || !has_ledger);
+            shown.map(move |event| MemberEvent {
+                at_ms: event.at_ms,
+                level: event.level.clone(),
+                text: event.text.clone(),
+                member: (event.scope != "cluster").then(|| name.to_owned()),
+            })
+        })
+        .collect();
+    events.sort_by_key(|event| event.at_ms);
+    let mut seen = SeenEvents::default();
+    events.retain(|event| event.member.is_some() || seen.insert(event));
+    events
+}
+
+/// Returns the severity of a failover, and a statement of how many writes may have been lost. The
+/// severity `busy` marks activity that needs no action.
+fn describe_loss(max_loss_ms: Option<u64>) -> (&'static str, String) {
+    match max_loss_ms {
+        Some(0) => ("busy", "no acknowledged write was lost".to_owned()),
+        // Do not use `format_duration` here: its rounding could understate the bound.
+        Some(ms) => ("warning", format!("at most {} s of writes were lost", ms as f64 / 1e3)),
+        None => ("critical", "an unbounded loss was accepted".to_owned()),
+    }
+}
+
+/// Formats a ledger event for the status.
+pub(crate) fn line(event: &LedgerEvent) -> EventLine {
+    let LedgerEvent { name, token, reason, .. } = event;
+    let [holder, successor] = [&event.holder, &event.successor].map(|id| escape(id.as_bytes()));
+    let subject = event.group().map_or_else(|| name.clone(), |group| format!("group {group}"));
+    let (level, text) = match event.kind {
+        "failover" => {
+            let (level, loss) = describe_loss(event.max_loss_ms);
+            let change = match holder == successor {
+                true => format!("back to {successor}"),
+                false => format!("from {holder} to {successor}"),
+            };
+            (level, format!("Failover of {subject} {change}, epoch {token}: {loss} ({reason})."))
+        }
+        "run_failed" if holder.is_empty() => {
+            ("warning", format!("A run of schedule {name} failed: {reason}"))
+        }
+        "run_failed" => {
+            ("warning", format!("A run of schedule {name} failed on {holder}: {reason}"))
+        }
+        "switchover_requested" => {
+            let to = if successor.is_empty() { "the next candidate" } else { &successor };
+            let by = if reason.is_empty() { "An operator" } else { reason };
+            ("busy", format!("{by} requested a switchover of {subject} from {holder} to {to}."))
+        }
+        "handed_over" => {
+            let downtime = format_duration(event.downtime_us.div_ceil(1_000));
+            let text = format!(
+                "Switchover of {subject} from {holder} to {successor} completed; writes were \
+                 rejected for {downtime}."
+            );
+            ("ok", text)
+        }
+        "switchover_failed" => {
+            ("warning", format!("Switchover of {subject} from {holder} failed: {reason}."))
+        }
+        _ => {
+            let is_requested = matches!(reason.as_str(), "forced" | "revoked" | "superseded");
+            let cause = match reason.as_str() {
+                "expired" => "it was not renewed in time",
+                "session_expired" => "its session expired",
+                "forced" => "an operator force-released it",
+                "revoked" => "it was revoked and not released in time",
+                "superseded" => {
+                    "another process took over the session, or the session did not release a \
+                     revoked gate lease in time"
+                }
+                other => other,
+            };
+            let more = match event.more {
+                0 => String::new(),
+                more => format!(", and {}", count(more, "more lock")),
+            };
+            let text = format!("{holder} lost the lock {name}, token {token}{more}: {cause}.");
+            (if is_requested { "busy" } else { "warning" }, text)
+        }
+    };
+    (event.at_ms, level.to_owned(), text)
+}
+
+/// Returns the members' recent events, and the ledger events with a sequence number above `after`.
+/// Waits up to `timeout` for members to respond.
+pub fn events(node: &Node, after: u64, timeout: Duration) -> ClusterEvents {
+    let own = ReportedNode::parse(serde_json::to_value(node.report()).unwrap_or_default());
+    // A node outside a cluster has no members to query.
+    let responses = node.member_reports(timeout).unwrap_or_default().into_iter();
+    let mut reports: Vec<(String, ReportedNode)> = responses
+        .filter_map(|response| Some((response.name, ReportedNode::parse(response.report?))))
+        .collect();
+    if own.status.engine != "client" {
+        reports.push((own.status.node_id.clone(), own));
+    }
+    let reported = member_events(reports.iter().map(|(name, report)| (name.as_str(), report)));
+    let mut events: Vec<ClusterEvent> = reported.into_iter().map(ClusterEvent::Member).collect();
+    let (last, error) = match node.ledger_events(after) {
+        Ok(page) => {
+            events.extend(page.events.into_iter().map(|event| {
+                let (_, level, text) = line(&event);
+                ClusterEvent::Ledger { event, level, text }
+            }));
+            (page.last, None)
+        }
+        Err(error) => (after, Some(error.message().to_owned())),
+    };
+    events.sort_by_key(ClusterEvent::at_ms);
+    ClusterEvents { last, events, error }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn report(events: Value) -> ReportedNode {
+        ReportedNode::parse(json!({"events": events, "status": {"engine": "raft"}}))
+    }
+
+    #[test]
+    fn failover_states_how_much_may_have_been_lost() {
+        let failover = |max_loss_ms| LedgerEvent {
+            number: 1,
+            at_ms: 5,
+            kind: "failover",
+            name: "tenure/group/orders".to_owned(),
+            holder: "a".to_owned(),
+            token: 9,
+            reason: "b is at position 3:7".to_owned(),
+            more: 0,
+            successor: "b".to_owned(),
+            downtime_us: 0,
+            max_loss_ms,
+        };
+        for (max_loss_ms, level, loss) in [
+            (Some(0), "busy", "no acknowledged write was lost"),
+            (Some(7_000), "warning", "at most 7 s of writes were lost"),
+            (Some(12_250), "warning", "at most 12.25 s of writes were lost"),
+            (None, "critical", "an unbounded loss was accepted"),
+        ] {
+            let text = format!(
+                "Failover of group orders from a to b, epoch 9: {loss} (b is at position 3:7)."
+            );
+            assert_eq!(line(&failover(max_loss_ms)), (5, level.to_owned(), text));
+        }
+    }
+
+    #[test]
+    fn cluster_change_is_listed_once() {
+        let leader_event =
+            |at_ms: u64| json!({"at_ms": at_ms, "text": "c leads.", "scope": "cluster"});
+        let lost = json!({"at_ms": 9, "text": "The lock k was lost.", "scope": "ledger"});
+        let own = json!({"at_ms": 7, "text": "The gate g opened.", "scope": "node"});
+        let (a, b) = (
+            report(json!([leader_event(5), own, leader_event(900_000)])),
+            report(json!([lost, leader_event(6)])),
+        );
+        let events = member_events([("a", &a), ("b", &b)].into_iter());
+        let lines: Vec<_> = events.into_iter().map(|event| event.line(false)).collect();
+        let shown: Vec<_> = lines.iter().map(|(at_ms, _, text)| (*at_ms, text.as_str())).collect();
+        assert_eq!(shown, [(5, "c leads."), (7, "a: The gate g opened."), (900_000, "c leads.")]);
+    }
+
+    #[test]
+    fn repeated_report_has_no_new_events() {
+        let event = |at_ms, member: Option<&str>| MemberEvent {
+            at_ms,
+            level: "ok".to_owned(),
+            text: "text".to_owned(),
+            member: member.map(str::to_owned),
+        };
+        let report = [event(5, None), event(6, Some("a")), event(7, Some("a"))];
+        let mut seen = SeenEvents::default();
+        assert!(report.iter().all(|event| seen.insert(event)));
+        assert!(!report.iter().any(|event| seen.insert(event)));
+        assert!(!seen.insert(&event(9, None)), "another member reports the same change");
+        assert!(seen.insert(&event(9, Some("a"))));
+    }
+}

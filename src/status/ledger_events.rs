@@ -1,0 +1,154 @@
+//! Reads the ledger's event history and converts its timestamps to wall clock time.
+
+use serde::Serialize;
+
+use crate::base::clock::NS_PER_MS;
+use crate::base::escape::escape;
+use crate::base::sync::lock;
+use crate::base::{Error, Result, Status};
+use crate::engine::LedgerReader;
+use crate::ledger::replication::GROUP_LOCK_PREFIX;
+use crate::ledger::{
+    ComponentQuery, ComponentResult, HistoryEntry, HistoryKind, HistoryPage, Query, QueryResult,
+};
+use crate::node::Node;
+use crate::node::event::LossReason;
+
+/// If the offset between the wall clock and the ledger clock grows by this much, the ledger clock
+/// is assumed to have paused. Smaller increases are normal: the ledger clock advances only with
+/// each log entry, so it lags between entries.
+const CLOCK_PAUSE_THRESHOLD_MS: u64 = 10_000;
+
+/// A cluster event recorded in the ledger.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct LedgerEvent {
+    /// Strictly increasing sequence number.
+    pub number: u64,
+    /// Time of the event, in Unix ms. The ledger clock pauses while there is no quorum, and this
+    /// time is derived from the ledger clock. An event that preceded an outage is therefore
+    /// reported as later than it really was.
+    pub at_ms: u64,
+    /// `lock_lost`, `run_failed`, `switchover_requested`, `handed_over`, `switchover_failed` or
+    /// `failover`.
+    pub kind: &'static str,
+    /// Name of the lock or of the schedule, in the text form of [`escape`].
+    pub name: String,
+    /// Name of the session that held the lock or executed the run.
+    pub holder: String,
+    /// Fencing token of the grant or of the run; 0 for none.
+    pub token: u64,
+    /// A [`LossReason`] name for a lost lock, the operator's name for an operator command, and
+    /// otherwise free text.
+    pub reason: String,
+    /// Number of further locks that the holder lost at the same time for the same reason.
+    pub more: u64,
+    /// Name of the new or intended lease holder. Empty if any candidate may become the successor,
+    /// or if the event does not transfer a lease.
+    pub successor: String,
+    /// Write downtime of a switchover, in microseconds. 0 for other events.
+    pub downtime_us: u64,
+    /// For a failover, an upper bound on the acknowledged writes that were lost, as a time span in
+    /// ms. `None` if an unbounded loss was accepted, or if the event is not a failover.
+    pub max_loss_ms: Option<u64>,
+}
+
+impl LedgerEvent {
+    /// Returns the name of the replica group, if the event is about a group's lease.
+    pub fn group(&self) -> Option<&str> {
+        std::str::from_utf8(self.name.as_bytes().strip_prefix(GROUP_LOCK_PREFIX)?).ok()
+    }
+}
+
+/// Result of [`Node::ledger_events`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LedgerEvents {
+    /// Sequence number of the latest event, even if it is not included in `events`.
+    pub last: u64,
+    /// The events, oldest first.
+    pub events: Vec<LedgerEvent>,
+}
+
+impl Node {
+    /// Returns the events with a sequence number above `after` (0 for all). The ledger retains the
+    /// latest 1,000. A client sees only events whose names it has permission to read.
+    ///
+    /// # Errors
+    /// The common errors; [`Status::Misuse`] on a lock service.
+    pub fn ledger_events(&self, after: u64) -> Result<LedgerEvents> {
+        self.0.context.check()?;
+        self.read_events(&self.0.context.engine, after)
+    }
+
+    /// Like [`Node::ledger_events`], but reads from `ledger`.
+    pub(crate) fn read_events(
+        &self,
+        ledger: &impl LedgerReader,
+        after: u64,
+    ) -> Result<LedgerEvents> {
+        let page = match ledger.query(Query::Component(ComponentQuery::History(after)))? {
+            QueryResult::Component(ComponentResult::History(page)) => page,
+            other => {
+                return Err(Error::new(
+                    Status::Internal,
+                    format!("unexpected query result: {other:?}"),
+                ));
+            }
+        };
+        let offset_ms = self.wall_clock_offset_ms(&page);
+        let events =
+            page.entries.into_iter().map(|entry| convert_entry(entry, offset_ms)).collect();
+        Ok(LedgerEvents { last: page.last, events })
+    }
+
+    /// Estimates wall clock time minus ledger time. A query returns the ledger time of the last log
+    /// entry. That time lags behind the present, so the observed offset is too large. The smallest
+    /// offset observed is therefore the most accurate.
+    fn wall_clock_offset_ms(&self, page: &HistoryPage) -> u64 {
+        let now_ms = self.clock().realtime_ns() / NS_PER_MS;
+        let observed_ms = now_ms.saturating_sub(page.clock_ms);
+        let mut cached = lock(&self.0.operations.wall_clock_offset_ms);
+        let offset_ms = match *cached {
+            Some(cached_ms) if observed_ms < cached_ms + CLOCK_PAUSE_THRESHOLD_MS => {
+                cached_ms.min(observed_ms)
+            }
+            _ => observed_ms,
+        };
+        *cached = Some(offset_ms);
+        offset_ms
+    }
+}
+
+fn convert_entry(entry: HistoryEntry, offset_ms: u64) -> LedgerEvent {
+    let (mut downtime_us, mut reason) = (0, entry.event.note);
+    let mut max_loss_ms = None;
+    let kind = match entry.event.kind {
+        HistoryKind::Failover { max_loss_ms: bound } => {
+            max_loss_ms = bound;
+            "failover"
+        }
+        HistoryKind::LockLost(cause) => {
+            reason = LossReason::from(cause).as_str().to_owned();
+            "lock_lost"
+        }
+        HistoryKind::RunFailed => "run_failed",
+        HistoryKind::SwitchoverRequested => "switchover_requested",
+        HistoryKind::HandedOver { downtime_us: us } => {
+            downtime_us = us;
+            "handed_over"
+        }
+        HistoryKind::SwitchoverFailed => "switchover_failed",
+    };
+    LedgerEvent {
+        number: entry.seq,
+        at_ms: entry.clock_ms + offset_ms,
+        kind,
+        name: escape(entry.event.name.as_bytes()),
+        holder: entry.event.holder,
+        token: entry.event.token.0,
+        reason,
+        more: entry.coalesced,
+        successor: entry.event.successor,
+        downtime_us,
+        max_loss_ms,
+    }
+}

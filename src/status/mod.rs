@@ -1,0 +1,745 @@
+//! Builds the status of a process or its cluster. Each member reports its own state. Locks,
+//! schedules, groups and shards are read from this process's copy of the ledger. A client has no
+//! copy, and queries a member instead.
+
+pub mod alerts;
+pub mod events;
+mod format;
+mod gates;
+mod ledger_events;
+mod overview;
+mod reader;
+pub(crate) mod reported;
+mod summary;
+pub mod view;
+
+pub use self::format::format_duration;
+pub use self::ledger_events::{LedgerEvent, LedgerEvents};
+pub(crate) use self::overview::next_ticks;
+pub use self::overview::{
+    BusyLock, GroupOverview, LedgerOverview, MigrationOverview, NodeCallbackError, RouteOverview,
+    ScheduleOverview,
+};
+pub(crate) use self::reader::{LevelReader, RangeOverview};
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use self::events::EventLine;
+use self::format::shell_quote;
+use self::reported::{ReportedMember, ReportedNode};
+use self::view::{
+    CountsRow, GateRow, LockRow, MemberRow, MigrationRow, NextTicks, RunRow, SCHEMA, ScheduleRow,
+    ShardMap, StatusView,
+};
+use crate::base::Config;
+use crate::base::clock::NS_PER_MS;
+use crate::base::escape::escape;
+use crate::base::sync::lock;
+use crate::node::{LedgerLease, LockMode, MemberHealth, MemberReportResult, Node};
+use crate::orchestrator::{RunScope, RunState};
+
+/// Timeout for collecting member reports.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a status is cached, which limits rebuilds to four per second.
+const CACHE_TTL_MS: u64 = 250;
+/// Maximum number of locks in a status.
+const LOCKS_SHOWN: usize = 50;
+/// Maximum number of locks in a search result.
+const LOCKS_MAX: usize = 1_000;
+/// Maximum number of waiters listed per lock.
+const WAITERS_SHOWN: usize = 100;
+/// Maximum number of events in a status.
+const EVENTS_SHOWN: usize = 30;
+/// A schedule with more ticks (scheduled times) per day than this is shown with its interval
+/// instead of a list of times.
+const TICKS_SHOWN: usize = 48;
+/// A migration is reported as stuck after this long without progress.
+const STALL_THRESHOLD: Duration = Duration::from_secs(60);
+const DAY_MS: i64 = 86_400_000;
+
+/// State carried over from earlier status requests.
+#[derive(Default)]
+struct StatusHistory {
+    /// The cached status and its build time, in monotonic milliseconds.
+    cached: Option<(u64, Arc<StatusView>)>,
+    /// For each member, the time of its last response in Unix milliseconds, and the gates that it
+    /// had open at that time.
+    last_seen: BTreeMap<String, (u64, Vec<GateRow>)>,
+    /// When each active alert first appeared, in Unix milliseconds. The key is the alert's rule ID,
+    /// node and subject.
+    since: BTreeMap<(&'static str, String, String), u64>,
+}
+
+/// Holds one history for this process's status and one for the whole cluster's status.
+#[derive(Default)]
+struct StatusCache {
+    own: Mutex<StatusHistory>,
+    cluster: Mutex<StatusHistory>,
+}
+
+/// Returns a [`StatusView`] as JSON, for this process or, if `whole_cluster` is set, for all
+/// members. Waits up to 500 ms for members to respond. The result is cached for 250 ms.
+pub fn status(node: &Node, whole_cluster: bool) -> Value {
+    serde_json::to_value(&*view(node, whole_cluster)).unwrap_or_default()
+}
+
+/// Returns up to `limit` locks whose names start with `prefix`, longest wait queue first. The JSON
+/// is `{"schema", "locks"}` on success and `{"schema", "error"}` on failure.
+pub fn locks(node: &Node, prefix: &str, limit: usize) -> Value {
+    if view(node, true).leader.is_none() {
+        let error = "cannot list the locks: no leader is known, so the local replica may be stale";
+        return json!({"schema": SCHEMA, "error": error});
+    }
+    match node.busiest_locks(prefix.as_bytes(), limit.min(LOCKS_MAX)) {
+        Ok(locks) => {
+            json!({"schema": SCHEMA, "locks": locks.iter().map(lock_row).collect::<Vec<_>>()})
+        }
+        Err(error) => json!({"schema": SCHEMA, "error": error.message()}),
+    }
+}
+
+/// Like [`status`], but returns the typed view instead of JSON. Every presentation of the status
+/// derives from this view: the page, the metrics, the system tables and the `tenure` command.
+pub fn view(node: &Node, whole_cluster: bool) -> Arc<StatusView> {
+    let cache = node.attached::<StatusCache>();
+    // Hold the lock while building, so that concurrent requests share one result.
+    let mut history = lock(if whole_cluster { &cache.cluster } else { &cache.own });
+    let now_ms = || node.clock().monotonic_ns() / NS_PER_MS;
+    if let Some((built_ms, status)) = &history.cached
+        && now_ms().saturating_sub(*built_ms) < CACHE_TTL_MS
+    {
+        return status.clone();
+    }
+    let status = Arc::new(build(node, whole_cluster.then_some(REPORT_TIMEOUT), &mut history));
+    history.cached = Some((now_ms(), status.clone()));
+    status
+}
+
+/// Like [`view`] for the whole cluster, but bypasses the cache and waits up to `timeout` for the
+/// members to respond.
+pub fn view_with_timeout(node: &Node, timeout: Duration) -> Arc<StatusView> {
+    let cache = node.attached::<StatusCache>();
+    let mut history = lock(&cache.cluster);
+    Arc::new(build(node, Some(timeout), &mut history))
+}
+
+/// Builds a status. If `timeout` is set, queries the other members and waits that long for their
+/// reports.
+fn build(node: &Node, timeout: Option<Duration>, history: &mut StatusHistory) -> StatusView {
+    let report = node.report();
+    let own = ReportedNode::parse(serde_json::to_value(&report).unwrap_or_default());
+    let queries_members = timeout.is_some() && own.status.cluster.is_some();
+    // `member_reports` fails if the node has stopped or the caller is inside a callback. The status
+    // then covers only this process.
+    let responses = timeout.filter(|_| queries_members).and_then(|t| node.member_reports(t).ok());
+    let mut status = from_reports(&own, responses.as_deref(), history);
+    status.whole_cluster = timeout.is_some() && (responses.is_some() || !queries_members);
+    status.command = command(node, &status);
+    // Read the ledger only if a leader is known. A client has no local copy of the ledger and must
+    // query the cluster, and that query would block without a quorum.
+    if status.leader.is_some()
+        && (queries_members || own.status.engine != "client")
+        && let Ok(overview) = node.ledger_overview(LOCKS_SHOWN)
+    {
+        add_ledger(&mut status, overview);
+    }
+    status.alerts = alerts::active_alerts(&status);
+    let before = std::mem::take(&mut history.since);
+    for alert in &mut status.alerts {
+        let subject = (alert.id, alert.node.clone(), alert.subject.clone());
+        let since = before.get(&subject).copied().unwrap_or(status.now_ms);
+        alert.since = Some(since);
+        history.since.insert(subject, since);
+    }
+    status.health = summary::health(&status);
+    status
+}
+
+/// Returns the `tenure` command with its connection options, for [`StatusView::command`].
+fn command(node: &Node, status: &StatusView) -> Option<String> {
+    let mut addresses = node.client_addresses().join(",");
+    if addresses.is_empty() {
+        addresses = node.config().get("connect").ok().filter(|set| !set.is_empty())?.to_owned();
+    }
+    let mut command = format!("tenure --connect {}", shell_quote(&addresses));
+    if Config::new().get("cluster_id").is_ok_and(|default| default != status.cluster_id) {
+        command += &format!(" --set cluster_id={}", shell_quote(&status.cluster_id));
+    }
+    Some(command)
+}
+
+/// Builds the member part of the status from member reports. `responses` is `None` if the other
+/// members were not queried.
+fn from_reports(
+    own: &ReportedNode,
+    responses: Option<&[MemberReportResult]>,
+    history: &mut StatusHistory,
+) -> StatusView {
+    let is_client = own.status.engine == "client";
+    let mut reports: BTreeMap<String, (ReportedNode, Option<u64>)> = BTreeMap::new();
+    for response in responses.unwrap_or_default() {
+        let Some(round_trip) = response.round_trip else { continue };
+        let report = response.report.clone().map(ReportedNode::parse).unwrap_or_default();
+        let rtt_us = round_trip.as_micros().try_into().unwrap_or(u64::MAX);
+        reports.insert(response.name.clone(), (report, Some(rtt_us)));
+    }
+    if !is_client {
+        reports.insert(own.status.node_id.clone(), (own.clone(), Some(0)));
+    }
+    let cluster = own.status.cluster.as_ref();
+    let leader = match cluster {
+        None => Some(own.status.node_id.clone()),
+        Some(cluster) if responses.is_none() => cluster.leader.clone(),
+        Some(_) => {
+            let reported = reports.iter().filter(|(_, (report, _))| report.is_leader());
+            let reported = reported.map(|(name, (report, _))| (term(report), name));
+            // Members send no report to a client that lacks the read permission. The leader's
+            // response still carries `leader_term`, so use that field too.
+            let surveyed = responses.unwrap_or_default().iter();
+            let surveyed = surveyed.filter_map(|member| Some((member.leader_term?, &member.name)));
+            reported.chain(surveyed).max().map(|(_, name)| name.clone())
+        }
+    };
+    let mut members = members(own, &reports, responses, leader.as_deref());
+    for member in &mut members {
+        if let Some((at_ms, _)) =
+            history.last_seen.get(&member.name).filter(|_| member.is_unreachable())
+        {
+            member.unreachable_ms = Some(own.now_ms.saturating_sub(*at_ms));
+        }
+    }
+    let gates = gate_rows(own, &reports, &members, history);
+    let gates = gates::merge(gates, ledger_leases(&reports), leader.is_some());
+    let levels = reports.values().filter_map(|(report, _)| report.status.ledger_level.clone());
+    let oldest_release = levels.max_by_key(|(level, _)| *level);
+    let is_single_member = members.len() == 1;
+    let reported = reports.iter().map(|(name, (report, _))| (name.as_str(), report));
+    let events =
+        events::member_events(reported).into_iter().map(|event| event.line(is_single_member));
+    StatusView {
+        schema: SCHEMA,
+        cluster_id: cluster.map_or(&own.status.node_id, |cluster| &cluster.cluster_id).clone(),
+        node_id: own.status.node_id.clone(),
+        version: own.status.version.clone(),
+        oldest_release: oldest_release.map(|(_, release)| release),
+        engine: own.status.engine.clone(),
+        now_ms: own.now_ms,
+        leader,
+        reports_forbidden: responses.unwrap_or_default().iter().any(|member| member.forbidden),
+        term: reports.values().map(|(report, _)| term(report)).max().filter(|term| *term != 0),
+        tls: cluster.and_then(|c| c.net.as_ref()).is_some_and(|net| net.security == "tls"),
+        members,
+        gates,
+        events: newest(events),
+        ..StatusView::default()
+    }
+}
+
+/// Returns the gates of the members and of this process, and records the open ones in `history`.
+fn gate_rows(
+    own: &ReportedNode,
+    reports: &BTreeMap<String, (ReportedNode, Option<u64>)>,
+    members: &[MemberRow],
+    history: &mut StatusHistory,
+) -> Vec<GateRow> {
+    let rows_of = |name: &str, report: &ReportedNode| -> Vec<GateRow> {
+        report.status.gates.iter().map(|gate| gates::reported_row(name, gate)).collect()
+    };
+    let is_client = own.status.engine == "client";
+    let mut rows = if is_client { rows_of(&own.status.node_id, own) } else { Vec::new() };
+    for (name, (report, _)) in reports {
+        let reported = rows_of(name, report);
+        let open = reported.iter().filter(|gate| gate.is_open()).cloned().collect();
+        history.last_seen.insert(name.clone(), (own.now_ms, open));
+        rows.extend(reported);
+    }
+    history.last_seen.retain(|name, _| members.iter().any(|member| member.name == *name));
+    for member in members.iter().filter(|member| !reports.contains_key(&member.name)) {
+        let Some((at_ms, open)) = history.last_seen.get(&member.name) else { continue };
+        let age_ms = own.now_ms.saturating_sub(*at_ms);
+        rows.extend(open.iter().map(|gate| gates::last_seen_row(gate, age_ms)));
+    }
+    rows
+}
+
+/// Returns the gate leases from the report of the member that has applied the most log entries.
+fn ledger_leases(reports: &BTreeMap<String, (ReportedNode, Option<u64>)>) -> &[LedgerLease] {
+    let copies = reports.values().filter_map(|(report, _)| {
+        let applied_end = report.status.cluster.as_ref().map(|cluster| cluster.log.applied_end);
+        Some((applied_end, report.leases.as_deref()?))
+    });
+    copies.max_by_key(|(applied_end, _)| *applied_end).map_or(&[], |(_, leases)| leases)
+}
+
+/// Returns the most recent events, newest first.
+fn newest(events: impl Iterator<Item = EventLine>) -> Vec<EventLine> {
+    let mut events: Vec<EventLine> = events.collect();
+    events.sort_by_key(|(at_ms, ..)| std::cmp::Reverse(*at_ms));
+    events.truncate(EVENTS_SHOWN);
+    events
+}
+
+fn term(report: &ReportedNode) -> u64 {
+    report.status.cluster.as_ref().map_or(0, |cluster| cluster.term)
+}
+
+fn members(
+    own: &ReportedNode,
+    reports: &BTreeMap<String, (ReportedNode, Option<u64>)>,
+    responses: Option<&[MemberReportResult]>,
+    leader: Option<&str>,
+) -> Vec<MemberRow> {
+    // Take membership and replication progress from the leader, or, without a leader, from the
+    // member with the highest Raft term.
+    let known = reports.values().map(|(report, _)| report).chain([own]);
+    let known = known.filter(|report| report.status.cluster.is_some());
+    let best = known.max_by_key(|report| (report.is_leader(), term(report)));
+    let listed: &[ReportedMember] =
+        best.and_then(|report| report.status.cluster.as_ref()).map_or(&[], |c| &c.members);
+    let newest =
+        listed.iter().filter_map(|member| member.log_end).max().filter(|_| leader.is_some());
+    let mut rows: Vec<MemberRow> = listed
+        .iter()
+        .map(|member| MemberRow {
+            name: member.name.clone(),
+            address: member.address.clone(),
+            role: if leader == Some(&member.name) {
+                "leader"
+            } else if member.voter {
+                "voter"
+            } else {
+                "learner"
+            }
+            .to_owned(),
+            behind: newest.zip(member.log_end).map(|(newest, end)| newest - end),
+            ..MemberRow::default()
+        })
+        .collect();
+    if rows.is_empty() {
+        // No member list: this process is standalone, or has not contacted its cluster yet.
+        let own_row = |role: &str| MemberRow {
+            name: own.status.node_id.clone(),
+            address: "this process".to_owned(),
+            role: role.to_owned(),
+            ..MemberRow::default()
+        };
+        let addresses = responses.unwrap_or_default().iter().map(|response| MemberRow {
+            name: if response.name.is_empty() { &response.address } else { &response.name }.clone(),
+            address: response.address.clone(),
+            role: if leader == Some(&response.name) { "leader" } else { "voter" }.to_owned(),
+            ..MemberRow::default()
+        });
+        rows = match (&own.status.cluster, own.status.engine.as_str()) {
+            (None, _) => vec![own_row("leader")],
+            (Some(_), "client") => addresses.collect(),
+            (Some(_), _) => vec![own_row("learner")],
+        };
+    }
+    let reported_health = |name: &str| match listed.iter().find(|member| member.name == name) {
+        _ if own.status.cluster.is_none() => MemberHealth::Healthy,
+        Some(member) if best.is_some_and(ReportedNode::is_leader) => member.health,
+        _ => MemberHealth::Unknown,
+    };
+    for row in &mut rows {
+        let health = match (reports.contains_key(&row.name), responses) {
+            (false, None) => MemberHealth::Unknown,
+            (responds, _) => reported_health(&row.name).observed(responds),
+        };
+        health.as_str().clone_into(&mut row.state);
+        let Some((report, rtt_us)) = reports.get(&row.name) else {
+            if responses.is_some() {
+                row.behind = None;
+            }
+            let is_own = |r: &&MemberReportResult| r.name == row.name || r.address == row.address;
+            row.error = responses.unwrap_or_default().iter().find(is_own).map(|r| r.error.clone());
+            continue;
+        };
+        let status = &report.status;
+        let net = status.cluster.as_ref().and_then(|cluster| cluster.net.as_ref());
+        row.error = match health {
+            MemberHealth::Lagging => {
+                Some("it responds, but does not replicate the log or cannot commit".to_owned())
+            }
+            _ => status.cluster.as_ref().and_then(|cluster| cluster.waiting_reason.clone()),
+        };
+        row.rtt_us = *rtt_us;
+        row.fsync_p99_us = report.fsync_p99_us;
+        row.disk_full = report.disk_full;
+        row.ops_listen_error = report.ops_listen_error.clone();
+        row.hung_checks = report.hung_checks.clone();
+        row.certificate_expires_s = net.and_then(|net| net.certificate_expires_s);
+        row.reload_error = net.and_then(|net| net.reload_error.clone());
+        row.version = Some(status.version.clone()).filter(|version| !version.is_empty());
+        row.level = status.level;
+        row.gates = status.gates.iter().filter(|gate| gate.phase == "open").count();
+        row.poisoned = status.poisoned.clone();
+        row.skipped_entries = status.skipped_entries;
+        row.unsafe_options = status.unsafe_options.clone();
+        row.process = report.process.clone();
+    }
+    rows.sort_by(|a, b| a.name.cmp(&b.name));
+    rows
+}
+
+/// Adds counts, locks, schedules, hosts, groups, shards and events from the ledger.
+fn add_ledger(status: &mut StatusView, overview: LedgerOverview) {
+    status.ledger_known =
+        overview.waiting.is_some() && overview.orchestrator.is_some() && overview.routes.is_some();
+    status.counts = CountsRow {
+        locks: Some(overview.held),
+        waiting: overview.waiting,
+        runs: overview.orchestrator.as_ref().map(|orchestrator| orchestrator.runs),
+        groups: overview.routes.as_ref().map(|routes| routes.group_count),
+        last_token: Some(overview.last_token),
+    };
+    if let Some(counts) = overview.orchestrator.map(|orchestrator| orchestrator.counts) {
+        let final_states = [
+            (RunState::Succeeded, counts.succeeded),
+            (RunState::Failed, counts.failed),
+            (RunState::Cancelled, counts.cancelled),
+            (RunState::Skipped, counts.skipped),
+            (RunState::Missed, counts.missed),
+        ];
+        status.runs = final_states.map(|(state, count)| (state.as_str().to_owned(), count)).into();
+    }
+    status.locks = overview.busiest.iter().map(lock_row).collect();
+    status.hosts = overview.hosts;
+    let known = std::mem::take(&mut status.events).into_iter();
+    status.events = newest(known.chain(overview.events.iter().rev().map(events::line)));
+    let now_ms = status.now_ms as i64;
+    status.schedules = overview.schedules.into_iter().map(|s| schedule_row(s, now_ms)).collect();
+    if let Some(routes) = overview.routes {
+        status.migrations = routes.migrations.iter().map(migration_row).collect();
+        status.shards = (routes.shards != 0).then(|| shard_map(&routes, &status.members));
+        status.groups = Some(routes.statuses);
+        status.callback_errors = Some(routes.callback_errors);
+    }
+}
+
+fn lock_row(busy: &BusyLock) -> LockRow {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let holders = &busy.contenders.holders;
+    let waiters = busy.contenders.waiters.iter().take(WAITERS_SHOWN);
+    let row = LockRow {
+        key: escape(busy.key.as_bytes()),
+        waiters: waiters.map(|w| (w.node.clone(), text(&w.metadata), ms(w.waited))).collect(),
+        ..LockRow::default()
+    };
+    let Some(first) = holders.first() else { return row };
+    LockRow {
+        holder: first.node.clone(),
+        metadata: text(&first.metadata),
+        token: first.token.0,
+        mode: match first.mode {
+            LockMode::Exclusive => "exclusive".to_owned(),
+            LockMode::Shared => format!("shared by {}", holders.len()),
+            LockMode::Semaphore { limit, .. } => {
+                let units = holders.iter().map(|holder| match holder.mode {
+                    LockMode::Semaphore { units, .. } => units,
+                    LockMode::Exclusive | LockMode::Shared => 1,
+                });
+                format!("semaphore {} of {limit}", units.sum::<u32>())
+            }
+        },
+        remaining_ms: ms(first.remaining),
+        ttl_ms: ms(busy.ttl).max(ms(first.remaining)),
+        held_ms: ms(first.held_for),
+        ..row
+    }
+}
+
+fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
+    let ScheduleOverview { state, records, next_ticks: next, blocked_reason } = overview;
+    let definition = state.definition;
+    let fires = match (definition.cron.as_str(), definition.every_ms) {
+        ("", 0) => "on demand".to_owned(),
+        ("", every_ms) => format!("every {}", format_duration(every_ms)),
+        (cron, _) => format!("{cron}, {}", definition.zone),
+    };
+    let scope = match definition.scope {
+        Some(RunScope::EachNode { .. }) => "each node",
+        Some(RunScope::EachTarget { .. }) => "each target",
+        Some(RunScope::Singleton) | None => "one node",
+    };
+    let (next, far_ms) = tick_summary(next, now_ms);
+    let run = state.runs.iter().find(|run| run.started_ms != 0 && run.state != RunState::Due);
+    let started = records.iter().rev().find(|record| record.started_ms != 0);
+    let last = records.last();
+    let last_failure =
+        last.filter(|record| record.state != RunState::Succeeded && !record.reason.is_empty());
+    let disabled = (!definition.enabled).then(|| "disabled in its definition".to_owned());
+    let note = |note: String| if note.is_empty() { "by an operator".to_owned() } else { note };
+    ScheduleRow {
+        fires,
+        scope: scope.to_owned(),
+        tasks: definition.tasks.iter().map(|task| task.name()).collect::<Vec<_>>().join(", "),
+        next,
+        far_ms,
+        history: records.iter().map(|record| history_label(record.state).to_owned()).collect(),
+        last: started.map_or_else(
+            || "–".to_owned(),
+            |record| {
+                format_duration(u64::try_from(record.ended_ms - record.started_ms).unwrap_or(0))
+            },
+        ),
+        run: run.map(|run| RunRow {
+            node: run.node.clone(),
+            progress: f64::from(run.progress) / 1000.0,
+            for_ms: u64::try_from(now_ms - run.started_ms).unwrap_or(0),
+        }),
+        paused: state.paused.map(|pause| note(pause.note)).or(disabled),
+        error: last_failure.map(|record| {
+            let on = if record.target.is_empty() { "" } else { " on " };
+            let state = record.state.as_str().replace('_', " ");
+            format!("{state}{on}{}: {}", record.target, record.reason)
+        }),
+        last_state: last.map(|record| record.state.as_str().to_owned()).unwrap_or_default(),
+        blocked_reason,
+        id: definition.id,
+    }
+}
+
+/// Maps a final run state to the coarser label shown in the history.
+fn history_label(state: RunState) -> &'static str {
+    match state {
+        RunState::TimedOut | RunState::Stuck => "failed",
+        RunState::Cancelled => "skipped",
+        other => other.as_str(),
+    }
+}
+
+fn tick_summary(ticks: Vec<i64>, now_ms: i64) -> (NextTicks, Option<i64>) {
+    match ticks[..] {
+        [first, second, ..] if ticks.len() > TICKS_SHOWN => {
+            (NextTicks::Every { every_ms: second - first }, None)
+        }
+        [first, ..] if first >= now_ms + DAY_MS => {
+            (NextTicks::Times(Vec::new()), Some(first - now_ms))
+        }
+        _ => (NextTicks::Times(ticks), None),
+    }
+}
+
+fn migration_row(row: &MigrationOverview) -> MigrationRow {
+    let (done, total) = (row.copied, row.total);
+    let is_stuck = row.idle >= STALL_THRESHOLD;
+    let shown = if total == 0 { String::new() } else { format!("{done} of {total} copied") };
+    let text = if row.note.is_empty() { shown } else { row.note.clone() };
+    let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    MigrationRow {
+        id: row.id,
+        shard: if row.shards.is_empty() { "replica".to_owned() } else { row.shards.clone() },
+        from: row.from.clone(),
+        to: row.to.clone(),
+        step: row.step,
+        progress: if total == 0 { 0.0 } else { (done as f64 / total as f64).min(1.0) },
+        for_ms: ms(row.age),
+        text,
+        stuck: is_stuck,
+    }
+}
+
+fn shard_map(routes: &RouteOverview, members: &[MemberRow]) -> ShardMap {
+    let mut nodes: Vec<String> = routes.groups.iter().flat_map(|g| g.replicas.clone()).collect();
+    nodes.sort();
+    nodes.dedup();
+    let index_of = |node: &String| nodes.binary_search(node).ok();
+    // Each column's label and group index.
+    let (columns, groups): (Vec<String>, Vec<Option<usize>>) = if routes.owners.is_empty() {
+        let groups = routes.groups.iter().enumerate();
+        groups.map(|(at, group)| (group.name.clone(), Some(at))).unzip()
+    } else {
+        routes.owners.iter().enumerate().map(|(shard, at)| (shard.to_string(), *at)).unzip()
+    };
+    let group = |at: &Option<usize>| at.and_then(|at| routes.groups.get(at));
+    let owner = groups.iter().map(|at| index_of(group(at)?.primary.as_ref()?)).collect();
+    let replicas = groups.iter().map(|at| {
+        group(at).map_or(Vec::new(), |g| g.replicas.iter().filter_map(index_of).collect())
+    });
+    let mut moving = BTreeMap::new();
+    for row in routes.migrations.iter().filter(|row| !row.shards.is_empty()) {
+        let to = routes.groups.iter().find(|group| group.name == row.to);
+        let Some(to) = to.and_then(|group| index_of(group.primary.as_ref()?)) else { continue };
+        let is_migrating =
+            |column: &String| row.shards.split(',').any(|range| range_contains(range, column));
+        let migrating = columns.iter().enumerate().filter(|(_, column)| {
+            if routes.owners.is_empty() { **column == row.from } else { is_migrating(column) }
+        });
+        moving.extend(migrating.map(|(at, _)| (at, to)));
+    }
+    let replica_statuses = routes.statuses.iter().flat_map(|group| &group.replicas);
+    let down = replica_statuses.filter(|replica| !replica.alive).map(|replica| &replica.node);
+    let unreachable = members.iter().filter(|m| m.is_unreachable()).map(|member| &member.name);
+    ShardMap {
+        count: routes.shards,
+        owner,
+        replicas: replicas.collect(),
+        copies: routes.groups.iter().map(|group| group.size).max().unwrap_or(0),
+        moving,
+        lost: down.chain(unreachable).find_map(index_of),
+        groups: routes.owners.is_empty().then_some(columns),
+        members: nodes,
+    }
+}
+
+/// Returns whether a shard range such as `7` or `0-4095` contains `shard`.
+fn range_contains(range: &str, shard: &str) -> bool {
+    let (first, last) = range.split_once('-').unwrap_or((range, range));
+    match (first.parse::<u32>(), last.parse::<u32>(), shard.parse::<u32>()) {
+        (Ok(first), Ok(last), Ok(shard)) => (first..=last).contains(&shard),
+        _ => false,
+    }
+}
+
+/// Tests of cluster status, using synthetic member reports.
+#[cfg(test)]
+#[allow(clippy::unwrap_used, clippy::panic)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Builds the report of member `name` in a three-member cluster with one gate.
+    fn report(name: &str, role: &str, phase: &str) -> Value {
+        let member = |name: &str, end: u64| {
+            json!({"name": name, "address": format!("{name}:1"),
+            "voter": true, "leader": name == "a",
+            "health": if role == "leader" { "healthy" } else { "unknown" },
+            "log_end": if role == "leader" { Some(end) } else { None }})
+        };
+        json!({
+            "now_ms": 1_000_000,
+            "fsync_p99_us": 500,
+            "events": [{"at_ms": 5, "level": "ok", "text": "The gate g opened, epoch 3."}],
+            "status": {
+                "version": "0.1.0", "level": 1, "ledger_level": [1, "0.1.0"],
+                "node_id": name, "engine": "raft", "poisoned": "",
+                "gates": [{"name": "g", "mode": "block-write", "phase": phase, "epoch": 3,
+                    "remaining_ms": 2_000, "ttl_ms": 3_000, "recent_min_remaining_us": 500_000}],
+                "cluster": {"cluster_id": "orders", "role": role, "leader": "a", "term": 4,
+                    "members": [member("a", 90), member("b", 90), member("c", 70)], "net": null},
+            },
+        })
+    }
+
+    fn response(name: &str, report: Option<Value>) -> MemberReportResult {
+        MemberReportResult {
+            name: name.to_owned(),
+            address: format!("{name}:1"),
+            round_trip: report.as_ref().map(|_| Duration::from_micros(240)),
+            report,
+            ..MemberReportResult::default()
+        }
+    }
+
+    fn build_status(responses: &[MemberReportResult], history: &mut StatusHistory) -> StatusView {
+        let own = ReportedNode::parse(report("b", "follower", "closed"));
+        let mut status = from_reports(&own, Some(responses), history);
+        status.whole_cluster = true;
+        status.alerts = alerts::active_alerts(&status);
+        status.health = summary::health(&status);
+        status
+    }
+
+    #[test]
+    fn status_merges_member_reports() {
+        let responses = [
+            response("a", Some(report("a", "leader", "open"))),
+            response("c", Some(report("c", "follower", "closed"))),
+        ];
+        let status = build_status(&responses, &mut StatusHistory::default());
+        assert_eq!((status.cluster_id.as_str(), status.leader.as_deref()), ("orders", Some("a")));
+        let members: Vec<_> = status
+            .members
+            .iter()
+            .map(|m| (m.name.as_str(), m.role.as_str(), m.rtt_us, m.behind, m.gates))
+            .collect();
+        let expected = [
+            ("a", "leader", Some(240), Some(0), 1),
+            ("b", "voter", Some(0), Some(0), 0),
+            ("c", "voter", Some(240), Some(20), 0),
+        ];
+        assert_eq!(members, expected);
+        let [gate] = &status.gates[..] else {
+            panic!("standby gates must be omitted: {:?}", status.gates)
+        };
+        assert_eq!(
+            (gate.node.as_str(), gate.min_remaining_ms, gate.renewal_late),
+            ("a", Some(500), true)
+        );
+        assert_eq!(status.events[0].2, "a: The gate g opened, epoch 3.");
+        assert_eq!(status.oldest_release.as_deref(), Some("0.1.0"));
+        assert_eq!(status.members[2].level, Some(1));
+        assert_eq!(status.health.headline, "Serving writes. 1 alert.");
+    }
+
+    #[test]
+    fn gate_of_unreachable_member_is_unknown() {
+        let mut history = StatusHistory::default();
+        build_status(
+            &[response("a", Some(report("a", "leader", "open"))), response("c", None)],
+            &mut history,
+        );
+        let status = build_status(&[response("a", None), response("c", None)], &mut history);
+        let states: Vec<&str> = status.members.iter().map(|m| m.state.as_str()).collect();
+        assert_eq!(states, ["unreachable", "unknown", "unreachable"]);
+        assert_eq!(status.members[0].unreachable_ms, Some(0));
+        assert_eq!(status.members[2].unreachable_ms, None, "c has never responded");
+        assert_eq!(
+            (status.gates[0].node.as_str(), status.gates[0].phase.as_str()),
+            ("a", "unknown")
+        );
+        assert_eq!(status.alerts[0].id, "no_quorum");
+        let text = "1 of 3 members reachable; a quorum requires 2. Acknowledged data is safe.";
+        assert_eq!(status.health.text, text);
+    }
+
+    #[test]
+    fn member_that_responds_only_to_the_observer_is_lagging() {
+        let mut leader = report("a", "leader", "open");
+        leader["status"]["cluster"]["members"][2]["health"] = json!("unreachable");
+        let responses =
+            [response("a", Some(leader)), response("c", Some(report("c", "follower", "closed")))];
+        let status = build_status(&responses, &mut StatusHistory::default());
+        assert!(status.members[2].is_lagging());
+        assert_eq!((status.alerts[0].id, status.alerts[0].node.as_str()), ("member_lagging", "c"));
+    }
+
+    #[test]
+    fn member_with_unreadable_report_is_healthy() {
+        let mut other = response("c", Some(json!({"status": 7})));
+        let leader = response("a", Some(report("a", "leader", "open")));
+        assert!(
+            build_status(&[leader.clone(), other.clone()], &mut StatusHistory::default()).members
+                [2]
+            .is_healthy()
+        );
+        other.report = None;
+        let status = build_status(&[leader, other], &mut StatusHistory::default());
+        assert!(status.members[2].is_healthy() && status.members[2].version.is_none());
+    }
+
+    #[test]
+    fn frequent_ticks_are_shown_as_an_interval() {
+        let every = |ms: i64| (1..=49).map(|n| n * ms).collect::<Vec<_>>();
+        let (next, far_ms) = tick_summary(every(300_000), 0);
+        assert!(matches!(next, NextTicks::Every { every_ms: 300_000 }) && far_ms.is_none());
+        let (next, far_ms) = tick_summary(vec![3 * DAY_MS], 5);
+        assert!(matches!(next, NextTicks::Times(times) if times.is_empty()));
+        assert_eq!(far_ms, Some(3 * DAY_MS - 5));
+    }
+
+    #[test]
+    fn migration_is_stuck_after_a_minute_without_progress() {
+        for (seconds, is_stuck) in [(59, false), (60, true)] {
+            let idle = Duration::from_secs(seconds);
+            let migration = MigrationOverview { idle, ..MigrationOverview::default() };
+            assert_eq!(migration_row(&migration).stuck, is_stuck);
+        }
+    }
+}

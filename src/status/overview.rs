@@ -1,0 +1,339 @@
+//! A summary of the ledger for operators: locks, schedules, groups and shards.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use super::ledger_events::LedgerEvent;
+use super::reader::{read_groups, read_primaries};
+use crate::base::clock::NS_PER_MS;
+use crate::base::sync::lock;
+use crate::base::{Key, Result};
+use crate::engine::{LedgerReader, LocalLedger};
+use crate::ledger::catalog::CatalogHostRow;
+use crate::ledger::replication::{
+    CallbackError, GroupReplica, GroupRow, Migration, MigrationKind, RouteTable,
+};
+use crate::ledger::schedules::calendar::Calendar;
+use crate::ledger::schedules::{HistoryRecord, OrchestratorStatus, Schedule, ScheduleInfo};
+use crate::ledger::{BusiestLocks, PAGE_MAX, Query, QueryResult};
+use crate::node::Node;
+use crate::node::context::NodeContext;
+use crate::node::options::{Contenders, contenders};
+use crate::node::table_feed::{TableUpdate, read_table};
+use crate::replication::{GroupStatus, format_ranges};
+
+/// Maximum number of schedules in an overview.
+const OVERVIEW_SCHEDULES_MAX: u32 = 200;
+/// Maximum number of history records per schedule.
+const OVERVIEW_RECORDS_MAX: u32 = 12;
+/// Maximum number of upcoming ticks (scheduled fire times) per schedule, in addition to the next
+/// one.
+const OVERVIEW_TICKS_MAX: usize = 48;
+/// Maximum length of `RouteOverview::groups`. This is also the largest shard count for which the
+/// overview lists the owner of each shard.
+const OVERVIEW_GROUPS_MAX: usize = 64;
+/// Maximum number of group statuses, and of callback errors, in an overview.
+const OVERVIEW_STATUSES_MAX: usize = 200;
+const DAY_MS: i64 = 86_400_000;
+
+/// Lock in a [`LedgerOverview`].
+#[derive(Clone, Debug)]
+pub struct BusyLock {
+    /// Name of the lock.
+    pub key: Key,
+    /// Holders and waiters.
+    pub contenders: Contenders,
+    /// TTL of the first grant, or zero if the lock is not held.
+    pub ttl: Duration,
+}
+
+/// Schedule in a [`LedgerOverview`].
+#[derive(Clone, Debug)]
+pub struct ScheduleOverview {
+    /// The schedule with its runs.
+    pub state: ScheduleInfo,
+    /// The latest history records, oldest first.
+    pub records: Vec<HistoryRecord>,
+    /// Up to 49 upcoming ticks in Unix ms: the next one, and any others within a day.
+    pub next_ticks: Vec<i64>,
+    /// Why no node can execute this schedule's runs. Empty if some node can.
+    pub blocked_reason: String,
+}
+
+/// A group of nodes that replicate the same shards, in a [`RouteOverview`].
+#[derive(Clone, Debug, Default)]
+pub struct GroupOverview {
+    /// Name of the group.
+    pub name: String,
+    /// The group's primary, if any.
+    pub primary: Option<String>,
+    /// Names of the group's replicas.
+    pub replicas: Vec<String>,
+    /// Target number of replicas.
+    pub size: u32,
+    /// Number of shards that the group owns.
+    pub shards: u32,
+}
+
+/// A shard or replica migration in a [`RouteOverview`].
+#[derive(Clone, Debug, Default)]
+pub struct MigrationOverview {
+    /// Migration ID.
+    pub id: u64,
+    /// The migrating shards, such as `0-4095`. Empty for a replica migration.
+    pub shards: String,
+    /// Source group or replica. Empty if there is none.
+    pub from: String,
+    /// Destination group or replica. Empty if there is none.
+    pub to: String,
+    /// Current step. A shard migration has `copy`, `fence` (writes are paused for the final copy)
+    /// and `cleanup`. A replica migration has `catch_up`, `replace` and `rollback`.
+    pub step: &'static str,
+    /// Amount of existing data copied so far, in the host's own unit.
+    pub copied: u64,
+    /// Estimated total amount, in the same unit; 0 if unknown.
+    pub total: u64,
+    /// Time since the migration was requested.
+    pub age: Duration,
+    /// Time since the last progress.
+    pub idle: Duration,
+    /// Status message from the primary. May be empty.
+    pub note: String,
+}
+
+/// The last error of a host callback on one node, in a [`RouteOverview`].
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct NodeCallbackError {
+    /// Name of the node.
+    pub node: String,
+    /// The error.
+    #[serde(flatten)]
+    pub error: CallbackError,
+}
+
+/// Replica groups and shards of the host's database, in a [`LedgerOverview`].
+#[derive(Clone, Debug, Default)]
+pub struct RouteOverview {
+    /// Number of shards; 0 if none are defined.
+    pub shards: u32,
+    /// For each shard, the index of its owner in `groups`. Empty if there are more than 64 shards.
+    pub owners: Vec<Option<usize>>,
+    /// The first 64 groups.
+    pub groups: Vec<GroupOverview>,
+    /// Total number of groups.
+    pub group_count: u64,
+    /// The status of up to 200 groups, sorted by name. If there are more groups, the least healthy
+    /// ones are listed.
+    pub statuses: Vec<GroupStatus>,
+    /// Up to 200 callback errors. Callbacks that are still failing come first.
+    pub callback_errors: Vec<NodeCallbackError>,
+    /// Migrations in progress.
+    pub migrations: Vec<MigrationOverview>,
+}
+
+/// An operator's summary of the ledger, read from this node's copy, which may be stale.
+#[derive(Clone, Debug, Default)]
+pub struct LedgerOverview {
+    /// Number of grants.
+    pub held: u64,
+    /// Number of waiting requests, or `None` on a lock service.
+    pub waiting: Option<u64>,
+    /// Last fencing token issued.
+    pub last_token: u64,
+    /// The locks with the longest queues. Includes uncontended locks if there are few locks.
+    pub busiest: Vec<BusyLock>,
+    /// Status of the orchestrator; `None` if it cannot be read.
+    pub orchestrator: Option<OrchestratorStatus>,
+    /// The first 200 schedules.
+    pub schedules: Vec<ScheduleOverview>,
+    /// The groups and shards; `None` if they cannot be read.
+    pub routes: Option<RouteOverview>,
+    /// The ledger's event history, oldest first.
+    pub events: Vec<LedgerEvent>,
+    /// The catalog hosts: the processes that have opened the schema catalog.
+    pub hosts: Vec<CatalogHostRow>,
+}
+
+/// This node's copy of the routing table, which each overview brings up to date.
+#[derive(Default)]
+struct CachedRoutes(Mutex<RouteTable>);
+
+impl Node {
+    /// Returns up to `limit` locks whose names start with `prefix`, longest queue first. Reads this
+    /// node's copy of the ledger, which may be stale.
+    ///
+    /// # Errors
+    /// The common errors; [`crate::base::Status::Unsupported`] on a lock service.
+    pub fn busiest_locks(&self, prefix: &[u8], limit: usize) -> Result<Vec<BusyLock>> {
+        self.0.context.check()?;
+        Ok(busiest(&LocalLedger(&self.0.context.engine), prefix, limit)?.1)
+    }
+
+    /// Returns a summary of the ledger that lists at most `locks` locks.
+    ///
+    /// # Errors
+    /// The common errors; see [`Node`].
+    pub fn ledger_overview(&self, locks: usize) -> Result<LedgerOverview> {
+        let context = &self.0.context;
+        context.check()?;
+        let ledger = LocalLedger(&context.engine);
+        let counts = ledger.counts()?;
+        let (waiting, busiest) = busiest(&ledger, b"", locks).ok().unzip();
+        let orchestrator = ledger.orchestrator_status().ok();
+        let schedules = orchestrator.as_ref().map(|status| schedules(context, &ledger, status));
+        Ok(LedgerOverview {
+            held: counts.locks.saturating_sub(waiting.unwrap_or(0)),
+            waiting,
+            last_token: counts.last_token,
+            busiest: busiest.unwrap_or_default(),
+            schedules: schedules.unwrap_or_default(),
+            orchestrator,
+            routes: self.routes(&ledger).ok(),
+            events: self.read_events(&ledger, 0).unwrap_or_default().events,
+            hosts: crate::catalog::read_hosts(&ledger).unwrap_or_default(),
+        })
+    }
+
+    fn routes(&self, ledger: &LocalLedger<'_>) -> Result<RouteOverview> {
+        let cached = self.attached::<CachedRoutes>();
+        let mut table = lock(&cached.0);
+        let clock_ms = match read_table(ledger, table.rev, RouteTable::put)? {
+            TableUpdate::Changes(page) => {
+                page.rows.into_iter().for_each(|row| table.put(row));
+                table.rev = page.rev;
+                page.clock_ms
+            }
+            TableUpdate::Copy(copy, page) => {
+                *table = copy;
+                table.rev = page.rev;
+                page.clock_ms
+            }
+        };
+        let primaries = read_primaries(ledger, table.groups.values())?;
+        let has_primary = |group: &GroupRow| primaries.contains(&group.number);
+        let mut listed: Vec<&GroupRow> = table.groups.values().collect();
+        listed.sort_by_cached_key(|group| (has_primary(group), !is_degraded_or_unsafe(group)));
+        listed.truncate(OVERVIEW_STATUSES_MAX);
+        let mut callback_errors = callback_errors(&table);
+        callback_errors.truncate(OVERVIEW_STATUSES_MAX);
+        let groups = table.groups.values().take(OVERVIEW_GROUPS_MAX).map(|group| GroupOverview {
+            name: group.name.clone(),
+            primary: has_primary(group).then(|| group.primary.clone()),
+            replicas: group.members(),
+            size: group.size,
+            shards: table.owned(group.number),
+        });
+        let shards = table.settings.shards;
+        let group_index =
+            |owner: u32| table.groups.keys().take(OVERVIEW_GROUPS_MAX).position(|n| *n == owner);
+        let listed_shards = if shards as usize <= OVERVIEW_GROUPS_MAX { 0..shards } else { 0..0 };
+        Ok(RouteOverview {
+            shards,
+            owners: listed_shards.map(|shard| table.owner(shard).and_then(group_index)).collect(),
+            groups: groups.collect(),
+            group_count: table.groups.len() as u64,
+            statuses: read_groups(ledger, &table, listed, &primaries)?,
+            callback_errors,
+            migrations: table
+                .migrations
+                .values()
+                .map(|row| migration_overview(&table, row, clock_ms))
+                .collect(),
+        })
+    }
+}
+
+fn busiest(ledger: &LocalLedger<'_>, prefix: &[u8], limit: usize) -> Result<(u64, Vec<BusyLock>)> {
+    let result = ledger
+        .query(Query::Busiest { prefix: prefix.to_vec(), limit: PAGE_MAX.min(limit as u64) })?;
+    let QueryResult::Busiest(BusiestLocks { waiting, locks }) = result else {
+        return Ok((0, Vec::new()));
+    };
+    let locks = locks.into_iter().map(|(view, ttl_ms)| BusyLock {
+        key: view.key.clone(),
+        contenders: contenders(view),
+        ttl: Duration::from_millis(ttl_ms.into()),
+    });
+    Ok((waiting, locks.collect()))
+}
+
+fn schedules(
+    context: &NodeContext,
+    ledger: &LocalLedger<'_>,
+    status: &OrchestratorStatus,
+) -> Vec<ScheduleOverview> {
+    if status.schedules == 0 {
+        return Vec::new();
+    }
+    let now_ms = (context.clock.realtime_ns() / NS_PER_MS) as i64;
+    let overview = |state: ScheduleInfo| ScheduleOverview {
+        records: ledger
+            .schedule_history(&state.definition.id, OVERVIEW_RECORDS_MAX)
+            .unwrap_or_default(),
+        next_ticks: next_ticks(&state.definition, now_ms),
+        blocked_reason: status.unschedulable.get(&state.definition.id).cloned().unwrap_or_default(),
+        state,
+    };
+    ledger.list_schedules("", OVERVIEW_SCHEDULES_MAX).into_iter().flatten().map(overview).collect()
+}
+
+/// Returns a schedule's next tick, and any others within a day.
+pub(crate) fn next_ticks(schedule: &Schedule, now_ms: i64) -> Vec<i64> {
+    let Ok(calendar) = Calendar::new(schedule) else { return Vec::new() };
+    let ticks = std::iter::successors(calendar.next(now_ms), |tick| {
+        calendar.next(*tick).filter(|next| *next < now_ms + DAY_MS)
+    });
+    ticks.take(OVERVIEW_TICKS_MAX + 1).collect()
+}
+
+/// Returns whether a group is under-replicated or has an unsafe option enabled.
+fn is_degraded_or_unsafe(group: &GroupRow) -> bool {
+    let is_current = |r: &&GroupReplica| r.session.0 != 0 && r.in_sync && r.is_proven();
+    group.replicas.iter().filter(is_current).count() < group.size as usize
+        || group.unclean_election
+        || group.trust_restarted_disks
+}
+
+/// Returns the callback errors of all nodes. Callbacks that are still failing come first. Nodes
+/// without a group are included, because such a node may be failing to delete the data of its
+/// former group.
+pub(crate) fn callback_errors(table: &RouteTable) -> Vec<NodeCallbackError> {
+    let mut errors = Vec::new();
+    for node in table.nodes.values() {
+        let row = |error| NodeCallbackError { node: node.name.clone(), error };
+        errors.extend(node.spec.errors.iter().cloned().map(row));
+    }
+    errors.sort_by_key(|row| !row.error.is_failing);
+    errors
+}
+
+pub(crate) fn migration_overview(
+    table: &RouteTable,
+    row: &Migration,
+    clock_ms: u64,
+) -> MigrationOverview {
+    let (shards, from, to) = match &row.kind {
+        MigrationKind::Shards { ranges, from, to } => {
+            let name = |group: &u32| table.group_name(*group).to_owned();
+            (format_ranges(ranges), name(from), name(to))
+        }
+        MigrationKind::Replica { node, replaces, .. } => {
+            (String::new(), replaces.clone(), node.clone())
+        }
+    };
+    let since = |at_ms: u64| Duration::from_millis(clock_ms.saturating_sub(at_ms));
+    MigrationOverview {
+        id: row.id,
+        shards,
+        from,
+        to,
+        step: row.step.as_str(),
+        copied: row.copied,
+        total: row.total,
+        age: since(row.started_ms),
+        idle: since(row.progress_ms),
+        note: row.note.clone(),
+    }
+}
