@@ -29,7 +29,6 @@ pub use crate::ledger::catalog::{
 };
 
 pub(super) use self::reads::read_hosts;
-pub(super) use crate::node::change_check::{handle_check, hung_checks};
 
 use self::core::{CatalogCore, CatalogFollower};
 use self::reads::{query_catalog, read_catalog};
@@ -41,7 +40,7 @@ use crate::node::Node;
 use crate::node::context::NodeContext;
 use crate::node::delivery::check_may_block;
 use crate::node::session::Session;
-use crate::node::subsystems::NodeSubsystem;
+use crate::node::subsystems::{CheckReceiver, NodeSubsystem};
 use crate::node::wake::{Deadline, WakeSignal};
 
 /// A host's handle to the catalog. Clones share the same state and may be used from any thread.
@@ -285,6 +284,20 @@ impl NodeSubsystem for OpenCatalog {
     fn close(self: Arc<Self>, timeout: Duration) -> Result<()> {
         self.shutdown(timeout);
         Ok(())
+    }
+
+    fn check_change(&self, change: (u128, &[CatalogStep])) -> Option<Result<CheckReceiver>> {
+        let core = &self.core;
+        if !core.host.has_check() || core.is_closed.load(SeqCst) {
+            return None;
+        }
+        let (sender, receiver) = std::sync::mpsc::sync_channel(1);
+        let done = Box::new(move |result| drop(sender.send(result)));
+        Some(core.checks.submit(&core.host, change, done).map(|()| receiver))
+    }
+
+    fn hung_checks(&self) -> Vec<String> {
+        self.core.checks.hung()
     }
 }
 

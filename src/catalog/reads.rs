@@ -63,14 +63,6 @@ pub(crate) fn read_hosts(ledger: &impl LedgerReader) -> Result<Vec<CatalogHostRo
     }
 }
 
-/// Returns the names of the members whose hosts validate changes with `check_batch`.
-pub(crate) fn read_checkers(ledger: &impl LedgerReader) -> Result<Vec<String>> {
-    match query_catalog(ledger, CatalogQuery::Checkers)? {
-        CatalogQueryResult::Names(names) => Ok(names),
-        other => Err(unexpected_result(&other)),
-    }
-}
-
 /// Returns the names of the hosts on which the selected changes have not converged. `version`
 /// selects the change with that schema version, and `family` selects the changes to that family. A
 /// value of 0 disables that filter.

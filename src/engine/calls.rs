@@ -4,23 +4,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{ClusterEngine, Engine};
+use super::{ClusterEngine, Engine, EventSink};
 use crate::base::Result;
 use crate::consensus::MemberResponse;
-use crate::ledger::AclTable;
+use crate::server::{CallOrigin, ClientObserver};
 
-/// The caller of an RPC. See [`super::EventSink::handle_call`].
-#[derive(Debug)]
-pub enum CallOrigin {
-    /// Another member. Members have all permissions.
-    Member,
-    /// A client of this member. The handler must check the client's permissions.
-    Client {
-        /// The name in the client's certificate, if it has one.
-        name: Option<String>,
-        /// The ACL for all clients.
-        acl: Arc<AclTable>,
-    },
+impl ClientObserver for Arc<dyn EventSink> {
+    fn handle_call(&self, origin: &CallOrigin, payload: &[u8]) -> Result<Vec<u8>> {
+        (**self).handle_call(origin, payload)
+    }
+
+    fn disconnected(&self, process: &str) {
+        (**self).disconnected(process);
+    }
 }
 
 impl Engine {

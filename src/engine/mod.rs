@@ -32,10 +32,10 @@ use crate::base::{Error, Moment, Result, SessionId, Status, Token};
 use crate::ledger::{Event, Outcome};
 
 pub use crate::ledger::watch::KeyWatch;
+#[cfg(feature = "cluster")]
+pub use crate::server::CallOrigin;
 pub(crate) use backend::LocalLedger;
 pub use backend::{Backend, Engine, EngineKind, GRANTS_PER_QUERY, QueryCompletion, StorageStatus};
-#[cfg(feature = "cluster")]
-pub use calls::CallOrigin;
 #[cfg(feature = "cluster")]
 pub use cluster::ClusterEngine;
 #[cfg(not(feature = "cluster"))]

@@ -37,8 +37,7 @@ use super::{
     Backend, ClusterEngine, Completion, EngineKind, EventSink, KeyWatch, LedgerReader, LocalRead,
     SessionRequestId, StorageStatus,
 };
-use crate::server::access::ClientAccess;
-use crate::server::service::ClientService;
+use crate::server::{ClientAccess, ClientService};
 
 /// Number of log entries retained after a snapshot, for followers that lag slightly.
 const RETAINED_ENTRIES: u64 = 512;
@@ -130,7 +129,7 @@ impl RaftEngineCore {
         writer: Option<Arc<WorkerPool>>,
     ) -> Arc<RaftEngineCore> {
         Arc::new(RaftEngineCore {
-            clients: Arc::new(ClientService::new(access, sink.clone())),
+            clients: Arc::new(ClientService::new(access, Arc::new(sink.clone()))),
             delivery: OutcomeDelivery::new(sink),
             state: state.clone(),
             writer,

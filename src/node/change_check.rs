@@ -7,21 +7,19 @@
 //! starts a change itself tries the hosts in the same order. A member called by another member
 //! tries only its own host, so calls never form a cycle.
 
-use std::sync::atomic::Ordering::SeqCst;
-use std::sync::mpsc;
 use std::time::Duration;
 
+use super::context::NodeContext;
+use super::rpc::{self, NodeCall};
+use super::wake::Deadline;
 use crate::base::codec::{Decode, Encode};
 use crate::base::mutant::mutant;
 use crate::base::{Error, Result, Status, WireError, interrupt};
-use crate::catalog::OpenCatalog;
-use crate::catalog::reads::read_checkers;
-use crate::engine::CallOrigin;
-use crate::ledger::catalog::{CatalogOp, CatalogStep};
-use crate::ledger::{ComponentOp, Op, Request};
-use crate::node::context::NodeContext;
-use crate::node::rpc::{self, NodeCall};
-use crate::node::wake::Deadline;
+use crate::engine::{CallOrigin, LedgerReader};
+use crate::ledger::catalog::{CatalogOp, CatalogQuery, CatalogQueryResult, CatalogStep};
+use crate::ledger::{
+    ComponentOp, ComponentQuery, ComponentResult, Op, Query, QueryResult, Request,
+};
 
 /// The response to [`NodeCall::CheckChange`]. If the check could not run, the call returns an error
 /// instead of this response.
@@ -82,15 +80,19 @@ pub(crate) fn handle_check(
     rpc::encode(&verdict)
 }
 
-/// Returns the names of the objects whose checks have exceeded their time limit.
-pub(crate) fn hung_checks(context: &NodeContext) -> Vec<String> {
-    let catalogs = context.subsystems.of_type::<OpenCatalog>();
-    catalogs.flat_map(|catalog| catalog.core.checks.hung()).collect()
-}
-
 fn payload(change: &Request, timeout: Duration) -> Result<Vec<u8>> {
     let timeout_ms = timeout.as_millis() as u64;
     rpc::encode(&NodeCall::CheckChange { change: change.clone(), timeout_ms })
+}
+
+/// Returns the names of the members that have a checker.
+fn read_checkers(ledger: &impl LedgerReader) -> Result<Vec<String>> {
+    match ledger.query(Query::Component(ComponentQuery::Catalog(CatalogQuery::Checkers)))? {
+        QueryResult::Component(ComponentResult::Catalog(CatalogQueryResult::Names(names))) => {
+            Ok(names)
+        }
+        other => Err(Error::new(Status::Internal, format!("unexpected query result: {other:?}"))),
+    }
 }
 
 fn unavailable(message: String) -> Error {
@@ -155,16 +157,8 @@ fn check_on_local_host(
     change: &Request,
     timeout: Duration,
 ) -> Result<CheckVerdict> {
-    let mut cores = context.subsystems.of_type::<OpenCatalog>().map(|open| open.core.clone());
-    let core = cores.find(|core| core.host.has_check() && !core.is_closed.load(SeqCst));
-    let (Some(core), Some(steps)) = (core, checked_steps(change)) else {
-        return Ok(CheckVerdict::NoChecker);
-    };
-    let (sender, receiver) = mpsc::sync_channel(1);
-    core.checks.submit(&core.host, steps, Box::new(move |result| drop(sender.send(result))))?;
-    // `core` keeps the host object alive. Drop `core` before waiting, so that closing the catalog
-    // can free the host object.
-    drop(core);
+    let started = checked_steps(change).and_then(|steps| context.subsystems.check_change(steps));
+    let Some(receiver) = started.transpose()? else { return Ok(CheckVerdict::NoChecker) };
     match interrupt::receive_within(&receiver, timeout) {
         Ok(Ok(())) => Ok(CheckVerdict::Accepted),
         Ok(Err(rejection)) => Ok(CheckVerdict::Rejected((&rejection).into())),

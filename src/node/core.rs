@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
+#[cfg(feature = "cluster")]
+use super::change_check;
 use super::clocks::{ClockCounters, ClockMonitor};
 use super::context::NodeContext;
 use super::event::{Event, LossReason};
@@ -26,8 +28,6 @@ use super::wake::WakeSignal;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
-#[cfg(feature = "cluster")]
-use crate::catalog;
 #[cfg(feature = "cluster")]
 use crate::engine::CallOrigin;
 use crate::engine::{EventSink, LocalRead};
@@ -396,7 +396,7 @@ impl EventSink for NodeEventSink {
             NodeCall::Report => report::handle_call(&core, origin),
             NodeCall::CheckChange { change, timeout_ms } => {
                 let timeout = Duration::from_millis(timeout_ms);
-                catalog::handle_check(&core.context, origin, &change, timeout)
+                change_check::handle_check(&core.context, origin, &change, timeout)
             }
         }
     }

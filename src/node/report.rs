@@ -141,7 +141,7 @@ fn build_report(core: &NodeCore) -> NodeReport {
         fsync_p99_us: storage.as_ref().and_then(|s| s.sync_times.recent_p99_us()),
         disk_full: storage.is_some_and(|s| s.is_full),
         ops_listen_error: context.ops_listen_error.get().and_then(|failure| lock(failure).clone()),
-        hung_checks: crate::catalog::hung_checks(context),
+        hung_checks: context.subsystems.hung_checks(),
         events: context.history.recent(),
         leases: ledger_leases::read(context),
         process: ProcessInfo::of(context),

@@ -10,7 +10,7 @@ pub(super) enum NodeCall {
     /// Requests the member's [`super::NodeReport`]. The response is JSON.
     Report,
     /// Requests that the member's host validate a proposed schema change; see
-    /// [`crate::catalog::handle_check`].
+    /// [`super::change_check::handle_check`].
     CheckChange { change: Request, timeout_ms: u64 },
 }
 

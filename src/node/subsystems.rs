@@ -2,13 +2,17 @@
 //! the subsystems of ledger changes, and closes the subsystems before the sessions.
 
 use std::any::Any;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, Weak, mpsc};
 use std::time::Duration;
 
 use super::wake::Deadline;
 use crate::base::histogram::DurationSummary;
 use crate::base::sync::lock;
 use crate::base::{NodeId, Result, SessionId};
+use crate::ledger::catalog::CatalogStep;
+
+/// Receives the result of a host's check of a catalog change.
+pub(crate) type CheckReceiver = mpsc::Receiver<Result<()>>;
 
 /// Called when a schedule or one of its runs changes. The argument is the affected session, from
 /// [`crate::ledger::Event::Wake`]. Must not block. Returns false to unsubscribe.
@@ -29,6 +33,17 @@ pub(crate) trait NodeSubsystem: Any + Send + Sync {
     /// started. Returns `None` if the subsystem executes no runs.
     fn start_lags(&self) -> Option<DurationSummary> {
         None
+    }
+
+    /// Starts the host's check of a catalog change. Returns `None` if the subsystem has no host
+    /// that checks changes.
+    fn check_change(&self, _change: (u128, &[CatalogStep])) -> Option<Result<CheckReceiver>> {
+        None
+    }
+
+    /// Returns the names of the objects whose checks have exceeded their time limit.
+    fn hung_checks(&self) -> Vec<String> {
+        Vec::new()
     }
 }
 
@@ -73,6 +88,21 @@ impl SubsystemRegistry {
     pub(super) fn start_lags(&self) -> Option<DurationSummary> {
         let open = lock(&self.open).clone();
         open.iter().filter_map(Weak::upgrade).find_map(|subsystem| subsystem.start_lags())
+    }
+
+    /// Calls [`NodeSubsystem::check_change`] until a subsystem starts the check.
+    pub(super) fn check_change(
+        &self,
+        change: (u128, &[CatalogStep]),
+    ) -> Option<Result<CheckReceiver>> {
+        let open = lock(&self.open).clone();
+        open.iter().filter_map(Weak::upgrade).find_map(|subsystem| subsystem.check_change(change))
+    }
+
+    /// Returns the [`NodeSubsystem::hung_checks`] of all subsystems.
+    pub(super) fn hung_checks(&self) -> Vec<String> {
+        let open = lock(&self.open).clone();
+        open.iter().filter_map(Weak::upgrade).flat_map(|open| open.hung_checks()).collect()
     }
 
     /// Returns the open subsystems of type `T`.

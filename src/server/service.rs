@@ -31,6 +31,7 @@ use super::scheduler::ReadScheduler;
 use super::sessions::{ClientSessions, check_names, hash_secrets, stored_secret};
 use super::snapshots::ClientSnapshots;
 use super::watches::ClientWatches;
+use super::{CallOrigin, ClientObserver};
 use crate::base::key::KEY_MAX;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, SessionId, Status};
@@ -39,7 +40,6 @@ use crate::client::{
     OPERATIONS_MAX,
 };
 use crate::consensus::{ConsensusHandle, error_for_peers, undecodable};
-use crate::engine::{CallOrigin, EventSink};
 use crate::ledger::watch::KeyWatches;
 use crate::ledger::{
     AclTable, Event, KeyPattern, Ledger, Outcome, Permission, Query, QueryResult, Rejection,
@@ -51,7 +51,7 @@ use crate::net::{
 
 pub(crate) struct ClientService {
     access: ClientAccess,
-    sink: Arc<dyn EventSink>,
+    observer: Arc<dyn ClientObserver>,
     sessions: ClientSessions,
     watches: ClientWatches,
     snapshots: ClientSnapshots,
@@ -78,10 +78,10 @@ enum ClientOperation {
 
 impl ClientService {
     /// Creates the service before its member has started. See [`ClientService::bind`].
-    pub fn new(access: ClientAccess, sink: Arc<dyn EventSink>) -> ClientService {
+    pub fn new(access: ClientAccess, observer: Arc<dyn ClientObserver>) -> ClientService {
         ClientService {
             access,
-            sink,
+            observer,
             sessions: ClientSessions::default(),
             watches: ClientWatches::default(),
             snapshots: ClientSnapshots::default(),
@@ -413,7 +413,7 @@ impl ClientService {
             ClientQuery::Call(payload) => {
                 let _admitted = self.scheduler.admit_read(&from).await?;
                 from.responses_sent().await?;
-                let (sink, (_, acl)) = (self.sink.clone(), self.member_and_acl()?);
+                let (observer, (_, acl)) = (self.observer.clone(), self.member_and_acl()?);
                 let own_permit = match client.and_then(|name| self.access.call_slots(&acl, name)) {
                     Some(slots) => slots.acquire_owned().await.ok(),
                     None => None,
@@ -423,7 +423,7 @@ impl ClientService {
                 let response = tokio::task::spawn_blocking(move || {
                     // The handler keeps running if the client cancels its request.
                     let _permits = permits;
-                    sink.handle_call(&origin, &payload)
+                    observer.handle_call(&origin, &payload)
                 });
                 let failed = |e: JoinError| Error::new(Status::Unavailable, e.to_string());
                 respond(ClientQueryResult::Call(response.await.map_err(failed)??))
@@ -633,7 +633,7 @@ impl ConnectionHandler for Arc<ClientService> {
         self.watches.closed(connection);
         self.snapshots.closed(connection);
         let (Party::Node(name) | Party::Client(name)) = &connection.remote().hello.party;
-        self.sink.disconnected(name);
+        self.observer.disconnected(name);
     }
 }
 
