@@ -228,18 +228,18 @@ fn sealers() -> [DatagramSealer; 2] {
 fn datagram(data: &[u8]) {
     let [mut sender, mut receiver] = sealers();
     if let Ok(message) = receiver.open(&mut data.to_vec()) {
-        membership::fuzz_message(message);
+        gossip::fuzz_message(message);
     }
     let [_, mut receiver] = sealers();
     if let Some(mut sealed) = sender.seal("b", data) {
         let message = receiver.open(&mut sealed).unwrap();
         assert_eq!(message, data);
-        membership::fuzz_message(message);
+        gossip::fuzz_message(message);
     }
 }
 
 fn datagram_seeds() -> Vec<Vec<u8>> {
-    let ([mut sender, _], mut seeds) = (sealers(), membership::sample_messages());
+    let ([mut sender, _], mut seeds) = (sealers(), gossip::sample_messages());
     seeds.extend(sender.seal("b", &seeds[0]));
     seeds
 }

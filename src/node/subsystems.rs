@@ -1,7 +1,6 @@
 //! Subsystems, such as orchestrators, that run under one of a node's sessions. The node notifies
 //! the subsystems of ledger changes, and closes the subsystems before the sessions.
 
-use std::any::Any;
 use std::sync::{Arc, Mutex, Weak, mpsc};
 use std::time::Duration;
 
@@ -19,7 +18,7 @@ pub(crate) type CheckReceiver = mpsc::Receiver<Result<()>>;
 pub(super) type ScheduleChangeListener = Box<dyn Fn(SessionId) -> bool + Send>;
 
 /// A subsystem that runs until the subsystem or its node is closed.
-pub(crate) trait NodeSubsystem: Any + Send + Sync {
+pub(crate) trait NodeSubsystem: Send + Sync {
     /// Closes the subsystem, waiting up to `timeout` for its work to finish.
     fn close(self: Arc<Self>, timeout: Duration) -> Result<()>;
 
@@ -103,15 +102,6 @@ impl SubsystemRegistry {
     pub(super) fn hung_checks(&self) -> Vec<String> {
         let open = lock(&self.open).clone();
         open.iter().filter_map(Weak::upgrade).flat_map(|open| open.hung_checks()).collect()
-    }
-
-    /// Returns the open subsystems of type `T`.
-    pub(super) fn of_type<T: NodeSubsystem>(&self) -> impl Iterator<Item = Arc<T>> + use<T> {
-        let open = lock(&self.open).clone();
-        open.into_iter().filter_map(|subsystem| {
-            let subsystem: Arc<dyn NodeSubsystem> = subsystem.upgrade()?;
-            (subsystem as Arc<dyn Any + Send + Sync>).downcast().ok()
-        })
     }
 
     pub(crate) fn listen(&self, listener: ScheduleChangeListener) {

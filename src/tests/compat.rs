@@ -153,13 +153,13 @@ fn sealer(node_name: &str, instance_id: u64) -> DatagramSealer {
 
 fn datagrams() -> Vec<Vec<u8>> {
     let mut sender = sealer("a", 1);
-    membership::sample_messages().iter().map(|m| sender.seal("b", m).unwrap()).collect()
+    gossip::sample_messages().iter().map(|m| sender.seal("b", m).unwrap()).collect()
 }
 
 fn is_datagram(bytes: &[u8]) -> bool {
     let mut datagram = bytes.to_vec();
     let opened = sealer("b", 2).open(&mut datagram).map(<[u8]>::to_vec);
-    opened.is_ok_and(|message| membership::sample_messages().contains(&message))
+    opened.is_ok_and(|message| gossip::sample_messages().contains(&message))
 }
 
 fn folder() -> PathBuf {

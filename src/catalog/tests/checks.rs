@@ -10,6 +10,7 @@ use crate::base::SessionId;
 use crate::catalog::*;
 use crate::ledger::Request;
 use crate::ledger::catalog::CatalogOp;
+use crate::node::change_check;
 use crate::waiting::{LIMIT, scaled_ms, wait_until};
 
 /// A host whose check rejects objects named `bad` and hangs on objects named `slow`.

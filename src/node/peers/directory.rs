@@ -47,8 +47,8 @@ const DEPARTURE_RETENTION_US: u64 = 3_600_000_000;
 #[derive(Default)]
 pub(crate) struct HostList {
     rev: u64,
-    pub(in crate::node) hosts: BTreeMap<String, ListedHost>,
-    pub(in crate::node) keys: GossipKeys,
+    pub(crate) hosts: BTreeMap<String, ListedHost>,
+    pub(crate) keys: GossipKeys,
     /// The ledger clock at the last update, in ms.
     clock_ms: u64,
 }
@@ -62,7 +62,7 @@ fn query_page(ledger: &impl LedgerReader, after: u64) -> Result<GossipPage> {
 
 impl HostList {
     /// Reads the changes since the last update. Returns the participants that have departed.
-    pub(in crate::node) fn update(
+    pub(crate) fn update(
         &mut self,
         ledger: &impl LedgerReader,
     ) -> Result<Vec<(ListedHost, Departure)>> {

@@ -17,7 +17,7 @@ use crate::net::DatagramSealer;
 use crate::node::peers::HostList;
 use crate::node::table_feed::query_table;
 use crate::node::{LockOptions, Node};
-use crate::replication::runtime::{
+use crate::replication::{
     CopyOutcome, CopyProgress, LogPosition, ReplicaHost, ReplicaPosition, ShardCommand, ShardCopy,
     ShardHost, ShardOptions, ShardRange, Shards, Upstream,
 };
