@@ -3,8 +3,8 @@
 //!
 //! A target must handle every input, by either accepting or rejecting it. A panic, an infinite loop
 //! or a disproportionate allocation is a bug (invariant I-30 in docs/internals/testing.md). Where a
-//! checksum would reject random bytes, the target wraps the bytes in a valid *envelope* (the header
-//! with the message kind, length and checksum), so that the bytes reach the decoder.
+//! checksum would reject random bytes, the target wraps the bytes in a valid envelope, so that the
+//! bytes reach the decoder.
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
 
@@ -176,8 +176,8 @@ fn apply(ledgers: &mut [Ledger], index: u64, entry: &LogEntry) {
     }
 }
 
-/// Checks I-13 and I-14: the same entries produce the same state for any number of *stripes*
-/// (partitions of the lock table), and a snapshot restores exactly that state.
+/// Checks I-13 and I-14: the same entries produce the same state for any number of stripes, and a
+/// snapshot restores exactly that state.
 fn check_determinism(ledgers: &[Ledger]) {
     let hash = ledgers[0].state_hash().unwrap();
     for (stripes, ledger) in [1, 8].into_iter().zip(ledgers) {

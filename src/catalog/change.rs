@@ -1,8 +1,4 @@
 //! Catalog changes: building a batch of steps and committing it atomically.
-//!
-//! A *step* creates, alters or drops one object or schedule. A *family* is a root object with its
-//! children. A change has *converged* once every host has applied it and no transaction uses an
-//! earlier version. A host's *position* identifies the last change that it has applied.
 
 use std::sync::Arc;
 use std::time::Duration;

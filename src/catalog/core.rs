@@ -1,9 +1,7 @@
 //! The catalog thread: delivers batches to the host in order, makes the new versions available to
 //! transactions, and reports the host's progress to the ledger.
 //!
-//! A *batch* is one committed schema change. A host's *position* identifies the last batch that it
-//! has applied. A *family* is a root object with its children, and a transaction holds a *lease* on
-//! the family versions that it reads. `ledger::catalog` describes the protocol.
+//! `ledger::catalog` describes the protocol.
 //!
 //! One thread, `tenure-catalog`, runs [`CatalogFollower::round`]. A *round* delivers the
 //! outstanding batches and reports progress. The thread wakes when the ledger's catalog changes and

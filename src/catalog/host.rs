@@ -1,8 +1,4 @@
 //! The callbacks and options of a catalog host: a database that applies the catalog's schema.
-//!
-//! A *batch* is one committed schema change, and its *effects* are the objects that it creates,
-//! alters or drops. A host's *position* identifies the last batch that it has applied. A *family*
-//! is a root object with its children, which share one version.
 
 use std::sync::Arc;
 

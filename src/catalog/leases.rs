@@ -1,9 +1,8 @@
 //! Catalog leases, with which a transaction pins the versions of the schema objects that it reads.
 //! This is the host's side of the two-version rule described in `ledger::catalog`.
 //!
-//! A *family* is a root object with its children, which share one version. A *batch* is one
-//! committed schema change. The *two-version rule* allows at most two consecutive versions of a
-//! family to be in use at a time.
+//! The *two-version rule* allows at most two consecutive versions of a family to be in use at a
+//! time.
 //!
 //! The ledger must not accept the next change to a family while a transaction still uses the
 //! version before the current one. To keep transactions cheap, leases are tracked locally: a lease

@@ -1,10 +1,7 @@
 //! The node's catalog API: registering a host, leasing schema objects for transactions, and
 //! committing schema changes. `ledger::catalog` describes the protocol.
 //!
-//! In this module, *host* means a catalog host: a database process that applies the catalog's
-//! changes in order. Its *position* identifies the last change that it has applied. A catalog
-//! *lease* pins the object versions that one transaction reads. A *batch* is one committed schema
-//! change. An object's *kind* is its type, such as `collection`.
+//! An object's *kind* is its type, such as `collection`.
 
 mod change;
 mod checks;

@@ -1,8 +1,4 @@
 //! Catalog queries, and conversion of the ledger's rejections into errors.
-//!
-//! A *batch* is one committed schema change, and a host's *position* identifies the last batch that
-//! it has applied. A change has *converged* once every host has applied it and no transaction uses
-//! an earlier version. A *family* is a root object with its children.
 
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Result, Status};

@@ -1,10 +1,9 @@
 //! [`MemberCore`]: the state shared by all tasks of a member.
 //!
-//! A node *instance* is one start of a node, and the *roster* is the replicated record of each
-//! node's latest instance; see [`super::members::roster`]. The *bootstrap command* is the log entry
-//! that initializes a new cluster; see [`super::members`]. A *disk ID* is the random identifier of
-//! a node's data directory, and a member's *Raft ID* is derived from it. The *observer* is the set
-//! of callbacks through which the member reports events to the rest of the node.
+//! A node *instance* is one start of a node; see [`super::members::roster`]. The *bootstrap
+//! command* is the log entry that initializes a new cluster; see [`super::members`]. A member's
+//! *Raft ID* is derived from its disk ID. The *observer* is the set of callbacks through which the
+//! member reports events to the rest of the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};

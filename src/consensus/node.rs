@@ -1,7 +1,6 @@
 //! [`Consensus`]: a Raft member's lifecycle, writes, reads and status.
 //!
-//! Each member runs its tasks on one *consensus thread*. The *roster* is the replicated record of
-//! nodes and their data directories.
+//! Each member runs its tasks on one *consensus thread*.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak, mpsc};

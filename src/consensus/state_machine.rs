@@ -37,8 +37,7 @@ pub trait ConsensusObserver: Send + Sync {
     /// Receives the events of an applied entry, in order. Every member gets all events.
     fn events(&self, events: &mut Vec<Event>);
 
-    /// Called once the cluster incarnation is known. The incarnation is a random ID that
-    /// distinguishes clusters of the same name.
+    /// Called once the cluster incarnation is known.
     fn bootstrapped(&self, incarnation: u128) {
         let _ = incarnation;
     }

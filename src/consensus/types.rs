@@ -89,8 +89,7 @@ pub(super) fn members_length() -> usize {
 /// Payload of a normal log entry.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct RaftCommand {
-    /// An encoded ledger entry, or an encoded change to the roster (the replicated record of nodes
-    /// and their data directories). See [`super::change`].
+    /// An encoded ledger entry, or an encoded change to the roster. See [`super::change`].
     pub bytes: Bytes,
 }
 

@@ -1,8 +1,7 @@
 //! [`Backend`], the interface that every engine implements, and [`Engine`], which holds a
 //! `Backend`.
 //!
-//! An *engine* executes a node's operations on the ledger, wherever that ledger is. A *completion*
-//! is the callback that receives an operation's result.
+//! A *completion* is the callback that receives an operation's result.
 
 use std::ops::Deref;
 use std::sync::{Arc, mpsc};

@@ -1,7 +1,5 @@
 //! [`ClusterEngine`]: operations that members and clients support in addition to
 //! [`super::Backend`].
-//!
-//! An *engine* executes a node's operations on the ledger.
 
 use super::{ClientEngine, RaftEngine};
 use crate::base::Result;

@@ -1,12 +1,12 @@
 //! Delivers an engine's results and events in order, one at a time, with no engine mutex held.
 //!
-//! An *engine* executes a node's operations on the ledger. A thread that changes the ledger appends
-//! the results and events to a queue, the *outbox*, while it still holds the mutex that orders the
-//! changes. The thread calls `deliver` after it releases that mutex. Only one thread flushes the
-//! outbox at a time, so a callback can call back into the engine without deadlock or reordering.
+//! A thread that changes the ledger appends the results and events to a queue, the *outbox*, while
+//! it still holds the mutex that orders the changes. The thread calls `deliver` after it releases
+//! that mutex. Only one thread flushes the outbox at a time, so a callback can call back into the
+//! engine without deadlock or reordering.
 //!
-//! A *completion* is the callback that receives a request's result. While the request waits for a
-//! lock, its completion is *parked* here until an event ends the wait.
+//! While the request waits for a lock, its completion is *parked* here until an event ends the
+//! wait.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};

@@ -1,10 +1,9 @@
 //! The engine for a node with a data directory in the *minimal build*, which is compiled without
 //! the `cluster` feature and so has no Raft.
 //!
-//! An *engine* executes a node's operations on the ledger. This engine stores gate epochs in the
-//! data directory's metadata database, the *state store*, as the full build does. There is no log,
-//! so lock requests are rejected: granting locks from memory would reissue fencing tokens after a
-//! restart.
+//! This engine stores gate epochs in the data directory's metadata database, the state store, as
+//! the full build does. There is no log, so lock requests are rejected: granting locks from memory
+//! would reissue fencing tokens after a restart.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! In-memory engine for a node without a data directory. An *engine* executes a node's operations
-//! on the ledger. This engine executes the operations directly on the caller's thread.
+//! In-memory engine for a node without a data directory. This engine executes the operations
+//! directly on the caller's thread.
 //!
-//! The lock table is partitioned by key hash into *stripes*, each with its own mutex. A single-key
+//! The lock table is partitioned by key hash into stripes, each with its own mutex. A single-key
 //! operation locks one stripe. A multi-key or session-wide operation locks all stripes in index
 //! order, which prevents deadlock. Session renewal locks no stripe. As an exception, a request with
 //! a sequence number always locks all stripes.

@@ -42,8 +42,7 @@ use crate::server::{ClientAccess, ClientService};
 /// Number of log entries retained after a snapshot, for followers that lag slightly.
 const RETAINED_ENTRIES: u64 = 512;
 
-/// Metadata key for the cluster incarnation, a random ID that distinguishes clusters with the same
-/// name.
+/// Metadata key for the cluster incarnation.
 pub(super) const INCARNATION: &str = "cluster.incarnation";
 /// Metadata key for the error message that this member received when it was removed from the
 /// cluster. The value is empty or absent while the node is a member.

@@ -1,5 +1,4 @@
-//! Typed ledger queries, shared by all engines. An *engine* executes a node's requests against a
-//! ledger, which is local or in a cluster.
+//! Typed ledger queries, shared by all engines.
 
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Key, Result, SessionId, Status};
@@ -62,8 +61,7 @@ pub trait LedgerReader {
     }
 
     /// Returns the latest claim of each job whose name starts with `prefix`. The result has at most
-    /// `limit` claims, ordered by job name. A *claim* records which caller won the right to run a
-    /// job for one tick.
+    /// `limit` claims, ordered by job name.
     ///
     /// # Errors
     /// Same as [`LedgerReader::query`].

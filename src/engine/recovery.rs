@@ -3,8 +3,8 @@
 //! The lost members may have committed grants that the survivor never received. Recovery therefore
 //! waits for the longest session TTL that the survivor knows, so that such grants can expire. It
 //! also raises the token counter far above the last known token. It then makes the survivor the
-//! only voter of a new cluster *incarnation*. The incarnation is a random ID that distinguishes
-//! clusters with the same name. The other members still have the old ID, so they cannot rejoin.
+//! only voter of a new cluster incarnation. The other members still have the old ID, so they cannot
+//! rejoin.
 
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::Path;

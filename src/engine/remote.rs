@@ -2,8 +2,7 @@
 //! operations to a member and receives events for its own sessions.
 //!
 //! An acquire that has to wait gets the response `Queued`, and its result arrives later as an
-//! event. Until then, its completion callback is *parked*: stored under the request's ID. A watch's
-//! *pattern* is the watched key or prefix.
+//! event. Until then, its completion callback is parked: stored under the request's ID.
 //!
 //! # Reconnection
 //!

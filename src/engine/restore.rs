@@ -2,8 +2,7 @@
 //!
 //! A restore follows the rules of [`super::recovery`], but creates a new data directory. It waits
 //! until the old cluster's leases have expired, and then makes one node the only voter of a new
-//! cluster *incarnation*, a random ID that distinguishes clusters with the same name.
-//! `ledger::recovery` explains why no token is issued twice.
+//! cluster incarnation. `ledger::recovery` explains why no token is issued twice.
 
 use std::io::ErrorKind;
 use std::path::Path;

@@ -1,8 +1,6 @@
 //! [`EpochFence`]: a file-backed fence for resources without transactions.
 //!
-//! A *resource* is anything that the host protects with the fence, identified by a name that the
-//! host chooses. The fence records the highest epoch of each resource and rejects writes with a
-//! lower one.
+//! The fence records the highest epoch of each resource and rejects writes with a lower one.
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};

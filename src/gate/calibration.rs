@@ -1,7 +1,7 @@
 //! Calibration of the CPU's time stamp counter (TSC) against CLOCK_BOOTTIME.
 //!
 //! A gate can check its deadlines against the TSC, which is cheaper to read than a kernel clock.
-//! The *publisher* ([`super::Publisher`]), which writes those deadlines, needs the TSC's rate to
+//! The publisher ([`super::Publisher`]), which writes those deadlines, needs the TSC's rate to
 //! convert nanoseconds to TSC values. In this file, a *tick* is one TSC increment, and BOOTTIME is
 //! CLOCK_BOOTTIME.
 //!

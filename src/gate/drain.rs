@@ -1,7 +1,7 @@
 //! Waiting for in-flight writes. A drain stops admission and waits for all writes. A grace period
 //! waits only for existing writes and keeps admitting new ones.
 //!
-//! Each thread counts its permits in its own *slot*. A waiter polls the sum of all slots: it first
+//! Each thread counts its permits in its own slot. A waiter polls the sum of all slots: it first
 //! spins, then yields, and finally sleeps between polls.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};

@@ -1,5 +1,5 @@
-//! Gate events. The *publisher* ([`super::Publisher`]) tracks a gate's lease. It reports each
-//! change once, and never from a host thread that is performing a write.
+//! Gate events. The [`super::Publisher`] reports each change once, and never from a host thread
+//! that is performing a write.
 
 use std::fmt;
 

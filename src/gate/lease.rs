@@ -1,8 +1,8 @@
 //! A gate's lease, and the messages that grant and renew it.
 //!
 //! A *controller* is an external service that chooses the primary and renews its lease with
-//! heartbeats. Each heartbeat echoes a *nonce*, a random number that the gate issued earlier. The
-//! TTL counts from the nonce's issue time, so a delayed heartbeat cannot prolong the lease.
+//! heartbeats. Each heartbeat echoes a nonce. The TTL counts from the nonce's issue time, so a
+//! delayed heartbeat cannot prolong the lease.
 
 use super::cell::DenialReason;
 use crate::base::Moment;

@@ -8,7 +8,7 @@
 //! # Algorithm
 //! Each gate has one [`GateCell`] in memory shared by all threads. The gate's [`Publisher`] tracks
 //! the lease and the highest epoch seen, stores the current epoch and deadlines in the cell, and
-//! reports changes as [`GateEvent`]s. A *writer*, one of the host's threads, reads the cell twice:
+//! reports changes as [`GateEvent`]s. A writer, one of the host's threads, reads the cell twice:
 //!
 //! 1. Before the write, it compares the clock with the admission deadline and takes a [`Permit`].
 //! 2. After the write, it finishes the permit. The write may be acknowledged only if the epoch is

@@ -82,9 +82,8 @@ pub struct GateOptions {
     pub epoch_jump_max: u64,
     /// Unsafe option: admit writes from startup until the first grant.
     pub start_open: bool,
-    /// Unsafe option: accept heartbeats without a nonce, and count their TTL from their arrival. A
-    /// *nonce* is a random number that the gate issues and a heartbeat echoes. Normally the TTL
-    /// counts from the nonce's issue time.
+    /// Unsafe option: accept heartbeats without a nonce, and count their TTL from their arrival.
+    /// Normally the TTL counts from the nonce's issue time.
     pub trust_receipt: bool,
     /// Action on lease expiry, in addition to closing the gate.
     pub on_expiry: OnExpiry,

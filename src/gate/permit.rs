@@ -1,7 +1,4 @@
 //! Writer API: [`GateRef`] is a handle to a gate, and a [`Permit`] represents one in-flight write.
-//!
-//! A *writer* is a host thread that takes permits. The *cell* is the memory that holds the gate's
-//! epoch and deadlines, which writers check for every write.
 
 #![allow(unsafe_code)]
 

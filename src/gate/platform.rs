@@ -1,8 +1,5 @@
 //! Abstraction over atomics and barriers, so that the model checker (loom, in `tests::model`) runs
 //! the production code of the `protocol` module.
-//!
-//! The *publisher* stores a gate's epoch and deadlines. *Writers*, the host's threads, read them
-//! for every write.
 
 #[cfg(feature = "mutants")]
 use crate::base::mutant::mutant;

@@ -1,9 +1,7 @@
 //! Lock-free synchronization between writers and the publisher. The inline functions in
 //! `include/tenure/permit.h` implement the same protocol.
 //!
-//! A *writer* is a host thread that takes a permit and counts it in its own counters. The
-//! *publisher* ([`super::Publisher`]) stores the lease's epoch and deadlines. A *drain* stops
-//! admission and waits until the counters show no write in flight.
+//! A *drain* stops admission and waits until the counters show no write in flight.
 //!
 //! A drain must not miss an admitted write, and a write must not be confirmed (allowed to be
 //! acknowledged) against another epoch's deadline. Four ordering rules ensure this without a lock

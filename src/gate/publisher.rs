@@ -2,12 +2,11 @@
 //! publisher takes the time as an argument, persists epochs through a trait, and returns state
 //! changes as events.
 //!
-//! The *cell* is the shared memory that writers check for every write. The cell holds an
-//! *admission* deadline for starting a write, and a later deadline for *confirming* the write
-//! (allowing it to be acknowledged). Neither deadline is published more than one *refresh window*
-//! (`gate.refresh_window_ms`) ahead. The node must therefore call [`Publisher::tick`] periodically
-//! to move the deadlines forward. The deadlines are in CLOCK_BOOTTIME and, optionally, in ticks of
-//! the CPU's time stamp counter (TSC).
+//! The cell holds an *admission* deadline for starting a write, and a later deadline for
+//! *confirming* the write (allowing it to be acknowledged). Neither deadline is published more than
+//! one *refresh window* (`gate.refresh_window_ms`) ahead. The node must therefore call
+//! [`Publisher::tick`] periodically to move the deadlines forward. The deadlines are in
+//! CLOCK_BOOTTIME and, optionally, in ticks of the CPU's time stamp counter (TSC).
 
 use crate::base::ids::RESTORED_TOKENS;
 use crate::base::mutant::mutant;

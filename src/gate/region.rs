@@ -1,8 +1,8 @@
 //! Gate memory: one private mapping per gate, zeroed in forked children and never unmapped.
 //!
-//! A mapping starts with the *cell* (the gate's epoch and deadlines), which is followed by one
-//! *slot* of permit counters per thread. Threads beyond the first [`SLOTS`] share extra slots,
-//! called *stripes*. An all-zero cell rejects every write.
+//! A mapping starts with the cell, which is followed by one slot of permit counters per thread.
+//! Threads beyond the first [`SLOTS`] share extra slots, called stripes. An all-zero cell rejects
+//! every write.
 //!
 //! A child must not inherit an open gate. MADV_WIPEONFORK (Linux 4.14) zeroes the mapping after
 //! both fork(2) and clone(2). Older kernels lack that flag, and some emulated kernels accept but

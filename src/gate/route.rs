@@ -1,12 +1,12 @@
 //! Lock-free routing table: one atomic `u64` per shard holds its gate index, state and version.
-//! `include/tenure/route.h` mirrors the layout and the protocol. A *group* is a primary and its
-//! replicas. All shards of a group use the same gate.
+//! `include/tenure/route.h` mirrors the layout and the protocol. All shards of a group use the same
+//! gate.
 //!
 //! A shard migration must stop writes to one shard without closing the gate that the shard shares
 //! with other shards. A writer loads the shard's entry, takes a permit from the gate in that entry,
 //! and reloads the entry. The write is admitted if the entry is unchanged. To stop writes, the
-//! [`RoutePublisher`] updates the entry. The code that requested the update then waits for a *grace
-//! period* ([`GateRef::grace`]), which lasts until all permits that were outstanding at its start
+//! [`RoutePublisher`] updates the entry. The code that requested the update then waits for a grace
+//! period ([`GateRef::grace`]), which lasts until all permits that were outstanding at its start
 //! have finished.
 //!
 //! This is safe because the writer takes its permit before the reload. Either the grace period

@@ -6,11 +6,10 @@
 //! the workers' writes, so those writes could be acknowledged after the lease has been released.
 //!
 //! # Algorithm
-//! A *cell* ([`GateCell`]) holds a gate's epoch and deadlines. A shared gate is a second cell in
-//! shared memory, followed by one *slot* of permit counters per worker. The owner's [`Publisher`]
-//! stores every epoch and deadline in both cells. Drains, grace periods and statistics read the
-//! slots of both cells. A *grace period* waits for the outstanding permits without stopping
-//! admission. Workers run the protocol of the `protocol` module, and need no thread of their own.
+//! A shared gate is a second cell in shared memory, followed by one slot of permit counters per
+//! worker. The owner's [`Publisher`] stores every epoch and deadline in both cells. Drains, grace
+//! periods and statistics read the slots of both cells. Workers run the protocol of the `protocol`
+//! module, and need no thread of their own.
 //!
 //! # Why it is safe
 //! - Workers read the clock themselves. If the owner dies or is paused, the deadline passes within

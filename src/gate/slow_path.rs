@@ -2,9 +2,8 @@
 //! class. Rust calls them directly. The inline functions in `tenure/permit.h` call them when the
 //! fast path does not apply. Rejections are counted only here.
 //!
-//! The *cell* is the gate's shared memory. The *publisher* ([`super::Publisher`]) stores the epoch
-//! and deadlines in it. A permit is normally counted in its thread's *slot*. An *untracked* permit
-//! (`slot == 0`) is not counted, so a drain does not wait for it.
+//! A permit is normally counted in its thread's slot. An *untracked* permit (`slot == 0`) is not
+//! counted, so a drain does not wait for it.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 

@@ -1,7 +1,7 @@
 //! Gate state and counters, for status and metrics.
 //!
-//! A gate's *cell* is the memory that holds its epoch and deadlines. Each thread counts its permits
-//! in its own *slot*, which follows the cell. A *refresh* moves the deadlines in the cell forward.
+//! Each thread counts its permits in its own slot, which follows the cell. A *refresh* moves the
+//! deadlines in the cell forward.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
@@ -64,7 +64,7 @@ pub struct GateStatus {
     /// Unsafe option: writes are admitted until the first grant.
     pub start_open: bool,
     /// Unsafe option: heartbeats without a nonce are accepted, and their TTL counts from their
-    /// arrival. A *nonce* is a random number that the gate issues and a heartbeat echoes.
+    /// arrival.
     pub trust_receipt: bool,
     /// Leases granted, excluding renewals while the gate was open.
     pub grants: u64,

@@ -1,6 +1,4 @@
-//! Assigns each thread an index that selects its counter slot in every gate. A *slot* holds a
-//! thread's permit counters. When all [`SLOTS`] are taken, further threads share extra slots,
-//! called *stripes*.
+//! Assigns each thread an index that selects its counter slot in every gate.
 //!
 //! An index is reused only after the kernel confirms that the thread that owned the index has
 //! exited. A thread-exit hook would release the index too early. The host's own exit hooks may run

@@ -1,9 +1,4 @@
 //! The failure detector's inputs, outputs and timers. The parent module describes the algorithm.
-//!
-//! The *directory* is the ledger's list of gossip participants, each with its session. A process is
-//! *listed* if it appears there. A peer's *incarnation* is a counter that the peer increments to
-//! refute a suspicion that it has failed. A *direct probe* is a ping, and an *indirect probe* asks
-//! another peer to ping the target.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};

@@ -5,10 +5,8 @@
 //! update: state u8 | name | incarnation u64 | accuser (Suspect)          names: length u8, bytes
 //! ```
 //!
-//! Each gossip update describes one peer. An *incarnation* is a counter that a peer increments to
-//! refute a suspicion, and the *accuser* is the process that suspects the peer. `rev` is the
-//! sender's revision of the *directory*, the ledger's list of participants. Integers are
-//! little-endian. Decoding is strict: any deviation, including trailing bytes, is rejected.
+//! Each gossip update describes one peer. `rev` is the sender's revision of the directory. Integers
+//! are little-endian. Decoding is strict: any deviation, including trailing bytes, is rejected.
 
 use super::peer::PeerState;
 use crate::base::ids::NODE_ID_MAX;

@@ -1,7 +1,4 @@
 //! Public types that describe the peers of the gossip failure detector.
-//!
-//! A peer that fails a probe (a ping) is *suspected* of having failed. Its *incarnation* is a
-//! counter that the peer increments to refute the suspicion.
 
 /// A peer's liveness state. For the same incarnation, a higher state overrides a lower one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

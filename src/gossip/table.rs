@@ -1,8 +1,4 @@
 //! The gossip failure detector's table of peers, and the order in which it probes (pings) them.
-//!
-//! A peer is *listed* while it appears in the *directory*, the ledger's list of gossip
-//! participants. A peer's *incarnation* is a counter that the peer increments to refute a suspicion
-//! that it has failed.
 
 use std::collections::HashMap;
 use std::ops::Range;

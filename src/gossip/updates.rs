@@ -2,9 +2,7 @@
 //!
 //! An *update* reports a peer's state at one *incarnation*, a counter that only that peer
 //! increments. A peer *refutes* a report that it is not alive by announcing a higher incarnation.
-//! Each session in the *directory*, the ledger's list of participants, has its own range of
-//! incarnations. An *accuser* is a process whose probe of the peer failed. Each accuser after the
-//! first is a *confirmation*, which shortens the timeout after which the peer is declared dead.
+//! Each session in the directory has its own range of incarnations.
 
 use super::detector::{Detector, GossipRejection, GossipTimer};
 use super::listing::OwnListing;

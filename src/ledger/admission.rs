@@ -77,8 +77,8 @@ impl Op {
         }
     }
 
-    /// Returns the feature level (the version of the replicated formats) that introduced the
-    /// operation. Every operation added after the first release needs its own match arm here.
+    /// Returns the feature level that introduced the operation. Every operation added after the
+    /// first release needs its own match arm here.
     pub fn feature_level(&self) -> FeatureLevel {
         match self {
             #[cfg(test)]

@@ -67,8 +67,8 @@ pub trait Component: Send {
         true
     }
 
-    /// Returns the feature level (the version of the replicated feature set) that introduced the
-    /// operation. A cluster proposes the operation only after all members support this level.
+    /// Returns the feature level that introduced the operation. A cluster proposes the operation
+    /// only after all members support this level.
     fn feature_level(_op: &Self::Op) -> FeatureLevel
     where
         Self: Sized,
@@ -263,7 +263,7 @@ impl ComponentContext<'_> {
     }
 
     /// Notifies a session's node of a state change that concerns the node. Session 0 addresses the
-    /// orchestrator's driver, the node that is elected to dispatch scheduled work.
+    /// orchestrator's driver.
     pub(super) fn wake(&mut self, session: SessionId) {
         self.to_wake.push(session);
     }

@@ -3,9 +3,6 @@
 //! To add a component, create a module next to this file and add a line to the list at the bottom.
 //! The macro then generates the types that carry the component's data in the log, the wire protocol
 //! and snapshots.
-//!
-//! A component is a part of the ledger's state, such as the ACL or the routing table, with its own
-//! operations, queries and snapshot parts.
 
 use std::sync::Mutex;
 

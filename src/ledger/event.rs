@@ -69,8 +69,7 @@ pub enum Event {
     /// The node should reread that component. The event is only a wakeup: a node that misses it
     /// sees the change on its next read.
     Wake {
-        /// The node's session; 0 addresses the orchestrator's driver, the node that is elected to
-        /// dispatch scheduled work.
+        /// The node's session; 0 addresses the orchestrator's driver.
         session: SessionId,
     },
     /// A switchover command was issued to a session. The session's node must fetch the command.

@@ -3,7 +3,7 @@
 //!
 //! Applying a log entry is deterministic: the result depends only on the state and the entry. The
 //! ledger reads no local clock and uses no randomness. No result depends on hash table iteration
-//! order, or on the number of *stripes* (partitions) of the lock table.
+//! order, or on the number of stripes of the lock table.
 
 mod acl;
 mod admission;

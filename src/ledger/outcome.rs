@@ -4,8 +4,8 @@
 //! codec version, variants and fields are append-only. All times are in milliseconds on the ledger
 //! clock.
 //!
-//! A *lock-delay* keeps a key unavailable for a while after its holder has lost it. A key's *first
-//! holder* is its oldest current grant; only shared locks and semaphores can have several holders.
+//! A key's *first holder* is its oldest current grant; only shared locks and semaphores can have
+//! several holders.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::{SessionId, Token, WireError};

@@ -4,8 +4,8 @@
 //!
 //! A *forced recovery* restarts a cluster from a state that lacks later log entries. The state
 //! comes from a surviving member (the *survivor*) or from a snapshot file. The lost entries may
-//! have issued fencing tokens, granted leases and claimed ticks (scheduled executions of jobs).
-//! Hosts may have acted on all of these.
+//! have issued fencing tokens, granted leases and claimed ticks. Hosts may have acted on all of
+//! these.
 //!
 //! # Algorithm
 //!

@@ -22,7 +22,7 @@ pub enum LimitKind {
     Leases,
     /// The number of locks that one session takeover transfers.
     LocksPerTakeOver,
-    /// The number of periodic jobs for which a tick (a scheduled fire time) has been claimed.
+    /// The number of periodic jobs for which a tick has been claimed.
     Jobs,
 }
 

@@ -3,11 +3,10 @@
 //!
 //! Sessions are sorted by ID, and grants by token. Waiters are sorted by ticket, a number that
 //! gives their arrival order. A restore inserts the items in the same order, which reproduces every
-//! list and queue. Grants and waiters are together called *records*. Timers are not stored, because
+//! list and queue. Grants and waiters are together called records. Timers are not stored, because
 //! they can be rebuilt from the records.
 //!
-//! A *stripe* is a partition of the lock table. An *image* is the form in which an item is stored
-//! in a snapshot. An *envelope* is one encoded message with its header.
+//! An *image* is the form in which an item is stored in a snapshot.
 
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::mutant::mutant;
@@ -59,9 +58,8 @@ enum SnapshotPart {
     End {
         digest: u64,
     },
-    /// The feature level (format version) required to read the ledger. If present, this is the
-    /// first part after the header. It is omitted at the initial level, so that the first release
-    /// can read the snapshot.
+    /// The feature level required to read the ledger. If present, this is the first part after the
+    /// header. It is omitted at the initial level, so that the first release can read the snapshot.
     Level(FeatureLevel),
     /// Present only after a forced recovery, which restarts the cluster from a state that lacks
     /// later log entries. Holds the lower bounds that keep the ledger from repeating what those
@@ -588,8 +586,8 @@ mod tests {
         assert_eq!(restore.finish().unwrap().state_hash().unwrap(), ledger.state_hash().unwrap());
     }
 
-    // The job scheduler's budgets (named semaphores) are stored in global lists, not per schedule.
-    // Those lists must also be split into parts.
+    // The job scheduler's budgets are stored in global lists, not per schedule. Those lists must
+    // also be split into parts.
     #[test]
     fn budgets_are_split_into_parts() {
         let budget = |n: u32| Op::from(OrchOp::Budget { name: format!("{n:0>128}"), limit: 1 });

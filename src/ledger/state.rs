@@ -1,8 +1,5 @@
 //! [`Ledger`]: the complete replicated state. It applies log entries and produces outcomes and
 //! events.
-//!
-//! A *stripe* is one partition of the lock table. A *lock-delay* keeps a key unavailable for a
-//! while after its holder has lost the lock.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -48,8 +45,7 @@ pub struct Ledger {
     pub(super) clock: ReplicatedClock,
     pub(super) applied: LogId,
     pub(super) generation: u64,
-    /// The highest feature level of any applied operation. A *feature level* is a format version
-    /// that increases when a release adds operations; see `base::level`.
+    /// The highest feature level of any applied operation.
     pub(super) level: FeatureLevel,
 }
 

@@ -17,8 +17,8 @@ pub struct LedgerSummary {
     pub has_acl: bool,
     /// Number of schedules.
     pub schedules: usize,
-    /// Number of jobs that have a claimed tick. A node claims a tick (a scheduled fire time) before
-    /// it runs the job for that time.
+    /// Number of jobs that have a claimed tick. A node claims a tick before it runs the job for
+    /// that time.
     pub jobs: usize,
     /// Number of objects in the catalog.
     pub catalog_objects: usize,

@@ -1,7 +1,5 @@
 //! Results of lock and session queries. An expired grant is never reported as held, even if the
 //! ledger has not removed it yet.
-//!
-//! A *lock-delay* keeps a key unavailable for a while after its holder has lost the lock.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Key, SessionId, Token};

@@ -1,9 +1,9 @@
 //! An established connection, which multiplexes concurrent requests and one-way events. Its I/O
-//! task, the *driver*, is in [`super::driver`].
+//! task, the driver, is in [`super::driver`].
 //!
-//! The *dialler*, the side that opened the connection, sends requests. The other side, the
-//! *acceptor*, responds. Both sides can send events. Every resource that a peer can consume is
-//! bounded: in-flight requests, unprocessed request bytes, and the send buffer.
+//! The dialler, the side that opened the connection, sends requests. The other side, the acceptor,
+//! responds. Both sides can send events. Every resource that a peer can consume is bounded:
+//! in-flight requests, unprocessed request bytes, and the send buffer.
 //!
 //! Each connection carries one *class* of traffic, such as log appends, and the class sets the
 //! *payload cap*, the maximum message size. Incoming connections from non-members also share the

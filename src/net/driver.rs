@@ -1,8 +1,7 @@
 //! A connection's I/O task, the *driver*. No other task reads or writes the byte stream.
 //!
-//! The *dialler* is the side that opened the connection and sends requests. The *acceptor* serves
-//! them. A *budgeted* connection is an incoming connection from a non-member. Its buffers count
-//! against the memory budget shared by all clients.
+//! A *budgeted* connection is an incoming connection from a non-member. Its buffers count against
+//! the memory budget shared by all clients.
 
 use std::future::Future;
 use std::pin::{Pin, pin};

@@ -1,8 +1,7 @@
 //! Connection handshake: authenticates the peer and checks that it belongs to this cluster.
 //!
-//! The *dialler* is the side that opens the connection, and the *acceptor* is the side that
-//! listens. A cluster's *incarnation* is a random ID that distinguishes clusters with the same
-//! name. It changes when the cluster is recovered from quorum loss.
+//! A cluster's *incarnation* is a random ID that distinguishes clusters with the same name. It
+//! changes when the cluster is recovered from quorum loss.
 //!
 //! An address does not identify a process. It may have been reassigned to another node, to another
 //! cluster, or to a new cluster with the same name. Both sides therefore identify themselves before

@@ -1,6 +1,4 @@
 //! Handshake messages: the hello with which each side identifies itself, and the typed rejection.
-//! The *dialler* is the side that opens the connection, and the *acceptor* is the side that
-//! listens.
 //!
 //! Decoders of both messages ignore unknown trailing fields. A release may append fields, but the
 //! longer message must remain acceptable to every release from 0.1.0 on.

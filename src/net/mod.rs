@@ -17,9 +17,7 @@
 //! | `simulated_network` | in-memory network with injected loss, delay and partitions |
 //!
 //! The *dialler* of a connection is the side that opened it, and the *acceptor* is the other side.
-//! Each side identifies itself with a [`Hello`]. The hello includes the cluster's *incarnation*, a
-//! random ID that changes when the cluster is recovered from quorum loss. A *traffic class* is a
-//! kind of message, such as log appends, that gets its own connection.
+//! Each side identifies itself with a [`Hello`]. The hello includes the cluster's incarnation.
 //!
 //! Each process instance has one [`Net`], whose tasks run on the tokio runtime that created it.
 //! With `simulated_network`, a paused clock and a seeded RNG, tests are deterministic: every run

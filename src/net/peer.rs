@@ -1,8 +1,7 @@
 //! Outgoing connections to one process: one per traffic class, each reconnected automatically.
 //!
 //! A *traffic class* ([`ConnectionClass`]) is a kind of message that gets its own connection. A
-//! *link* keeps one class connected, and outlives the individual connections. A link's circuit
-//! breaker is *open* while it rejects calls because the peer is unresponsive.
+//! *link* keeps one class connected, and outlives the individual connections.
 //!
 //! # Why it is safe
 //! - A link's state has one writer, its [`LinkTask`]. Callers hold only the receiving end of the

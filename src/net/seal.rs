@@ -6,7 +6,7 @@
 //! version u8 = 1 | key id u32 | instance ID u64 | counter u64 | sealed message | tag (16 bytes)
 //! ```
 //! Integers are little-endian. The cipher is AES-256-GCM. Each sender derives its own key with
-//! HKDF-SHA256 from the cluster key and the sender's *instance ID*, a random number that identifies
+//! HKDF-SHA256 from the cluster key and the sender's instance ID, a random number that identifies
 //! one run of a process. The nonce is the sender's counter. A sender uses one counter for all
 //! receivers, so no nonce repeats under a derived key. The associated data is the cleartext header,
 //! the cluster name and the receiver's name, so a datagram fails authentication at any other

@@ -2,11 +2,10 @@
 //! from connecting.
 //!
 //! Authentication is mutual challenge-response. Each side sends an HMAC-SHA256 over three values:
-//! its role, a nonce chosen by the other side, and its own *hello* (the handshake message that
-//! identifies it). The role is *dialler* for the side that opened the connection, and *acceptor*
-//! for the other. The nonce prevents replay, and the role prevents an attacker from sending a
-//! side's own proof back to that side. The secret itself is never sent. Messages after the
-//! handshake are neither encrypted nor authenticated.
+//! its role, a nonce chosen by the other side, and its own hello. The role is dialler for the side
+//! that opened the connection, and acceptor for the other. The nonce prevents replay, and the role
+//! prevents an attacker from sending a side's own proof back to that side. The secret itself is
+//! never sent. Messages after the handshake are neither encrypted nor authenticated.
 
 use std::fmt;
 use std::path::Path;

@@ -1,9 +1,8 @@
 //! Mutual TLS 1.3, with certificate files that can be rotated at run time.
 //!
 //! A peer is identified by the URI in its certificate ([`Certificate`]), not by a DNS name.
-//! [`super::handshake`] compares that identity with the peer's *hello*, the handshake message in
-//! which the peer names itself. Session resumption is disabled, so every connection must present a
-//! currently valid certificate.
+//! [`super::handshake`] compares that identity with the peer's hello. Session resumption is
+//! disabled, so every connection must present a currently valid certificate.
 
 use std::collections::HashSet;
 use std::fmt;

@@ -1,5 +1,4 @@
-//! Selects and opens a node's engine according to its settings. The *engine* executes the node's
-//! operations on the ledger, which may be in memory, on disk, in a cluster or in a lock service.
+//! Selects and opens a node's engine according to its settings.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -158,8 +158,7 @@ fn changed(before: &Option<Vec<u8>>, now: &Option<Vec<u8>>) -> bool {
     matches!((before, now), (Some(before), Some(now)) if before != now)
 }
 
-/// The clock and machine checks that run in each iteration of the keeper, the background thread
-/// that renews sessions and refreshes gates.
+/// The clock and machine checks that run in each iteration of the keeper.
 pub(super) struct ClockMonitor {
     clocks: ClockComparator,
     machine: MachineIdentity,

@@ -1,8 +1,7 @@
 //! State shared by all components of a node. It holds no direct references to sessions or gates.
 //!
 //! A node is running, closed (shut down) or *poisoned*: disabled by a fatal error, after which
-//! every call except status and close fails. The *keeper* is the background thread that renews
-//! sessions and refreshes gates (see `keeper`).
+//! every call except status and close fails.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering::SeqCst};

@@ -1,9 +1,7 @@
-//! The node's registry of sessions and gates, and the routing of engine events to them. The
-//! *engine* executes the node's operations on the ledger.
+//! The node's registry of sessions and gates, and the routing of engine events to them.
 //!
 //! A session has two identifiers. Its *serial number* is local to the node and never changes. Its
-//! *session ID* comes from the ledger, and changes when the session expires and is reopened. The
-//! *keeper* is the background thread that renews sessions and refreshes gates.
+//! *session ID* comes from the ledger, and changes when the session expires and is reopened.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};

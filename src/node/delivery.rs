@@ -1,6 +1,5 @@
 //! Delivers completions and events to the host through a single queue. The callbacks run either on
-//! a library thread or on a host thread. A *completion* is the callback that receives the result of
-//! an asynchronous call. The *host* is the application that embeds the library.
+//! a library thread or on a host thread.
 //!
 //! The design follows librdkafka's queue, which supports a callback thread, polling and an event
 //! file descriptor.

@@ -1,7 +1,7 @@
 //! Node drain: transfers a running node's leases and Raft leadership to other nodes.
 //!
 //! A node drain includes a *gate drain* of each gate, which stops admitting writes and waits for
-//! the writes in flight. To *campaign* is to request a gate's lease and wait in its queue.
+//! the writes in flight.
 
 use std::sync::TryLockError;
 use std::sync::atomic::Ordering::SeqCst;

@@ -1,8 +1,7 @@
 //! Granters: components that a controller uses to issue and extend leases and promote successors.
 //!
-//! A *controller* is the host's own service that chooses the primary. To *promote* a node is to
-//! assign it the lease under a higher epoch. A granter's *term* is the fencing token of its own
-//! lock, and is unrelated to Raft terms.
+//! To *promote* a node is to assign it the lease under a higher epoch. A granter's *term* is the
+//! fencing token of its own lock, and is unrelated to Raft terms.
 //!
 //! A controller must not promote a successor while the old holder's lease may still be valid, even
 //! if the controller itself has failed over. The controller therefore acts only while it holds the

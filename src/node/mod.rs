@@ -1,9 +1,8 @@
 //! The public Rust API: nodes, sessions, locks, gates, elections and orchestrators.
 //!
-//! [`Node::open`] opens a ledger (the state machine that stores sessions and locks) and starts the
-//! keeper thread, which renews sessions and refreshes gates. A [`Session`] holds locks. A [`Gate`]
-//! admits writes only while this process holds a valid lease. The *host* is the application that
-//! embeds the library.
+//! [`Node::open`] opens a ledger and starts the keeper thread, which renews sessions and refreshes
+//! gates. A [`Session`] holds locks. A [`Gate`] admits writes only while this process holds a valid
+//! lease. The *host* is the application that embeds the library.
 
 mod assemble;
 #[cfg(feature = "cluster")]

@@ -1,8 +1,7 @@
 //! Cluster-wide at-most-once execution of periodic jobs.
 //!
-//! A *tick* is a scheduled fire time of a job. Before running the job, a caller *claims* the tick
-//! in the ledger. A claim succeeds only if its tick is later than the job's last claimed tick. A
-//! claim is *in doubt* if its response was lost.
+//! Before running the job, a caller claims the tick in the ledger. A claim succeeds only if its
+//! tick is later than the job's last claimed tick. A claim is *in doubt* if its response was lost.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

@@ -1,9 +1,8 @@
 //! Metadata that a node persists in its data directory: the default session's secret, gate epochs
 //! and the VM generation ID.
 //!
-//! A session's *secret* is a random value that proves ownership of the session. In a *takeover*, a
-//! restarted process presents the stored secret to the ledger, and so replaces its predecessor's
-//! session without waiting for it to expire (see `session::takeover`).
+//! In a takeover, a restarted process presents the stored secret to the ledger, and so replaces its
+//! predecessor's session without waiting for it to expire (see `session::takeover`).
 //!
 //! A gate's stored epoch is the highest epoch that the gate has seen. It lets the gate reject older
 //! epochs even after a restart. The hypervisor changes the *VM generation ID* when it restores or

@@ -256,9 +256,9 @@ impl ClientAccess {
         })
     }
 
-    /// If `op` claims a tick (a scheduled fire time of a job), checks the tick against this
-    /// member's clock. The client's clock is not trusted. A claimed tick far in the future would
-    /// block all earlier ticks of the job, even after the client has lost its permissions.
+    /// If `op` claims a tick, checks the tick against this member's clock. The client's clock is
+    /// not trusted. A claimed tick far in the future would block all earlier ticks of the job, even
+    /// after the client has lost its permissions.
     fn check_claim(&self, op: &Op) -> Result<()> {
         let Op::Component(ComponentOp::Claims(ClaimOp::Claim { tick_ms, .. })) = op else {
             return Ok(());

@@ -1,9 +1,8 @@
 //! Server side of the client protocol: a member executes its clients' operations and queries, and
 //! pushes session events to them.
 //!
-//! Clients are not trusted, and may reconnect to a different member at any time. A session's
-//! *secret* is a value that the client supplies when it opens the session, and presents later to
-//! prove ownership. The *local ledger* is this member's copy of the ledger.
+//! Clients are not trusted, and may reconnect to a different member at any time. The *local ledger*
+//! is this member's copy of the ledger.
 //!
 //! - Ownership. A connection may use a session only if it opened the session or presented the
 //!   session's secret in an `Attach` request.

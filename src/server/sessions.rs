@@ -1,8 +1,8 @@
 //! Tracks which connections may use each client session, and which connection receives the
 //! session's events.
 //!
-//! A client supplies a *secret* when it opens a session. After a reconnect, it *attaches* the
-//! session to the new connection by presenting that secret again.
+//! A client supplies a secret when it opens a session. After a reconnect, it attaches the session
+//! to the new connection by presenting that secret again.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard};

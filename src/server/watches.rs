@@ -1,7 +1,7 @@
 //! Server side of client watches: streams the changes of watched keys to each connection.
 //!
-//! A watch covers a *pattern*, which is one key or a key prefix. It first sends its *initial
-//! state*, the current holders of the matching keys, and then each change of holder.
+//! A watch covers a pattern. It first sends its *initial state*, the current holders of the
+//! matching keys, and then each change of holder.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};

@@ -1,11 +1,9 @@
 //! Deterministic simulation of the catalog: the real ledger, with modelled hosts, transactions,
 //! schema changes and faults.
 //!
-//! The hosts follow the protocol of `catalog`. Their clock rates differ by up to 1%, messages
-//! are delayed, and processes are partitioned, paused and killed. A *family* is a root object with
-//! its children, which share one version. A *batch* is a list of *steps* (create, alter or drop)
-//! that commit together. A transaction holds a *catalog lease* on the family version that it uses.
-//! The assertions are labelled with the rule that they check:
+//! The hosts follow the protocol of `catalog`. Their clock rates differ by up to 1%, messages are
+//! delayed, and processes are partitioned, paused and killed. The assertions are labelled with the
+//! rule that they check:
 //!
 //! - K1: all copies of the ledger have the same catalog.
 //! - K2: a batch is applied atomically and at most once.

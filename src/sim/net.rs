@@ -2,8 +2,7 @@
 //! duplicate and reorder messages, or be cut.
 //!
 //! The network carries whole consensus messages. Two members have a separate connection for each
-//! *lane* (traffic class). The framing and connection layers have their own simulated network in
-//! [`crate::net`].
+//! lane. The framing and connection layers have their own simulated network in [`crate::net`].
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};

@@ -12,10 +12,10 @@
 //! periodically, and just before the member is killed. After the kill, it reads the member's disk.
 //! Logs are read incrementally.
 //!
-//! A *Raft ID* is the numeric ID of a member. A *leader ID* is the pair of term and Raft ID,
-//! compared in that order. In openraft, a voter may switch its vote within a term to a candidate
-//! with a higher Raft ID. One term can therefore have several leaders, and the checker treats the
-//! leader with the higher Raft ID as if it had a later term.
+//! A *leader ID* is the pair of term and Raft ID, compared in that order. In openraft, a voter may
+//! switch its vote within a term to a candidate with a higher Raft ID. One term can therefore have
+//! several leaders, and the checker treats the leader with the higher Raft ID as if it had a later
+//! term.
 //!
 //! A member is identified by its disk: a machine that restarts with an empty disk is a new member.
 //! The voter sets are derived from the membership entries in the log.

@@ -1,9 +1,8 @@
 //! Checks the orchestrator's guarantees: I-26, I-27, and G1 to G5 in
 //! `docs/reference/orchestrator.md`.
 //!
-//! In this module, a *run* is an execution of a schedule, and a *tick* is a time at which a
-//! schedule fires. An *attempt* is one assignment of a run to a node, the *worker*. The worker's
-//! *claim* is its lease on that attempt. A *try* is one handler call within an attempt.
+//! In this module, a run is an execution of a schedule, and a tick is a time at which a schedule
+//! fires. The worker's *claim* is its lease on that attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

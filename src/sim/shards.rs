@@ -4,13 +4,13 @@
 //! A single [`Ledger`](crate::ledger::Ledger) applies all proposals in order. A node's leases
 //! expire locally before they expire in the ledger. The *shard driver* is a node's copy of the
 //! routing table, and the state machines that act on that copy. The copy lags behind the ledger. A
-//! model of the host replicates one log per *group*: a set of servers that store the same shards.
+//! model of the host replicates one log per group: a set of servers that store the same shards.
 //! Requests and responses can be delayed or reordered, and a response can be lost after its request
 //! was applied.
 //!
 //! In these modules, to *fence* a shard is to pause writes to it before a cutover. The *source* and
-//! the *target* are the groups that a migration moves shards from and to. A *crash point* is a
-//! process kill during one step of a migration. A *row* is a record in the routing table.
+//! the *target* are the groups that a migration moves shards from and to. A *row* is a record in
+//! the routing table.
 //!
 //! | module | purpose |
 //! |---|---|

@@ -1,6 +1,4 @@
 //! The orchestrator workload: schedules, task handlers and manual triggers.
-//!
-//! A *claim* is a node's lease on a run. A *try* is one call of the task handler under that claim.
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;

@@ -32,8 +32,7 @@ fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
-/// Picks a random lock and acquire options. Also returns a record of the call for the *history*,
-/// the log of operations that is checked for linearizability.
+/// Picks a random lock and acquire options. Also returns a record of the call for the history.
 fn random_acquire(
     world: &World,
     rng: &mut SeededRng,

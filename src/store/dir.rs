@@ -6,9 +6,8 @@
 //! the identity's `complete` flag. If the flag is not set, creation was therefore interrupted and
 //! can safely restart. If data files exist but the identity file does not, data has been lost.
 //!
-//! The log and the state store (the database for snapshots and metadata) also record the disk ID,
-//! so files from another directory are detected. An exclusive file lock on the directory prevents
-//! concurrent use.
+//! The log and the state store also record the disk ID, so files from another directory are
+//! detected. An exclusive file lock on the directory prevents concurrent use.
 //!
 //! A node that restarts with a wiped, rolled-back or replaced directory has lost state that it
 //! already acknowledged. Nothing inside the directory can reveal that loss. For a cluster member,

@@ -5,15 +5,14 @@
 //! `.NAME.tenure` in the parent directory. There the marker survives a wipe or restore of the data
 //! directory.
 //!
-//! A cluster member needs no marker. The other members record its progress and its *disk ID*, a
-//! random ID of its data directory, and reject a member whose directory does not match.
+//! A cluster member needs no marker. The other members record its progress and its disk ID, and
+//! reject a member whose directory does not match.
 //!
-//! Both files hold an *open count*, the number of times the directory was opened. Each open
-//! increments the count, atomically replaces the identity file, and then replaces the marker. A
-//! marker with a higher count than the identity file indicates a rollback. After a crash the
-//! marker's count can be lower than the identity file's but never higher, so a crash is never
-//! mistaken for a rollback. The count cannot detect the restore of a backup that was taken after
-//! the most recent open.
+//! Both files hold an open count. Each open increments the count, atomically replaces the identity
+//! file, and then replaces the marker. A marker with a higher count than the identity file
+//! indicates a rollback. After a crash the marker's count can be lower than the identity file's but
+//! never higher, so a crash is never mistaken for a rollback. The count cannot detect the restore
+//! of a backup that was taken after the most recent open.
 //!
 //! The marker is optional. If the parent directory is not writable, as is usual for a volume in a
 //! container, the node runs without these checks.

@@ -61,9 +61,9 @@ pub trait LogStore: Send {
     fn sync(&mut self) -> Result<()>;
 
     /// Makes all appended records durable, so that they may be acknowledged. Unlike
-    /// [`LogStore::sync`], does not write the *sync marker*, which tells recovery that the
-    /// preceding records were synced. The caller should call `sync` afterwards to write the marker.
-    /// Until then, recovery cannot distinguish corruption in these records from a torn write.
+    /// [`LogStore::sync`], does not write the sync marker. The caller should call `sync` afterwards
+    /// to write the marker. Until then, recovery cannot distinguish corruption in these records
+    /// from a torn write.
     ///
     /// # Errors
     /// Same as [`LogStore::sync`].

@@ -14,8 +14,8 @@ use crate::base::{Error, Result, Status};
 pub(super) const BALLAST: &str = "ballast";
 /// Minimum interval between free space checks.
 const CHECK_INTERVAL_NS: u64 = 500_000_000;
-/// Extra space, in bytes, that the state store (the snapshot database) needs to save a snapshot, in
-/// addition to the size of the snapshot itself.
+/// Extra space, in bytes, that the state store needs to save a snapshot, in addition to the size of
+/// the snapshot itself.
 const STATE_STORE_OVERHEAD: u64 = 1 << 20;
 
 /// Returns whether `errno` indicates exhausted disk space, file descriptors or memory. The failed

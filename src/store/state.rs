@@ -1,6 +1,6 @@
 //! The *state store*: snapshot and metadata storage in a redb database.
 //!
-//! An I/O error *poisons* the store, which makes every later call fail.
+//! An I/O error poisons the store, which makes every later call fail.
 //!
 //! redb does not verify its checksums on read, so each value carries a checksum that this module
 //! computes. That checksum also covers the table name and the key, so a value under the wrong key

@@ -1,12 +1,9 @@
 //! Catalog bindings, and the bridge to schema hosts implemented in Python.
 //!
-//! A *schema host* is the application's object that stores the catalog's definitions. A *change* is
-//! a list of *steps*, such as create or drop, that commit atomically. The host receives committed
-//! changes in *batches*, and its *position* records how far it has applied them. A *catalog lease*
-//! records the object versions that one transaction reads.
+//! A *schema host* is the application's object that stores the catalog's definitions.
 //!
-//! The *core* is the Rust crate `tenure`. `host_calls` describes how the core's calls reach Python.
-//! In the methods that complete a call, `number` is the call ID that `take` returned.
+//! `host_calls` describes how the core's calls reach Python. In the methods that complete a call,
+//! `number` is the call ID that `take` returned.
 
 use std::sync::{Arc, Mutex};
 

@@ -1,4 +1,4 @@
-//! Transfers ownership of locks between the *core* (the Rust crate `tenure`) and Python objects.
+//! Transfers ownership of locks between the core and Python objects.
 //!
 //! A signal handler can raise an exception between any two Python bytecodes, but not inside a
 //! native call. Each transfer to or from a `Grant` is therefore a single native call, so that an

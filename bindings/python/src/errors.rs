@@ -1,5 +1,4 @@
-//! Converts errors and panics of the *core* (the Rust crate `tenure`) to the exceptions in
-//! `tenure.errors`.
+//! Converts errors and panics of the core to the exceptions in `tenure.errors`.
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};

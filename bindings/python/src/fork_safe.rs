@@ -1,5 +1,5 @@
-//! Wrappers that restrict the use and destruction of objects of the *core* (the Rust crate
-//! `tenure`) to the process that created them.
+//! Wrappers that restrict the use and destruction of objects of the core to the process that
+//! created them.
 
 use std::ops::Deref;
 

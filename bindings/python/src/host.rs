@@ -1,8 +1,7 @@
 //! The bridge to replica hosts and shard hosts implemented in Python.
 //!
-//! A *host* is the application's object that stores and replicates data. A *group* is a primary and
-//! its replicas. `host_calls` describes how calls from the *core* (the Rust crate `tenure`) reach
-//! Python. In the methods that complete a call, `number` is the call ID that `take` returned.
+//! `host_calls` describes how calls from the core reach Python. In the methods that complete a
+//! call, `number` is the call ID that `take` returned.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Queues calls from the *core* (the Rust crate `tenure`) to objects implemented in Python.
+//! Queues calls from the core to objects implemented in Python.
 //!
 //! A core thread enqueues a call and blocks. A Python worker thread dequeues it, invokes the object
 //! and posts the response. Core threads therefore never enter the interpreter, and an object that

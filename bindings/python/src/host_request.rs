@@ -1,6 +1,6 @@
 //! Requests from the orchestrator to a precondition or topology callback implemented in Python. A
-//! *precondition* decides whether a scheduled run may start on this node. A *topology* callback
-//! lists the *targets* of a schedule, such as replica groups. Each target gets its own run.
+//! topology callback lists the targets of a schedule, such as replica groups. Each target gets its
+//! own run.
 
 use std::sync::mpsc;
 

@@ -1,11 +1,10 @@
 //! Queues that deliver completions, events and log records to Python. Together they form the
 //! *inbox*, of which each process has one.
 //!
-//! Threads of the *core* (the Rust crate `tenure`) never enter the interpreter, because a native
-//! thread that enters it during finalization is terminated or hangs. Instead they enqueue plain
-//! data. A Python thread dequeues the data. That thread is stopped before the interpreter shuts
-//! down. Log records have a separate queue and thread, because a log handler may block, for example
-//! on a full pipe.
+//! Threads of the core never enter the interpreter, because a native thread that enters it during
+//! finalization is terminated or hangs. Instead they enqueue plain data. A Python thread dequeues
+//! the data. That thread is stopped before the interpreter shuts down. Log records have a separate
+//! queue and thread, because a log handler may block, for example on a full pipe.
 
 #![allow(unsafe_code)]
 

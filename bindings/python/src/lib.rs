@@ -2,8 +2,7 @@
 //! Python package `tenure`, which defines the public API.
 //!
 //! Every Python object defined here is a PyO3 `frozen` class and may be used from any thread. Core
-//! threads never enter the interpreter. They put results and events in the *inbox*, a process-wide
-//! queue that a Python thread reads: see `inbox`.
+//! threads never enter the interpreter. They put results and events in the inbox: see `inbox`.
 
 mod args;
 mod catalog;

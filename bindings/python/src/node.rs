@@ -1,6 +1,4 @@
 //! Nodes, and the fields of their listings and events.
-//!
-//! The *inbox* is the process-wide queue that delivers results and events to Python.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
@@ -285,8 +283,8 @@ impl Node {
             .collect())
     }
 
-    /// Claims one *tick* (scheduled time) of a job, so that no other node runs that tick. Returns
-    /// the fencing token, or 0 if the tick was already claimed.
+    /// Claims one tick of a job, so that no other node runs that tick. Returns the fencing token,
+    /// or 0 if the tick was already claimed.
     fn once(&self, py: Python<'_>, job: &Bound<'_, PyAny>, tick_ms: i64) -> PyResult<u64> {
         let job = args::bytes("job", job)?;
         self.call(py, |n| match n.once(job, tick_ms) {

@@ -1,11 +1,4 @@
 //! The orchestrator, its tasks, and its simulation in virtual time.
-//!
-//! A *tick* is a scheduled time, and a *run* executes a schedule's tasks for one tick. An *attempt*
-//! is one node's execution of a run, and a *try* is one call of a task's handler within an attempt.
-//!
-//! The *inbox* is the process-wide queue that delivers results and events to Python. A
-//! *precondition* callback decides whether a run may start on this node. A *topology* callback
-//! lists the targets of a schedule.
 
 use std::sync::Arc;
 
@@ -214,7 +207,7 @@ impl Orchestrator {
         self.call(py, |o| o.reset(schedule))
     }
 
-    /// Sets the limit of a *budget*: a cluster-wide semaphore that limits concurrent runs.
+    /// Sets the limit of a budget.
     fn set_budget(&self, py: Python<'_>, name: &str, limit: u32) -> PyResult<()> {
         self.call(py, |o| o.set_budget(name, limit))
     }

@@ -1,7 +1,6 @@
-//! The bridge from the *core* (the Rust crate `tenure`) to lock services implemented in Python. A
-//! *lock service* is an external system that stores the locks in place of the ledger. `host_calls`
-//! describes how calls reach Python. In the methods that complete a call, `number` is the call ID
-//! that `take` returned.
+//! The bridge from the core to lock services implemented in Python. A *lock service* is an external
+//! system that stores the locks in place of the ledger. `host_calls` describes how calls reach
+//! Python. In the methods that complete a call, `number` is the call ID that `take` returned.
 
 use std::sync::Arc;
 use std::time::Duration;

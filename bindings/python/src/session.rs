@@ -1,7 +1,4 @@
 //! Sessions, on which `tenure.Node` and `tenure.Session` are built.
-//!
-//! The *core* is the Rust crate `tenure`. The *inbox* is the process-wide queue that delivers
-//! results and events to Python.
 
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};

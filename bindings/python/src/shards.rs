@@ -1,5 +1,4 @@
-//! Bindings of the shard service. A *group* is a primary and its replicas. The *inbox* is the
-//! process-wide queue that delivers results and events to Python.
+//! Bindings of the shard service.
 
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Mutex, OnceLock};

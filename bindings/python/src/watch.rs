@@ -1,6 +1,4 @@
 //! Lock watches and peer watches.
-//!
-//! The *inbox* is the process-wide queue that delivers results and events to Python.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,5 +1,4 @@
-//! Tests that a host checks every change, wherever the change originates. The *check* is the
-//! callback `SchemaHost::check_batch`, which accepts or rejects a schema change before the commit.
+//! Tests that a host checks every change, wherever the change originates.
 
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
 use std::sync::{Arc, mpsc};

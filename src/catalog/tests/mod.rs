@@ -1,8 +1,6 @@
 //! Tests of catalog hosts, on a single node and in a three-member cluster.
 //!
-//! A *batch* is one committed schema change, and a host's *position* identifies the last batch that
-//! the host has applied. A *reset* is a batch that replaces the host's whole schema. A catalog
-//! *lease* pins the object versions that one transaction reads. K4 and K7 are rules in
+//! A *reset* is a batch that replaces the host's whole schema. K4 and K7 are rules in
 //! `sim::catalog`.
 
 #[allow(clippy::unwrap_used)]

@@ -3,7 +3,7 @@
 //! ```text
 //! magic (8 bytes) | file header | snapshot parts | SHA-256 digest of the preceding bytes
 //! ```
-//! The file header and each part are *envelopes*: encoded values with a length prefix (see
+//! The file header and each part are envelopes: encoded values with a length prefix (see
 //! `base::codec`). The parts have the same format as the parts of a Raft snapshot.
 //!
 //! A member builds the parts after a linearizable read, so the parts contain every operation that

@@ -14,13 +14,11 @@
 //! 3. The leader copies its address book into the membership, from which the remaining members and
 //!    the clients learn the address.
 //!
-//! An address only routes requests. Raft identifies a member by its *disk ID*, the random
-//! identifier of its data directory. Every response is checked against that ID, so a wrong address
-//! cannot violate safety. To keep an address from being hijacked, only a sender that passes the
-//! roster checks in [`super::admission`] may change its address. (The *roster* is the replicated
-//! record of each node's data directory and latest start, or *instance*.) Those checks cannot
-//! distinguish a recent copy of a data directory from a restart, which is why step 2 looks for the
-//! original process.
+//! An address only routes requests. Raft identifies a member by its disk ID. Every response is
+//! checked against that ID, so a wrong address cannot violate safety. To keep an address from being
+//! hijacked, only a sender that passes the roster checks in [`super::admission`] may change its
+//! address. Those checks cannot distinguish a recent copy of a data directory from a restart, which
+//! is why step 2 looks for the original process.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -1,5 +1,4 @@
 //! Bootstrap from seeds that do not list the initial members, such as one DNS name for all nodes.
-//! *Seeds* are the configured addresses that a new node contacts.
 //!
 //! As in Consul, the setting `bootstrap_expect` gives the minimum number of initial members. That
 //! number alone is not enough. DNS may give each node a different subset of the records, more nodes

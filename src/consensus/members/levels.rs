@@ -1,6 +1,5 @@
 //! Restricts the use of new features in mixed-version clusters; see [`FeatureLevel`].
 //!
-//! A *feature level* is a number that identifies the set of operations that a release can decode.
 //! The ledger's level is the highest level of any operation that it has applied.
 //!
 //! An operation introduced by a new release is proposed only once every member can decode it.

@@ -1,9 +1,5 @@
 //! Cluster bootstrap, membership changes and leadership transfer.
 //!
-//! A *disk ID* is the random identifier of a node's data directory, and the *roster* is the
-//! replicated record of nodes and their disk IDs; see [`self::roster`]. *Seeds* are the configured
-//! addresses that a new node contacts.
-//!
 //! # Bootstrap
 //!
 //! Nodes start in any order, and a node with a wiped disk must not create a second cluster. So only
@@ -12,8 +8,7 @@
 //! members have responded that they have no log.
 //!
 //! The first leader then commits the bootstrap command, [`RosterChange::Bootstrap`]. This command
-//! sets the *cluster incarnation* (a random ID that distinguishes clusters of the same name) and
-//! the ledger parameters before any operation is proposed.
+//! sets the cluster incarnation and the ledger parameters before any operation is proposed.
 //!
 //! With `bootstrap_expect`, [`self::discovery`] determines the initial members instead.
 //!

@@ -16,7 +16,7 @@
 //! 4. It stores the result as a snapshot that is ahead of the log. The next start discards the log,
 //!    as it does after an interrupted snapshot installation.
 //!
-//! The last step is a single commit to the *state store*, which holds the snapshot and the node's
+//! The last step is a single commit to the state store, which holds the snapshot and the node's
 //! metadata, so a crash leaves either the old or the new state. Committed entries that the survivor
 //! never received are lost.
 

@@ -1,10 +1,9 @@
 //! The proposer task: the leader proposes queued operations, and followers forward their operations
 //! to the leader.
 //!
-//! Operations that accumulate while earlier entries are in flight are batched into one entry. An
-//! entry is *in flight* from when it is proposed until its result is known.
+//! Operations that accumulate while earlier entries are in flight are batched into one entry.
 //!
-//! The ledger clock advances only with the timestamps (*stamps*) on log entries; see
+//! The ledger clock advances only with the timestamps (stamps) on log entries; see
 //! [`super::stamper`]. So that leases also expire in an idle cluster, the leader proposes *ticks*:
 //! entries that do nothing except carry a stamp. They are unrelated to the ticks of a job schedule.
 

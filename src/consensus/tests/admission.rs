@@ -1,6 +1,4 @@
 //! Admission control: non-members may only probe and join.
-//!
-//! The *roster* is the replicated record of nodes and their data directories.
 
 use std::time::Duration;
 

@@ -1,7 +1,5 @@
 //! Operations, elections, failures and membership changes in one- and three-member clusters.
 //!
-//! The *roster* is the replicated record of nodes and their data directories.
-//!
 //! An ID such as I-18 names an invariant in `docs/internals/testing.md`. C22 is a guarantee in
 //! `docs/internals/tested-properties.md`. F21 is a failure scenario in
 //! `docs/internals/evidence.md`.

@@ -1,7 +1,5 @@
 //! Bootstrap of a cluster whose nodes find each other through one DNS name. The setting
 //! `bootstrap_expect` is the number of initial members.
-//!
-//! A cluster *incarnation* is a random ID that distinguishes clusters with the same name.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,6 +1,5 @@
 //! Mixed-version clusters: an older member never receives an operation that it cannot decode.
 //!
-//! A *feature level* is a number that identifies the set of operations that a release can decode.
 //! The ledger's level is the highest level of any operation that the ledger has applied.
 
 use std::time::Duration;

@@ -1,8 +1,7 @@
 //! [`ClusterRig`]: several members in one runtime, with virtual time and fault injection for the
 //! network and disks.
 //!
-//! Tests refer to a member by its index in `machines`. A *lane* is a traffic class with its own
-//! connection.
+//! Tests refer to a member by its index in `machines`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};

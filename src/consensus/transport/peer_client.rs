@@ -1,7 +1,6 @@
 //! [`PeerClient`]: sends the requests of the Raft library, openraft, to other members.
 //!
-//! Each request travels on a *lane*, a class of traffic with its own connection, so that log
-//! entries and snapshots do not delay heartbeats.
+//! Each request travels on a lane, so that log entries and snapshots do not delay heartbeats.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

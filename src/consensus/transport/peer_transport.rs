@@ -58,10 +58,9 @@ pub trait PeerTransport: Send + Sync {
         Box::pin(std::future::ready(false))
     }
 
-    /// Called once the cluster incarnation is known. The incarnation is a random ID that
-    /// distinguishes clusters of the same name. `retired` contains the IDs that peers may no longer
-    /// present: the incarnations from before each recovery from quorum loss, and the disk IDs (data
-    /// directory identifiers) of removed members.
+    /// Called once the cluster incarnation is known. `retired` contains the IDs that peers may no
+    /// longer present: the incarnations from before each recovery from quorum loss, and the disk
+    /// IDs of removed members.
     fn bootstrapped(&self, incarnation: u128, retired: &BTreeSet<u128>) {
         let _ = (incarnation, retired);
     }

@@ -1,8 +1,4 @@
 //! [`PeerServer`]: handles the requests that a member receives from other nodes.
-//!
-//! The *roster* is the replicated record of nodes and their data directories. A *disk ID* is the
-//! random identifier of a data directory. A cluster *incarnation* is a random ID that changes when
-//! the cluster is recovered from quorum loss.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, Weak};

@@ -1,5 +1,4 @@
-//! Adapter for an external lock service that the host provides. The adapter is an *engine*: it
-//! executes a node's session and lock operations.
+//! Adapter for an external lock service that the host provides. The adapter is an engine.
 //!
 //! The service alone decides who holds a lock. Sessions, wait queues and deadlines are local to
 //! this process. Calls to the service may be slow, hang or panic, and a holder must still stop

@@ -1,14 +1,12 @@
 //! State of the locks that this process holds or has requested from the host's lock service. This
 //! module uses no I/O, threads or clocks.
 //!
-//! A *call* is a request to the lock service. A call is *abandoned* if it has timed out, or if it
-//! is a blocking acquire whose request has left the wait queue, for example because it was
-//! cancelled. Nothing waits for the response to an abandoned call. Apart from abandoned calls, each
-//! key has at most one mutating call in flight.
+//! A call is *abandoned* if it has timed out, or if it is a blocking acquire whose request has left
+//! the wait queue, for example because it was cancelled. Nothing waits for the response to an
+//! abandoned call. Apart from abandoned calls, each key has at most one mutating call in flight.
 //!
 //! Operations, responses and timers record their effects in a [`DeferredEffects`]. The parent
-//! module executes those effects after it releases the mutex that protects this state. A
-//! *completion* is the callback that receives an operation's result.
+//! module executes those effects after it releases the mutex that protects this state.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet, VecDeque};

@@ -1,8 +1,7 @@
 //! Tests of grants, heartbeats, epochs and clocks.
 //!
-//! The *publisher* tracks a gate's lease. A *tick* is a periodic call in which the publisher
-//! refreshes the gate's deadlines. BOOTTIME is CLOCK_BOOTTIME, RAW is CLOCK_MONOTONIC_RAW, and the
-//! TSC is the CPU's time stamp counter.
+//! BOOTTIME is CLOCK_BOOTTIME, RAW is CLOCK_MONOTONIC_RAW, and the TSC is the CPU's time stamp
+//! counter.
 
 use super::*;
 use crate::waiting::wait_until;

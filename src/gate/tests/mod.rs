@@ -1,6 +1,5 @@
-//! Tests of the *publisher*, which tracks a gate's lease, and of the writers that take permits. The
-//! tests use virtual time instead of sleeping. A *tick* is a periodic call in which the publisher
-//! refreshes the gate's deadlines.
+//! Tests of the publisher and of the writers that take permits. The tests use virtual time instead
+//! of sleeping. A *tick* is a periodic call in which the publisher refreshes the gate's deadlines.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod grants;

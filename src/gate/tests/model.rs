@@ -7,10 +7,7 @@
 //! gate are other processes, which the system call does not reach, so the workers' compiler barrier
 //! is modelled as no barrier at all.
 //!
-//! The *publisher* stores the gate's epoch and deadlines. A writer counts its permits in a *slot*,
-//! which has two sets of counters, called *phases*. A *stripe* is a slot that several threads
-//! share. A *grace period* waits for the outstanding permits without stopping admission. A write is
-//! *confirmed*, or *held*, if it may be acknowledged.
+//! A write is *confirmed*, or *held*, if it may be acknowledged.
 
 #![allow(clippy::unwrap_used, clippy::panic)]
 

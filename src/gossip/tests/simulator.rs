@@ -1,5 +1,5 @@
 //! Gossip simulator in virtual time. It models packet loss, delay and partitions; process crashes,
-//! pauses and restarts; and the *directory*, the ledger's list of gossip participants.
+//! pauses and restarts; and the directory.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};

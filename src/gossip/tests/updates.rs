@@ -1,7 +1,7 @@
 //! Tests of merging gossip updates, including false updates.
 //!
-//! An update reports a peer's state at one *incarnation*, a counter that the peer increments to
-//! refute a suspicion. Each session has its own range of 2^20 incarnations.
+//! An update reports a peer's state at one incarnation. Each session has its own range of 2^20
+//! incarnations.
 
 use proptest::prelude::*;
 

@@ -1,5 +1,4 @@
-//! Per-client quotas for the tables of the ledger's components. A *component* is a
-//! sub-state-machine of the ledger, such as the catalog.
+//! Per-client quotas for the tables of the ledger's components.
 //!
 //! # Problem
 //!
@@ -41,8 +40,7 @@ use crate::base::{Key, SessionId};
 /// limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum Resource {
-    /// The number of jobs with a recent claim. A process *claims* a job's tick (a scheduled fire
-    /// time) to become the only process that runs that tick.
+    /// The number of jobs with a recent claim.
     Jobs,
     /// The number of granter-issued leases.
     IssuedLeases,
@@ -54,8 +52,7 @@ pub enum Resource {
     Schedules,
     /// The total size of schedules and their runs.
     ScheduleBytes,
-    /// The number of budgets. A *budget* is a named pool of units that limits concurrency: each
-    /// active run takes units from the pool.
+    /// The number of budgets.
     Budgets,
     /// The total size of the catalog's objects.
     CatalogBytes,

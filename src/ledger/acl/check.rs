@@ -263,9 +263,8 @@ fn forbidden(client: Option<&str>, reason: &str) -> Error {
 /// Returns the names on which an orchestrator operation requires the `schedule` permission.
 fn schedule_names(op: &OrchOp) -> Vec<&str> {
     match op {
-        // A budget is a named limit that schedules share. This schedule's runs take units that
-        // other schedules may need, so the client also needs the `schedule` permission on the name
-        // of each budget that this schedule uses.
+        // This schedule's runs take units that other schedules may need, so the client also needs
+        // the `schedule` permission on the name of each budget that this schedule uses.
         OrchOp::Define { schedule, .. } => {
             [&schedule.id].into_iter().chain(schedule.budgets.keys()).map(String::as_str).collect()
         }

@@ -5,10 +5,9 @@
 //! `acl_file` setting, if any. The member that receives a request enforces the ACL before it
 //! proposes the request.
 //!
-//! Some checks depend on the state of a *component*, a sub-state-machine of the ledger such as the
-//! catalog. The receiving member's copy of that state may be stale, so those checks run later, when
-//! the operation is applied. They use the client's name and limits, which the member attaches to
-//! the operation as a [`Caller`].
+//! Some checks depend on the state of a component. The receiving member's copy of that state may be
+//! stale, so those checks run later, when the operation is applied. They use the client's name and
+//! limits, which the member attaches to the operation as a [`Caller`].
 //!
 //! | module | purpose |
 //! |---|---|

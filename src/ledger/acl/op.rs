@@ -24,7 +24,7 @@ impl Caller {
     }
 }
 
-/// A client's operation on a component (a sub-state-machine of the ledger, such as the catalog).
+/// A client's operation on a component.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ClientOp {
     /// The client.

@@ -1,8 +1,4 @@
 //! [`Acl`]: the ledger component that stores the ACL and the clients' quota usage.
-//!
-//! A *component* is a sub-state-machine of the ledger, such as the catalog. An *item* is a row in a
-//! component's table. A *charge* records which client's quota an item counts against, and by how
-//! much.
 
 use std::sync::Arc;
 

@@ -1,10 +1,6 @@
 //! Atomic execution of a *batch*: a list of *steps*, such as create, alter or drop. Each step is
 //! validated and applied to the table of catalog objects in turn. If a step is rejected, an undo
 //! log rolls back the earlier steps.
-//!
-//! A *family* is a root object and its children, which are versioned and leased together. A *host*
-//! is a database process that has registered with the catalog and caches the schema. A change has
-//! *converged* once every live host has applied it and uses no older version.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

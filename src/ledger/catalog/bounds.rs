@@ -1,5 +1,4 @@
-//! Size and format validation of catalog operations. A *batch* is an atomic list of *steps*, such
-//! as create, alter or drop.
+//! Size and format validation of catalog operations.
 
 use super::super::bounds::{check_bytes, check_count};
 use super::super::component::Component;

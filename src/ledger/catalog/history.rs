@@ -1,7 +1,4 @@
 //! Bounded log of recent batches, which lagging hosts replay to catch up.
-//!
-//! A *batch* is one atomic change to the catalog. A *host* is a database process that has
-//! registered with the catalog and caches the schema.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,9 +1,4 @@
 //! Per-host progress, and tracking of the changes that have not converged.
-//!
-//! A *host* is a database process that has registered with the catalog and caches the schema. A
-//! *family* is a root object and its children, which are versioned and leased together. A change
-//! has *converged* once every live host has applied it and uses no older version. Here, a *lease*
-//! is a transaction's pin on the family versions that it uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,4 @@
 //! Catalog objects, and the records of committed batches.
-//!
-//! A *batch* is an atomic list of *steps*, such as create, alter or drop. A *family* is a root
-//! object and its children, which are versioned and leased together.
 
 use std::sync::Arc;
 

@@ -1,15 +1,7 @@
 //! Catalog operations, queries and their results.
 //!
-//! A *host* is a database process that has registered with the catalog and caches the schema. A
-//! *family* is a root object and its children, which are versioned and leased together. A change
-//! has *converged* once every live host has applied it and uses no older version. The catalog's
-//! *incarnation* is a random ID that changes after a forced recovery (a restart of the cluster from
-//! an outdated state).
-//!
-//! A *batch* is an atomic list of *steps*, such as create, alter or drop. An *effect* is the
-//! resulting change to one object. A host's *position* consists of the incarnation and the last
-//! schema version that the host has applied. A host *leases* a family to keep using one version of
-//! that family.
+//! An *effect* is the resulting change to one object. A host's *position* consists of the
+//! incarnation and the last schema version that the host has applied.
 
 use std::sync::Arc;
 

@@ -1,12 +1,7 @@
 //! [`CatalogState`]: the catalog's state machine, a component of the ledger.
 //!
-//! A *host* is a database process that has registered with the catalog and caches the schema. A
-//! *batch* is an atomic list of *steps*, such as create, alter or drop. A *family* is a root object
-//! and its children, which are versioned and leased together. A change has *converged* once every
-//! live host has applied it and uses no older version.
-//!
-//! The *incarnation* is a random ID of the catalog. A forced recovery (after permanent quorum loss)
-//! replaces it, which tells hosts that they must reload their cached schema.
+//! The *incarnation* is a random ID of the catalog. A forced recovery replaces it, which tells
+//! hosts that they must reload their cached schema.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

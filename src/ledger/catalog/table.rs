@@ -1,6 +1,5 @@
 //! [`CatalogTable`]: the catalog objects and their indexes. The ledger owns the authoritative
-//! table. Each host keeps a copy and updates it by replaying *batches*, which are atomic lists of
-//! schema changes.
+//! table. Each host keeps a copy and updates it by replaying batches.
 //!
 //! A host loads its copy page by page while the catalog keeps changing. Until the host has replayed
 //! the batches that were committed meanwhile, the copy can mix objects from different schema
@@ -153,8 +152,8 @@ impl CatalogTable {
         }
         for changed in &record.families {
             let (version, since) = (changed.version, record.version);
-            // A family (a root object and its children) stores its version in the root. Skip the
-            // root if an effect above has already set that version.
+            // A family stores its version in the root. Skip the root if an effect above has already
+            // set that version.
             if let Some(root) = self.get(changed.family)
                 && (root.version, root.changed) != (version, since)
             {

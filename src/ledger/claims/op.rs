@@ -1,7 +1,4 @@
 //! Operations and queries for tick claims.
-//!
-//! A *tick* is one scheduled execution time of a periodic job. The caller that *claims* a tick
-//! executes it, and each tick can be claimed only once.
 
 use std::time::Duration;
 

@@ -1,7 +1,4 @@
 //! [`Claims`]: the ledger component that stores tick claims.
-//!
-//! A *tick* is one scheduled execution time of a periodic job. The caller that *claims* a tick
-//! executes it, and each tick can be claimed only once.
 
 use std::collections::{BTreeMap, BTreeSet};
 

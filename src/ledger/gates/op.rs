@@ -1,7 +1,4 @@
 //! Operations and queries for gate campaigns and switchover commands.
-//!
-//! A gate *campaigns* for a lease by registering as a candidate for it. A *switchover command*
-//! tells the lease holder to hand the lease to a successor.
 
 use crate::base::codec::{Decode, Encode};
 use crate::base::{Key, SessionId, Token};

@@ -1,7 +1,4 @@
 //! [`GateCampaigns`]: the ledger component that stores gate campaigns and switchover commands.
-//!
-//! A gate *campaigns* for a lease by registering as a candidate for it. A *switchover command*
-//! tells the lease holder to hand the lease to a successor.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,6 +1,5 @@
 //! Granter-issued leases. This module records how long each lease holder may still act.
 //!
-//! A *controller* is an external service that chooses each lease's holder and sends it the lease.
 //! The controller issues leases through a *granter*, which records them in the ledger. The
 //! controller can fail over together with its granter, and its messages can be delayed. A new
 //! granter must not promote a successor while a lease from an earlier granter may still be valid.

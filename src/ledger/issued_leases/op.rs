@@ -1,6 +1,6 @@
 //! Operations and queries for granter-issued leases.
 //!
-//! An external controller chooses each lease's holder. The controller's *granter* records the lease
+//! An external controller chooses each lease's holder. The controller's granter records the lease
 //! in the ledger before the lease is sent. Only the granter that holds the *granter's lock* may
 //! record leases. The parent module describes the protocol.
 

@@ -1,12 +1,9 @@
 //! Operations that need exclusive access to all stripes: multi-key requests, whole-session
 //! operations and expiry.
 //!
-//! A *stripe* is one partition of the lock table. A *record* is a grant or a waiting request. A
-//! grant's ID is its fencing token, and a waiter's ID is its *ticket*, which gives its arrival
-//! order. In identifiers, `group` means a multi-key request.
+//! In identifiers, `group` means a multi-key request.
 //!
-//! A *component* is a part of the ledger's state with its own operations, such as the routing
-//! table. A component can restrict which sessions are *eligible* for a lock.
+//! A component can restrict which sessions are *eligible* for a lock.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};

@@ -1,9 +1,7 @@
 //! State shared by all stripes: parameters, sessions, the token counter, the record budget,
 //! multi-key requests and the earliest deadline.
 //!
-//! A *stripe* is one partition of the lock table. A *record* is a grant or a waiting request. The
-//! *record budget* is the `max_locks` limit on the number of records. A grant's ID is its fencing
-//! token, and a waiter's ID is its *ticket*, which gives its arrival order.
+//! The *record budget* is the `max_locks` limit on the number of records.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher;

@@ -1,8 +1,5 @@
 //! Executes the operations of components and expires their overdue items. Gives the components
 //! access to the lock and session tables.
-//!
-//! A *component* is a part of the ledger's state with its own operations, such as the routing
-//! table.
 
 use std::sync::Mutex;
 

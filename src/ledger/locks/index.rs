@@ -1,8 +1,5 @@
 //! Secondary indexes of a stripe. The indexes keep the cost of operations and queries at O(log N).
 //! Snapshots omit the indexes, because they can be rebuilt from the records.
-//!
-//! A *stripe* is one partition of the lock table. A *record* is a grant or a waiting request. An
-//! *entry* is the state of one key, not a log entry.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,10 +1,6 @@
 //! Single-key lock operations.
 //!
-//! A *stripe* is one partition of the lock table. A *record* is a grant or a waiting request. A
-//! grant's ID is its fencing token, and a waiter's ID is its *ticket*, which gives its arrival
-//! order. An *entry* is the state of one key, not a log entry. A *lock-delay* keeps a key
-//! unavailable for a while after its holder has lost it. To *escalate* is to abandon an operation,
-//! so that the caller retries it with all stripes held.
+//! To *escalate* is to abandon an operation, so that the caller retries it with all stripes held.
 
 use crate::base::mutant::mutant;
 use hashbrown::hash_table::Entry as Bucket;

@@ -1,8 +1,4 @@
 //! Read-only queries of locks and sessions.
-//!
-//! A *stripe* is one partition of the lock table. A *record* is a grant or a waiting request. An
-//! *entry* is the state of one key, not a log entry. A *lock-delay* keeps a key unavailable for a
-//! while after its holder has lost it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

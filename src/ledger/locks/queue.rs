@@ -1,9 +1,6 @@
 //! Maintains each key's holder list and wait queue.
 //!
-//! A *record* is a grant or a waiting request. A grant's ID is its fencing token, and a waiter's ID
-//! is its *ticket*, which gives its arrival order. An *entry* is the state of one key, not a log
-//! entry. In identifiers, `group` means a multi-key request. A *lock-delay* keeps a key unavailable
-//! for a while after its holder has lost it.
+//! In identifiers, `group` means a multi-key request.
 
 use crate::base::Token;
 use crate::base::mutant::mutant;
@@ -386,8 +383,8 @@ impl Stripe {
                 || cx.common.sessions.check_expiry(slot, now);
             let r = &self.records[first];
             let (group, timed_out) = (r.is(GROUP), r.ttl_start_or_deadline <= now);
-            // A multi-key request can have keys in other stripes (partitions of the lock table), so
-            // defer the request to `process_groups`.
+            // A multi-key request can have keys in other stripes, so defer the request to
+            // `process_groups`.
             if group
                 && (!alive
                     || timed_out

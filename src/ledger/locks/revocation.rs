@@ -11,12 +11,11 @@
 //!
 //! A holder that keeps renewing and never confirms would make the lease irrevocable. The ledger
 //! therefore terminates the holder's session after a confirmation timeout. The session is then in
-//! the state *superseded*, the same state as after a takeover by a new process.
+//! the state superseded, the same state as after a takeover by a new process.
 //!
 //! The process that owned a superseded session may still be running. The ledger therefore adds one
-//! TTL to the *lock-delay* of that session's gate leases. The lock-delay is the time for which the
-//! key stays unavailable. No renewal succeeds once the session is superseded, so the lease expires
-//! for the holder before the lock-delay ends.
+//! TTL to the lock-delay of that session's gate leases. No renewal succeeds once the session is
+//! superseded, so the lease expires for the holder before the lock-delay ends.
 
 use crate::base::Token;
 use crate::base::mutant::mutant;

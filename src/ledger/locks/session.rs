@@ -9,8 +9,7 @@
 //! several log entries, because each entry removes a limited number. A session ID combines the slot
 //! index with a serial number, so a stale ID never matches a reused slot.
 //!
-//! A *record* is a grant or a waiting request, and a *stripe* is one partition of the lock table. A
-//! session's *secret* is a random value that proves ownership of the session. A session is
+//! A session's *secret* is a random value that proves ownership of the session. A session is
 //! *superseded* when a new session takes it over, or when its owner fails to confirm the revocation
 //! of a gate's lease.
 

@@ -1,7 +1,5 @@
 //! Resource usage per session name. Snapshots omit these counts, because they can be rebuilt from
 //! the sessions and their records.
-//!
-//! A session's *records* are its grants and waiting requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 

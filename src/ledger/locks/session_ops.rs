@@ -1,8 +1,7 @@
 //! Whole-session operations: open, renew, close, take over and release all locks.
 //!
 //! In a *takeover*, a new session replaces a live one and can inherit its locks. The caller must
-//! present the old session's *secret*, a random value chosen when that session was opened. A
-//! *stripe* is one partition of the lock table. A *record* is a grant or a waiting request.
+//! present the old session's secret.
 
 use crate::base::{SessionId, Token};
 

@@ -1,8 +1,8 @@
 //! Slab storage for a stripe's records, which reference each other by index.
 //!
-//! A *stripe* is one partition of the lock table. A *record* is a grant or a waiting request. A
-//! grant's ID is its fencing token, and a waiter's ID is its *ticket*, which gives its arrival
-//! order. A *lock-delay* keeps a key unavailable for a while after its holder has lost it.
+//! A *record* is a grant or a waiting request. A grant's ID is its fencing token, and a waiter's ID
+//! is its *ticket*, which gives its arrival order. A *lock-delay* keeps a key unavailable for a
+//! while after its holder has lost it.
 
 use std::ops::{Index, IndexMut};
 

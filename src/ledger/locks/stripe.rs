@@ -7,7 +7,6 @@
 //!
 //! Hot-path functions are `#[inline(always)]`, because a call would cost as much as their bodies.
 //!
-//! A *record* is a grant or a waiting request. An *entry* is the state of one key, not a log entry.
 //! A *session list* links one session's records in this stripe.
 
 use std::cmp::Reverse;

@@ -5,7 +5,6 @@
 //! and rescheduled if the record has been renewed or replaced. Renewals and releases therefore
 //! never need to remove or move a timer.
 //!
-//! A *stripe* is one partition of the lock table. A *record* is a grant or a waiting request.
 //! Records are stored in reusable slab slots. A timer is *stale* if its slot has since been given a
 //! different timer.
 

@@ -1,8 +1,6 @@
 //! Generates watch events when the holders of a key change.
 //!
-//! A *component* is a part of the ledger's state with its own operations, such as the routing
-//! table. A component can have a *watch key*, whose watchers are notified whenever the component
-//! changes.
+//! A component can have a *watch key*, whose watchers are notified whenever the component changes.
 
 use crate::base::sync::lock;
 use crate::base::{Key, KeyRef, SessionId, Token};

@@ -1,11 +1,5 @@
 //! Applies the operations of the orchestrator (the job scheduler). The result is deterministic: it
 //! depends only on the state, the ledger clock and the operation.
-//!
-//! A *tick* is a scheduled fire time. A tick runs for a *target*: the cluster, a node or a unit
-//! that the host defines. A target's *watermark* is the time up to which its ticks have been
-//! started, buffered or skipped. A *worker* is a session that has registered to execute runs, and
-//! the *driver* is the node that dispatches work. A *budget* is a named cluster-wide semaphore.
-//! *Cluster time* is the median of the nodes' wall clocks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -3,14 +3,7 @@
 //! All start conditions are checked atomically in one log entry, before any host code runs. The
 //! parent module describes the protocol.
 //!
-//! A *tick* is a scheduled fire time. A tick runs for a *target*: the cluster, a node or a unit
-//! that the host defines. A target's *watermark* is the time up to which its ticks have been
-//! started, buffered or skipped. To *claim* a tick is to advance the watermark to that tick and
-//! start its run.
-//!
-//! A *worker* is a session that has registered to execute runs. An operation's *proposer* is the
-//! node that submits it, and the *driver* is the node that dispatches work. A *budget* is a named
-//! cluster-wide semaphore. *Cluster time* is the median of the nodes' wall clocks.
+//! To claim a tick is to advance the watermark to that tick and start its run.
 
 use crate::base::mutant::mutant;
 use crate::base::{SessionId, Token};
@@ -341,7 +334,7 @@ impl OrchestratorState {
     }
 
     /// Advances a target's watermark past skipped ticks. With a `count` of 0, advances the
-    /// watermark past an *early* tick instead. An early tick has already started, but is above the
+    /// watermark past an early tick instead. An early tick has already started, but is above the
     /// watermark again because cluster time stepped back.
     pub(super) fn skip(&mut self, op: &OrchOp) -> OrchOutcome {
         let OrchOp::Skip { schedule, target, revision, from_ms, upto_ms, count, reason, now_ms } =

@@ -35,8 +35,8 @@ impl Component for OrchestratorState {
         op: &OrchOp,
         cx: &mut ComponentContext<'_>,
     ) -> std::result::Result<OrchOutcome, Rejection> {
-        // Reject operations from an expired session. The driver (the node that dispatches work)
-        // submits its operations without a session, as session 0, so those operations are exempt.
+        // Reject operations from an expired session. The driver submits its operations without a
+        // session, as session 0, so those operations are exempt.
         if cx.session.0 != 0 && cx.requester.is_none() {
             return Err(Rejection::NoSession);
         }

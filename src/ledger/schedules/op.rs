@@ -1,11 +1,6 @@
 //! Operations of the orchestrator (the job scheduler), and their outcomes.
 //!
-//! A *tick* is a scheduled fire time. A tick runs for a *target*: the cluster, a node or a unit
-//! that the host defines. A target's *watermark* is the time up to which its ticks have been
-//! started, buffered or skipped. The *proposer* is the node that submits an operation. A *worker*
-//! is a session that has registered to execute runs. A *budget* is a named cluster-wide semaphore.
-//! A *singleton* schedule has the whole cluster as its only target. *Cluster time* is the median of
-//! the nodes' wall clocks.
+//! A *singleton* schedule has the whole cluster as its only target.
 
 use std::collections::BTreeMap;
 

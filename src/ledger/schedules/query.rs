@@ -1,12 +1,6 @@
 //! Queries of the orchestrator (the job scheduler), and their results.
 //!
 //! The C and Python APIs return these results as JSON, so the field names are public API.
-//!
-//! A *tick* is a scheduled fire time. A tick runs for a *target*: the cluster, a node or a unit
-//! that the host defines. A target's *watermark* is the time up to which its ticks have been
-//! started, buffered or skipped. The *driver* is the node that dispatches work, and a *worker* is a
-//! session that has registered to execute runs. A *budget* is a named cluster-wide semaphore.
-//! *Cluster time* is the median of the nodes' wall clocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -316,8 +310,8 @@ impl OrchestratorState {
         &self.time
     }
 
-    /// Returns a schedule's *early* ticks, by target. An early tick has already started, but is
-    /// above the watermark again because cluster time stepped back.
+    /// Returns a schedule's early ticks, by target. An early tick has already started, but is above
+    /// the watermark again because cluster time stepped back.
     pub fn early(&self, schedule: &str) -> BTreeMap<String, BTreeSet<i64>> {
         self.early.get(schedule).cloned().unwrap_or_default()
     }

@@ -27,8 +27,8 @@ impl OrchestratorState {
                 Amounts::from([(Item::Budget(name.clone()), u64::from(*limit != 0))])
             }
             // Workers and clock reports belong to sessions, which have their own quota. The driver
-            // (the node that dispatches work) starts the scheduled runs on behalf of all clients,
-            // so those runs are not charged to the driver.
+            // starts the scheduled runs on behalf of all clients, so those runs are not charged to
+            // the driver.
             OrchOp::Join { .. }
             | OrchOp::Leave
             | OrchOp::Claim(_)

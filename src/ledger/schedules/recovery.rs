@@ -1,6 +1,6 @@
 //! The part of a forced recovery that concerns the orchestrator (the job scheduler).
 //!
-//! A *forced recovery* restarts a cluster from a state that lacks later log entries. Those entries
+//! A forced recovery restarts a cluster from a state that lacks later log entries. Those entries
 //! may have started runs. See [`crate::ledger::recovery`].
 
 use super::super::component::ComponentContext;
@@ -19,8 +19,8 @@ impl OrchestratorState {
         self.touch_common();
     }
 
-    /// Prevents all ticks (scheduled fire times) up to `floor_ms`, in Unix ms, from starting. The
-    /// lost log entries may have started those ticks already.
+    /// Prevents all ticks up to `floor_ms`, in Unix ms, from starting. The lost log entries may
+    /// have started those ticks already.
     fn skip_ticks_upto(&mut self, floor_ms: i64) {
         // The offset between wall time and the ledger clock is as old as the recovered snapshot, so
         // discard the offset. The next report of a node's wall clock sets a new offset.

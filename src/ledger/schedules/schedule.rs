@@ -1,8 +1,6 @@
 //! The [`Schedule`] definition: its binary and JSON encodings, and its validation.
 //!
-//! A *tick* is a scheduled fire time. A *run* executes one tick for one *target*: the cluster, a
-//! node or a unit that the host defines. An *attempt* assigns a run to one *worker*, a session that
-//! has registered to execute runs. A *handler* is the host callback that executes one kind of task.
+//! A *handler* is the host callback that executes one kind of task.
 
 use std::collections::BTreeMap;
 
@@ -306,8 +304,7 @@ pub struct Schedule {
     /// Maximum start jitter, in ms. Each start is delayed by an amount derived from a hash of
     /// schedule, target and tick. The delay always ends before the next tick.
     pub jitter_ms: u64,
-    /// Units of each named budget that a run acquires when it starts. A budget is a cluster-wide
-    /// semaphore.
+    /// Units of each named budget that a run acquires when it starts.
     pub budgets: BTreeMap<String, u32>,
     /// Priority, 0 to 255; higher starts first. The priority of a waiting run rises by 1 per
     /// second.

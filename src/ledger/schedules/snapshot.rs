@@ -1,7 +1,4 @@
 //! Snapshot encoding of the state of the orchestrator (the job scheduler).
-//!
-//! The *driver* is the node that dispatches work, and a *worker* is a session that has registered
-//! to execute runs. *Cluster time* is the median of the nodes' wall clocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,8 +35,7 @@ pub enum OrchImage {
     Runs(Vec<Run>),
     /// Clock reports and the cluster time offset. Omitted before the first report.
     Time(ClusterTime),
-    /// Ticks (scheduled fire times) that had already started when cluster time stepped back, as
-    /// (schedule, target, ticks).
+    /// Ticks that had already started when cluster time stepped back, as (schedule, target, ticks).
     Early(Vec<(String, String, BTreeSet<i64>)>),
     /// Items that belong to no schedule or run.
     Items(Vec<OrchestratorItem>),

@@ -1,12 +1,5 @@
 //! [`OrchestratorState`]: the orchestrator's part of the replicated state machine.
 //!
-//! A *tick* is a scheduled fire time. A tick runs for a *target*: the cluster, a node or a unit
-//! that the host defines. A target's *watermark* is the time up to which its ticks have been
-//! started, buffered or skipped. A tick's *nominal* time is the time for which it is scheduled. The
-//! *driver* is the node that dispatches work. A *worker* is a session that has registered to
-//! execute runs. A *singleton* schedule has the whole cluster as its only target. *Cluster time* is
-//! the median of the nodes' wall clocks.
-//!
 //! Nodes cache parts of this state. The *state version* increases with every change that those
 //! cached copies must see.
 

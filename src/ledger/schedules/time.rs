@@ -1,10 +1,5 @@
 //! Cluster time: the wall time that schedules follow.
 //!
-//! A *tick* is a scheduled fire time. A tick runs for a *target*: the cluster, a node or a unit
-//! that the host defines. A target's *watermark* is the time up to which its ticks have been
-//! started, buffered or skipped. An operation's *proposer* is the node that submits it, and the
-//! *driver* is the node that dispatches work.
-//!
 //! Ticks are wall-clock times, but any node's wall clock may be wrong. A single fast clock must not
 //! start ticks early. Nor may that clock push a watermark far into the future, because no tick
 //! before that watermark would run.
@@ -206,9 +201,8 @@ impl OrchestratorState {
     fn rewind_all(&mut self, current_ms: i64) {
         let latest = current_ms.saturating_add(MAX_SKEW_MS);
         self.nominal_ms = self.nominal_ms.min(current_ms);
-        // In an `each_node` schedule, a worker (a session that executes runs) gets no ticks from
-        // before it joined. A join time in the future would keep the worker idle, so move the join
-        // time back to the present.
+        // In an `each_node` schedule, a worker gets no ticks from before it joined. A join time in
+        // the future would keep the worker idle, so move the join time back to the present.
         let new_workers: BTreeSet<String> = self
             .first_seen
             .iter()

@@ -1,6 +1,4 @@
-//! Tests of the circuit breaker, and of the pings that close it. An *open* breaker fails calls to
-//! an unresponsive peer immediately, except for one trial call after each waiting period (the
-//! *cooldown*). A *closed* breaker admits all calls.
+//! Tests of the circuit breaker, and of the pings that close it.
 
 use super::super::simulated_network::SimulatedNetwork;
 use super::simulation::process_on;

@@ -1,5 +1,5 @@
 //! The gates of replica groups. Such a gate does not open automatically when its campaign wins the
-//! lease. A *campaign* is a gate's standing request for its lease (see `campaign`).
+//! lease.
 //!
 //! The component that owns the gate is notified of each grant. When the component is ready to
 //! serve, it *activates* the lease, which opens the gate. Alternatively, the component withdraws

@@ -1,7 +1,4 @@
-//! Drains all gates of a node before shutdown, passing each lease to the next candidate. To *drain*
-//! a gate is to stop admitting writes and wait for the writes in flight. A *candidate* is a node
-//! that is waiting in the queue for the lease, and a *campaign* is a gate's standing request for
-//! the lease.
+//! Drains all gates of a node before shutdown, passing each lease to the next candidate.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;

@@ -1,5 +1,4 @@
-//! Campaigns in which the host accepts or declines each grant. A *campaign* is a gate's standing
-//! request for its lease.
+//! Campaigns in which the host accepts or declines each grant.
 //!
 //! # Problem
 //! A lease does not prove that its holder has the data. A deposed primary can win the lease again
@@ -8,7 +7,7 @@
 //! managed elsewhere.
 //!
 //! # Algorithm
-//! Each lease has a *handover record*: a few bytes, opaque to the library, that are stored in the
+//! Each lease has a handover record: a few bytes, opaque to the library, that are stored in the
 //! ledger or lock service and outlive every grant. A new grant is *pending*: the gate stays closed
 //! while the host compares the record with its own data. The host then accepts or declines the
 //! grant. Accepting replaces the record and opens the gate. Declining leaves the record unchanged.

@@ -3,8 +3,8 @@
 //! A gate stops a deposed primary from acknowledging writes. The host obtains a permit before each
 //! write. Afterwards, it acknowledges the write only if the permit's verdict is `Held`. The state
 //! machine and the hot path are in `crate::gate`. There, the `Publisher` tracks the lease and
-//! writes its deadline to the gate's *cell*, the shared memory that writers read. This module
-//! supplies the publisher with a lease from one of two sources:
+//! writes its deadline to the gate's cell. This module supplies the publisher with a lease from one
+//! of two sources:
 //!
 //! - heartbeats from an external controller ([`Gate::heartbeat`]), or
 //! - a lock that the gate itself *campaigns* for, that is, requests and waits for ([`Gate::hold`],
@@ -229,10 +229,10 @@ impl Gate {
         self.step(|publisher, _, _| publisher.set_mode(mode))
     }
 
-    /// Applies a controller's heartbeat. The heartbeat echoes a *nonce*, a random number that this
-    /// gate issued earlier (see [`Gate::next_nonce`]). The lease starts at the time that nonce was
-    /// issued, so a delayed heartbeat cannot lengthen the lease. A valid heartbeat that does not
-    /// renew the lease is not an error: the reply gives the reason.
+    /// Applies a controller's heartbeat. The heartbeat echoes a nonce (see [`Gate::next_nonce`]).
+    /// The lease starts at the time that nonce was issued, so a delayed heartbeat cannot lengthen
+    /// the lease. A valid heartbeat that does not renew the lease is not an error: the reply gives
+    /// the reason.
     ///
     /// # Errors
     /// - [`Status::Fenced`] if the epoch is lower than the highest seen or belongs to another node.

@@ -1,7 +1,7 @@
 //! Registry of a node's gates, indexed by name and by lease token.
 //!
 //! A gate stays registered until `Gate::close` shuts it down, whether or not the gate is admitting
-//! writes. A gate's *campaign* is its standing request for its lease.
+//! writes.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Bound;

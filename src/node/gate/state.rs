@@ -1,10 +1,7 @@
 //! Per-gate state: drives the publisher and the campaign, and applies hard fencing.
 //!
-//! The *publisher* (`crate::gate::Publisher`) tracks the lease and writes its deadline to the
-//! memory that writers read. A *step* is one call into the publisher under its mutex. The
-//! *campaign* requests the lock that serves as the lease. The *keeper* is the node's background
-//! thread, and a *round* is one iteration of its loop. *Hard fencing* stops writes that outlive the
-//! lease, by aborting the process or by letting a watchdog device reset the machine.
+//! A *step* is one call into the publisher under its mutex. *Hard fencing* stops writes that
+//! outlive the lease, by aborting the process or by letting a watchdog device reset the machine.
 //!
 //! There are two watchdogs. The host *pings* the gate to show that it is not hung (`last_ping_ns`,
 //! `watchdog_expired`). The gate *feeds* the kernel's watchdog device (`watchdog`).

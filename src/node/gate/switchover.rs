@@ -1,5 +1,4 @@
-//! The lease holder's side of a *switchover*, a planned transfer of a gate's lease to another node.
-//! `node::switchover` describes the protocol.
+//! The lease holder's side of a switchover. `node::switchover` describes the protocol.
 //!
 //! Switchover commands are stored in the ledger. A process with a copy of the ledger learns of them
 //! from ledger events, and a client learns of them from a watch. One worker thread reads this

@@ -1,7 +1,7 @@
 //! Keeps a local copy of the ledger's directory of gossip participants, and registers this process
-//! in the ledger's directory. The *directory* lists each participant's name, address and session,
-//! and holds the keys that encrypt gossip datagrams. `DirectoryFollower` keeps the local copy
-//! current; it is unrelated to Raft followers.
+//! in the ledger's directory. The directory lists each participant's name, address and session, and
+//! holds the keys that encrypt gossip datagrams. `DirectoryFollower` keeps the local copy current;
+//! it is unrelated to Raft followers.
 //!
 //! Datagrams carry the sender's directory revision, so a process that missed a notification learns
 //! from its peers that its copy is stale. The directory revision is the sum of the revisions of the

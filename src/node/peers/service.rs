@@ -1,6 +1,5 @@
 //! [`PeerService`]: the task that drives the failure detector (`crate::gossip`). The detector
-//! learns its peers and encryption keys from the *directory*, which the ledger stores (see
-//! `directory`).
+//! learns its peers and encryption keys from the directory (see `directory`).
 //!
 //! The task runs on the engine's runtime. The task reads the socket before checking probe
 //! deadlines. So even if the task is scheduled late, a probe whose response has already arrived

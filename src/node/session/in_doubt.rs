@@ -1,5 +1,4 @@
-//! Retries of requests whose outcome is unknown. The *engine*, which executes the node's operations
-//! on the ledger, never retries a release itself.
+//! Retries of requests whose outcome is unknown. The engine never retries a release itself.
 //!
 //! A request is in doubt if its response was lost to a leader failure, quorum loss or disconnect.
 //! The caller sees an error and assumes that it holds nothing. However, the ledger may still record

@@ -1,11 +1,10 @@
 //! Node-local state of a session: its renewals, grants and pending requests.
 //!
 //! The host's session is backed by one *ledger session* (a session record in the ledger) at a time.
-//! The *keeper*, the node's background thread, renews the ledger session at intervals of a third of
-//! the shortest TTL in use. If the ledger session expires, all its grants are reported lost and the
-//! keeper opens a new one under a new ID. The *holder's view* of a lease is the deadline that this
-//! process computes from its local clocks (see `grants`). See `takeover` for how a new process
-//! replaces its predecessor's session.
+//! The keeper renews the ledger session at intervals of a third of the shortest TTL in use. If the
+//! ledger session expires, all its grants are reported lost and the keeper opens a new one under a
+//! new ID. The *holder's view* of a lease is the deadline that this process computes from its local
+//! clocks (see `grants`). See `takeover` for how a new process replaces its predecessor's session.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering::SeqCst};
@@ -684,9 +683,8 @@ impl SessionState {
         self.pending().values_mut().for_each(|p| p.cancelled = Some(Status::Closed));
     }
 
-    /// Runs the session's part of a *round*, one iteration of the keeper's loop: reports grants
-    /// that have expired or soon will, and sends a renewal if one is due. Returns the time until
-    /// the next round is due, in ns.
+    /// Runs the session's part of a round: reports grants that have expired or soon will, and sends
+    /// a renewal if one is due. Returns the time until the next round is due, in ns.
     pub(in crate::node) fn maintain(self: &Arc<SessionState>, now: Moment) -> u64 {
         if self.closed.load(SeqCst) {
             return u64::MAX;

@@ -1,10 +1,9 @@
 //! Session takeover, and the acquisition of inherited locks.
 //!
 //! Without takeover, a restarted process must wait for its predecessor's session to expire. In a
-//! *takeover*, the new process instead presents the old session's *secret*, a random value that
-//! proves ownership (see `node::stores`). In one operation, the ledger then terminates the old
-//! session, opens a new one and optionally transfers the locks to the new session. The transferred
-//! locks are called *inherited* locks.
+//! takeover, the new process instead presents the old session's secret (see `node::stores`). In one
+//! operation, the ledger then terminates the old session, opens a new one and optionally transfers
+//! the locks to the new session. The transferred locks are called *inherited* locks.
 //!
 //! The old process may still be running, so transferred locks get new, higher fencing tokens. Gate
 //! leases normally remain unavailable for one TTL, because the old gates may still be open. This

@@ -1,13 +1,11 @@
 //! Backlog of starts that are blocked on a worker, a budget or the start rate limit.
 //!
-//! A *start* is a proposal to the ledger to start a run. A *worker* is a node that executes runs,
-//! and a *budget* is a named cluster-wide semaphore whose units a run holds. A start's *rank* is
-//! the time at which it began to wait, minus one second per priority level. The lowest rank is
-//! served first.
+//! A *start* is a proposal to the ledger to start a run. A start's *rank* is the time at which it
+//! began to wait, minus one second per priority level. The lowest rank is served first.
 //!
-//! The *planner* decides which runs to start. It queues blocked starts in rank order instead of
-//! proposing them. It retries a start when its cached copy of the ledger shows that the missing
-//! resource is free. There is no retry timer, so blocked starts cause no ledger traffic.
+//! The planner queues blocked starts in rank order instead of proposing them. It retries a start
+//! when its cached copy of the ledger shows that the missing resource is free. There is no retry
+//! timer, so blocked starts cause no ledger traffic.
 //!
 //! A start whose resources are all free may overtake a blocked start. To prevent starvation, a
 //! start that has waited for `STARVATION_MS` reserves its budgets against all starts behind it in
@@ -30,8 +28,7 @@ const STARVATION_MS: i64 = 256_000;
 enum MissingResource {
     /// An eligible worker with free capacity.
     Worker,
-    /// Start quota: a newly elected driver (the node that assigns runs) at first limits how many
-    /// runs it starts per second.
+    /// Start quota: a newly elected driver at first limits how many runs it starts per second.
     Start,
     /// Enough free units of the named budget.
     Budget(String),

@@ -1,8 +1,6 @@
 //! Misfire handling: decides which due ticks of a target to start and which to skip.
 //!
-//! A *tick* is a scheduled fire time, and a *misfire* is a tick that did not start on time. A
-//! schedule tracks its ticks separately for each *target*, such as a node. A target's *watermark*
-//! is the time up to which its ticks have been started, buffered or skipped.
+//! A *misfire* is a tick that did not start on time.
 
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{MisfirePolicy, Schedule, SkipReason};

@@ -1,9 +1,4 @@
-//! The planner decides which runs to start. It runs on the *driver*, the node that assigns runs.
-//!
-//! A *proposal* asks the ledger to start or skip a run. A *claim* is a proposal to start the run
-//! for a *tick* (a scheduled fire time). A *worker* is a node that executes runs, and a *budget* is
-//! a named cluster-wide semaphore. A schedule has one *watermark* per target (such as a node): the
-//! time up to which that target's ticks have been started, buffered or skipped.
+//! The planner decides which runs to start. It runs on the driver.
 //!
 //! The planner keeps an incrementally updated cache of the ledger's schedules, and a timer queue
 //! with the next evaluation time of each schedule. It proposes the starts that are due.

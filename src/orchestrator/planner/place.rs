@@ -1,6 +1,4 @@
 //! Run placement: chooses the worker for a run.
-//!
-//! A *worker* is a node that is registered to execute runs.
 
 use std::cmp::Reverse;
 

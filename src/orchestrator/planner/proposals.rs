@@ -1,11 +1,7 @@
 //! Computes the proposals for one schedule: claims and skips for due ticks, and assignments for
-//! waiting runs. The input is the cached ledger state of the *planner*, which decides which runs to
-//! start. A *worker* is a node that executes runs.
+//! waiting runs. The input is the cached ledger state of the planner.
 //!
-//! A *tick* is a scheduled fire time, and a *proposal* is an operation that the ledger may reject.
-//! A *claim* creates the run for a tick, and an *assignment* gives an existing run to a worker. A
-//! schedule has one *watermark* per target (such as a node): the time up to which that target's
-//! ticks have been started, buffered or skipped.
+//! A *claim* creates the run for a tick, and an *assignment* gives an existing run to a worker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,9 +1,7 @@
 //! The orchestrator's public API for handlers, schedules, runs and budgets.
 //!
-//! A *tick* is a scheduled fire time. It starts one *run* for each *target* of the schedule, such
-//! as a node or a replica group; a *singleton* schedule has no targets and starts one run per tick.
-//! A *worker* is a node that executes runs. A *budget* is a named cluster-wide semaphore, whose
-//! units a run holds while it executes.
+//! It starts one run for each target of the schedule, such as a node or a replica group; a
+//! singleton schedule has no targets and starts one run per tick.
 
 use crate::base::sync::lock;
 use crate::engine::LedgerReader;
@@ -327,8 +325,7 @@ impl Orchestrator {
     }
 
     /// Rewinds the watermarks that lie in the future, for one schedule or for all schedules if `id`
-    /// is `None`. A target's *watermark* is the time up to which its ticks have been started,
-    /// buffered or skipped.
+    /// is `None`.
     ///
     /// Use this if a wall clock ran ahead and caused future ticks to be started or skipped. Without
     /// a reset, the schedule stays idle until real time passes those ticks. After the reset, those

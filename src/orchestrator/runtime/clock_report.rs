@@ -1,12 +1,11 @@
 //! Reports this node's wall clock to the ledger and estimates cluster time locally.
 //!
-//! Schedules follow *cluster time*, the median of the wall clocks that the nodes have reported. The
-//! ledger stores each report as an offset from the *ledger clock*, its own monotonic clock, which
-//! stalls while there is no Raft leader. BOOTTIME below is the local `CLOCK_BOOTTIME`, which never
-//! steps. A node reports again when its session changes, when its wall clock steps or drifts, and
-//! when the ledger clock has stalled. If its clock is more than `MAX_SKEW_MS` from cluster time,
-//! the node corrects its readings by the difference. When the time is uncertain, the node uses the
-//! earlier time: a late tick is safer than an early one.
+//! Schedules follow cluster time. The ledger stores each report as an offset from the *ledger
+//! clock*, its own monotonic clock, which stalls while there is no Raft leader. BOOTTIME below is
+//! the local `CLOCK_BOOTTIME`, which never steps. A node reports again when its session changes,
+//! when its wall clock steps or drifts, and when the ledger clock has stalled. If its clock is more
+//! than `MAX_SKEW_MS` from cluster time, the node corrects its readings by the difference. When the
+//! time is uncertain, the node uses the earlier time: a late tick is safer than an early one.
 
 use std::sync::Arc;
 

@@ -1,8 +1,6 @@
 //! [`TaskContext`]: a handler's access to its parameters, lease, checkpoint and stop signal.
 //!
-//! A *run* executes a schedule's tasks for one *tick* (a scheduled fire time). An *attempt* is one
-//! assignment of the run to a node, with its own lease and fencing token. A *try* is one invocation
-//! of a task's handler within an attempt.
+//! A *try* is one invocation of a task's handler within an attempt.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering::*};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};

@@ -1,10 +1,9 @@
 //! The *driver* starts scheduled runs for the whole cluster. It is active on one node at a time:
 //! the node that holds the driver lock.
 //!
-//! A *tick* is a scheduled fire time. The driver's *planner* finds the ticks that are due and
-//! chooses a node for each run. The driver submits each decision as a *proposal*, which the ledger
-//! may reject. During *ramp-up*, the period just after its election, the driver limits how many
-//! runs it starts per second.
+//! The driver's planner finds the ticks that are due and chooses a node for each run. The driver
+//! submits each decision as a proposal, which the ledger may reject. During *ramp-up*, the period
+//! just after its election, the driver limits how many runs it starts per second.
 //!
 //! The driver works in *rounds*. Each round refreshes the planner's copy of the schedules, proposes
 //! the starts that are due, and handles the responses that have arrived. Nothing in this module

@@ -2,8 +2,7 @@
 //! default applies if the host sets no *topology callback*, the host's own function for listing
 //! targets.
 //!
-//! An `each_target` schedule starts one run per *target* at each fire time. A *group* is a set of
-//! replicas that store the same shards.
+//! An `each_target` schedule starts one run per target at each fire time.
 
 use super::host::TargetList;
 use crate::engine::Engine;

@@ -1,8 +1,8 @@
 //! Host callbacks for the orchestrator: run preconditions and the target topology.
 //!
 //! A *precondition* decides whether a run may start on this node now. The *topology* callback lists
-//! a schedule's *targets*: the things, such as shards, to which its tasks apply. At every *tick*
-//! (scheduled fire time), the schedule starts one run per target.
+//! a schedule's *targets*: the things, such as shards, to which its tasks apply. At every tick, the
+//! schedule starts one run per target.
 //!
 //! Callbacks run on separate threads with no lock held. If a precondition times out, the run is
 //! postponed. If the topology callback times out, the last known targets stay in use.
@@ -277,11 +277,10 @@ impl Orchestrator {
 
     /// Sets or removes the callback that lists the targets for `each_target` schedules.
     ///
-    /// The driver (the node elected to dispatch runs) invokes the callback on a separate thread
-    /// before each tick of such a schedule. Set the callback on every node that can become the
-    /// driver. If the callback fails, panics, or takes longer than 5 s, the last known targets stay
-    /// in use, and the status and health reports show the error. The schedule has no targets until
-    /// the first successful call.
+    /// The driver invokes the callback on a separate thread before each tick of such a schedule.
+    /// Set the callback on every node that can become the driver. If the callback fails, panics, or
+    /// takes longer than 5 s, the last known targets stay in use, and the status and health reports
+    /// show the error. The schedule has no targets until the first successful call.
     ///
     /// Without a callback, the targets are the groups in the [routing table](crate::replication),
     /// and each run executes on an in-sync replica.

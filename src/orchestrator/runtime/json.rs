@@ -1,8 +1,7 @@
 //! JSON forms of options, queries, status and health, shared by all language bindings.
 //!
-//! A *tick* is a scheduled fire time, a *worker* is a node that executes runs, and the *driver* is
-//! the node elected to assign runs to workers. ThemisDB is a database with its own maintenance
-//! orchestrator, which Tenure's orchestrator can replace.
+//! ThemisDB is a database with its own maintenance orchestrator, which Tenure's orchestrator can
+//! replace.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;

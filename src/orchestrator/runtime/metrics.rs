@@ -1,7 +1,4 @@
 //! Metrics of an orchestrator.
-//!
-//! An *attempt* is one execution of a run on a node, under a lease that the node renews. A
-//! *proposal* is a request to the ledger to start or skip a run.
 
 use crate::base::histogram::DurationSummary;
 

@@ -1,14 +1,8 @@
 //! The per-node orchestrator runtime: dispatches scheduled work and executes its tasks.
 //!
-//! A *tick* is a scheduled fire time, and a *run* executes a schedule's tasks for one tick. A
-//! *worker* is a node that executes runs. An *attempt* is one assignment of a run to a worker, with
-//! its own lease and fencing token. A *try* is one invocation of a task's handler within an
-//! attempt.
-//!
-//! Nodes elect one *driver*, which dispatches work, by competing for a lock. The driver sends the
-//! ledger a *proposal* for each run that should start. The lock only avoids redundant proposals.
-//! The ledger validates every proposal, so two concurrent drivers cannot start a tick twice; see
-//! [`crate::ledger::schedules`].
+//! Nodes elect one driver by competing for a lock. The driver sends the ledger a proposal for each
+//! run that should start. The lock only avoids redundant proposals. The ledger validates every
+//! proposal, so two concurrent drivers cannot start a tick twice; see [`crate::ledger::schedules`].
 //!
 //! An orchestrator has two threads. The main thread dispatches work and manages this node's
 //! attempts. The renewal thread only renews run leases. Neither blocks on the ledger: responses

@@ -1,9 +1,5 @@
 //! State machine of an attempt on this node.
 //!
-//! An *attempt* is one assignment of a run to a node, under a lease that the node must renew.
-//! *Preconditions* are host callbacks that can postpone the run. The *run lock* is an optional lock
-//! held around the run; see `run_lock`.
-//!
 //! ```text
 //! Confirming -> CheckingPreconditions -> AcquiringLock -> Running -> Stopping -> ReleasingLock
 //!     -> Reporting

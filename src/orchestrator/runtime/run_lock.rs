@@ -1,10 +1,10 @@
 //! Optional distributed lock around each run, compatible with the maintenance orchestrator of the
 //! ThemisDB database. A run is skipped if someone else holds the run's lock.
 //!
-//! A lock prevents concurrent runs, not repeated ones. Once a node has finished the run for a
-//! *tick* (a scheduled fire time) and released the lock, another node can acquire the lock for the
-//! same tick. If the lock is the only coordination (`lock_only`), a tick can run on several nodes
-//! in turn; docs/reference/orchestrator.md explains this.
+//! A lock prevents concurrent runs, not repeated ones. Once a node has finished the run for a tick
+//! and released the lock, another node can acquire the lock for the same tick. If the lock is the
+//! only coordination (`lock_only`), a tick can run on several nodes in turn;
+//! docs/reference/orchestrator.md explains this.
 
 use std::collections::{HashMap, HashSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,10 +1,6 @@
 //! Executes the attempts assigned to this node: starts their handlers, enforces their time limits,
 //! renews their leases and reports their outcomes.
 //!
-//! A *worker* is a node that executes runs. An *attempt* is one assignment of a run to a worker,
-//! with its own lease and fencing token. A *try* is one invocation of a task's handler within an
-//! attempt.
-//!
 //! # Run leases
 //!
 //! A worker must stop relying on its lease before the ledger can reassign the run. The worker does

@@ -1,9 +1,5 @@
 //! Model of a catalog host: it keeps a session alive, applies catalog changes, reports its progress
 //! to the ledger and runs transactions.
-//!
-//! A *batch* is a list of schema changes that commit together. A *family* is a root object with its
-//! children, which share one version. A transaction holds a *catalog lease* on the family version
-//! that it uses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -7,8 +7,7 @@
 //! For every promotion, the ledger records a history event that states the maximum loss. The new
 //! primary may lack a write only if both this event and the group's mode allow that loss.
 //!
-//! A write is *required* if the shard's primary must have it. A shard is *fenced* while a migration
-//! pauses writes to it. A *clone* is a copy of a machine that runs under the same node name.
+//! A write is *required* if the shard's primary must have it.
 //!
 //! The guarantees assume that a replica keeps every write that it has confirmed. The checker
 //! therefore accepts the loss of a write if a fault destroyed a copy of the write and no replica

@@ -1,8 +1,8 @@
 //! [`Cluster`]: a discrete-event simulation of one real ledger and the machines that use it.
 //!
 //! Events run in time order. A process's events are dropped if the process has exited, and deferred
-//! while it is paused. Requests in flight to the ledger arrive even if their sender dies. A *group*
-//! is a replica group, and the *table* is the ledger's routing table.
+//! while it is paused. Requests in flight to the ledger arrive even if their sender dies. The
+//! *table* is the ledger's routing table.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::OccupiedEntry;

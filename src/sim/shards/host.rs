@@ -1,6 +1,5 @@
 //! Model of the host database: its callbacks, and one replicated log per group. The callbacks are
-//! invoked by the *shard driver*, the state machines that act on a node's copy of the routing
-//! table.
+//! invoked by the shard driver.
 //!
 //! A replica whose log has diverged from the primary's log either truncates its own log or
 //! resynchronizes in full. Replication is always asynchronous; the group's mode decides only when a

@@ -1,9 +1,5 @@
 //! Model of a node's process: it maintains a session, group leases and gates, and executes the
-//! commands of the real shard driver (the state machines that act on the node's copy of the routing
-//! table).
-//!
-//! A shard is *fenced* while a migration pauses writes to it. Writes to a fenced shard are *held*:
-//! they wait until the pause ends.
+//! commands of the real shard driver.
 
 use std::collections::BTreeMap;
 

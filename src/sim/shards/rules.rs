@@ -1,8 +1,7 @@
 //! Scenarios for each rule of failover. The invariants in `checks` also apply to all of them.
 //!
 //! Node `n1` runs on machine 0 and is the first primary, `n2` runs on machine 1, and so on. A
-//! *report* sends a replica's log position to the ledger. A *clone* is a copy of a machine that
-//! runs under the same node name.
+//! *report* sends a replica's log position to the ledger.
 
 use super::cluster::{Cluster, SHARDS, group_spec};
 use super::host::{CallbackFault, Disk, HostRole, OWN_DATA, Record};

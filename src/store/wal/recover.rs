@@ -4,9 +4,8 @@
 //! can be discarded. Corruption of synced data must be reported, because discarding it would
 //! silently lose acknowledged entries.
 //!
-//! A *round* is the set of frames written between two syncs. Each frame records its round's number
-//! and starting offset. A *sync marker* is a frame written right after a sync, so it starts the
-//! next round (see `frame`). A `Next` frame ends a full segment. Recovery works as follows:
+//! Each frame records its round's number and starting offset. A `Next` frame ends a full segment.
+//! Recovery works as follows:
 //!
 //! 1. Check that the segment numbers are consecutive, and that each segment's header matches its
 //!    file name, its size and the data directory's ID.

@@ -1,6 +1,4 @@
 //! `tenure gate`: lists gate leases, and hands a lease over to another node.
-//!
-//! A *candidate* is a node whose gate is waiting to acquire the lease.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! `tenure once` runs a program on one machine per tick, and `tenure schedule jobs` lists the last
 //! claimed tick of each job.
 //!
-//! A *tick* is one scheduled time of a job. Every machine runs the same command and tries to
-//! *claim* the tick in the cluster. Only the machine whose claim succeeds runs the program.
+//! Every machine runs the same command and tries to claim the tick in the cluster. Only the machine
+//! whose claim succeeds runs the program.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;

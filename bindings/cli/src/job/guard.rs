@@ -1,6 +1,5 @@
 //! The guard: the process that the user started. Its child, the *supervisor*, holds the lock and
-//! runs the *job*: a program and all of its descendants. The guard stops the job if the supervisor
-//! dies.
+//! runs the job. The guard stops the job if the supervisor dies.
 
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;

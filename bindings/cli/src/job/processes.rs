@@ -1,4 +1,4 @@
-//! Reaping and signalling the processes of a *job*: a program and all of its descendants.
+//! Reaping and signalling the processes of a job.
 
 use std::collections::HashSet;
 use std::os::unix::process::ExitStatusExt;

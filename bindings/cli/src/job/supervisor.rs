@@ -1,6 +1,5 @@
-//! The supervisor: the process that holds the lock and runs the *job*, a program and all of its
-//! descendants. The supervisor's parent, the *guard*, is the process that the user started. The
-//! guard relays signals to the supervisor.
+//! The supervisor: the process that holds the lock and runs the job. The supervisor's parent, the
+//! *guard*, is the process that the user started. The guard relays signals to the supervisor.
 
 use std::io::{self, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;

@@ -1,7 +1,7 @@
 //! Translates PostgreSQL's `SELECT` to SQLite SQL.
 //!
-//! A *cluster table*, such as `locks`, shows the cluster's state. It must be the only relation in
-//! its query. Joins and subqueries exist for the `pg_catalog` queries of psql and the drivers.
+//! A cluster table must be the only relation in its query. Joins and subqueries exist for the
+//! `pg_catalog` queries of psql and the drivers.
 //!
 //! The most complex of those queries ask about indexes, constraints, policies and other objects
 //! that this server never has. The catalogs of such objects are empty, so a `SELECT` that

@@ -1,8 +1,7 @@
 //! The simple and extended query protocols.
 //!
 //! A *block* is a transaction block. A *command* is one of Tenure's own statements, such as `SHOW
-//! LOCKS`, which `Statements` executes. The server limits concurrent queries, and each running
-//! query holds one *query slot*.
+//! LOCKS`, which `Statements` executes.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};

@@ -1,7 +1,4 @@
 //! Tests that every [`Resource`] has a quota, and that removing an item releases its charge.
-//!
-//! An *item* is a row in one of the ledger's tables, such as a schedule. Its *charge* is the amount
-//! that counts against the quota of the client that added the item.
 
 use std::sync::Arc;
 

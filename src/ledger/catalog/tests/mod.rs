@@ -1,8 +1,4 @@
 //! Catalog tests: scenarios run through the ledger, and a comparison with a naive model.
-//!
-//! A *batch* is an atomic list of *steps*, such as create, alter or drop. A *host* is a database
-//! process that has registered with the catalog and caches the schema. A host's *position*
-//! identifies the last schema version that it has applied.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod versions;

@@ -1,9 +1,7 @@
 //! Bounded model check of the two-version rule: explores every interleaving of events on two hosts,
 //! up to a fixed depth.
 //!
-//! The rule is that live hosts use at most two consecutive versions of an object. A host uses a
-//! version while it holds a *lease* on that version. A *family* is a root object and its children,
-//! which are versioned and leased together.
+//! The rule is that live hosts use at most two consecutive versions of an object.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use crate::ledger::recovery::RecoveryFloors;

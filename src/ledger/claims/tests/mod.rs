@@ -1,7 +1,4 @@
 //! Tests for tick claims: conflicts, retries, limits and snapshots.
-//!
-//! A *tick* is one scheduled execution time of a periodic job. The caller that *claims* a tick
-//! executes it, and each tick can be claimed only once.
 
 use super::super::command::{LogEntry, Op, Request};
 use super::super::components::{ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult};

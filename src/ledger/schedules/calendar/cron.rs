@@ -1,7 +1,7 @@
 //! Time-zone-aware cron expressions.
 //!
-//! A *tick* is a time at which the expression fires. A daylight saving time (DST) transition
-//! creates a *gap* (local times that do not occur) or a *fold* (local times that occur twice).
+//! A daylight saving time (DST) transition creates a *gap* (local times that do not occur) or a
+//! *fold* (local times that occur twice).
 //!
 //! The timeline is split into spans with a constant UTC offset. Within a span, every local time
 //! that the `croner` crate matches is a tick. At span boundaries, the schedule's `GapPolicy` and

@@ -1,14 +1,13 @@
 //! The calendar of a schedule: its ticks, and the windows in which runs may start.
 //!
-//! A *tick* is a scheduled fire time. It is identified by its *nominal* time: the UTC time that the
-//! schedule specifies, before jitter or any other delay. The `croner` crate matches cron
-//! expressions against local time, and the schedule's gap and fold policies handle the local times
-//! that a daylight saving transition skips (a gap) or repeats (a fold). The time zone database is
-//! bundled, so all builds of one library version compute the same ticks; see [`zone_data`].
+//! The `croner` crate matches cron expressions against local time, and the schedule's gap and fold
+//! policies handle the local times that a daylight saving transition skips (a gap) or repeats (a
+//! fold). The time zone database is bundled, so all builds of one library version compute the same
+//! ticks; see [`zone_data`].
 //!
-//! Calendars validate a schedule before it enters the log, and let the driver (the node that
-//! dispatches work) compute the schedule's ticks. The ledger must never use a calendar while it
-//! applies an entry, because members of different releases may have different time zone data.
+//! Calendars validate a schedule before it enters the log, and let the driver compute the
+//! schedule's ticks. The ledger must never use a calendar while it applies an entry, because
+//! members of different releases may have different time zone data.
 
 mod cron;
 mod dialect;

@@ -1,6 +1,5 @@
 //! Virtual-time tests of gates that do not open automatically when they are granted their lease.
-//! The gate's owner must first *activate* the lease, which persists the epoch and opens the gate. A
-//! *campaign* is a gate's standing request for its lease.
+//! The gate's owner must first activate the lease, which persists the epoch and opens the gate.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::sync::mpsc::{self, Receiver};

@@ -268,8 +268,8 @@ fn corruption_of_the_last_synced_record_is_not_a_torn_write() {
     }
 }
 
-/// After each sync, the log writes a *sync marker*, which tells recovery that the preceding records
-/// were synced. The marker is not synced itself. A power failure may lose it, but loses no record.
+/// After each sync, the log writes a sync marker. The marker is not synced itself. A power failure
+/// may lose it, but loses no record.
 #[test]
 fn sync_flushes_once_and_a_lost_marker_loses_no_record() {
     let disk = CrashDisk::new(11);

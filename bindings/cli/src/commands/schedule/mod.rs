@@ -1,6 +1,4 @@
 //! `tenure schedule`: inspects and controls the orchestrator's schedules.
-//!
-//! A *tick* is one scheduled time, and a *run* is one execution of a schedule's tasks.
 
 mod format;
 

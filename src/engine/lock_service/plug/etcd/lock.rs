@@ -9,7 +9,7 @@
 //! Each renewal sends one keep-alive. A held lock gets no other keep-alives in the background. The
 //! holder therefore knows the send time from which to count its TTL.
 //!
-//! The value of a key is the node's name. *Preemption* stops a holder from renewing its grant: it
+//! The value of a key is the node's name. Preemption stops a holder from renewing its grant: it
 //! appends [`PREEMPTED`] to the value of the holder's key. A renewal reads the key first, and sends
 //! no keep-alive if it finds that suffix. The lease therefore expires even if the holder keeps
 //! trying to renew it. The handover record is the key `{prefix}{name}@handover`, which has no

@@ -1,5 +1,5 @@
-//! Checks ticks (scheduled fire times) against test vectors from Python's zoneinfo. Checks windows
-//! (times at which runs may start) against a brute-force minute-by-minute model.
+//! Checks ticks against test vectors from Python's zoneinfo. Checks windows (times at which runs
+//! may start) against a brute-force minute-by-minute model.
 
 use std::collections::BTreeSet;
 
