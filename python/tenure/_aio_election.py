@@ -1,8 +1,7 @@
 """Leader elections for asyncio.
 
 An election is a lock: a candidate *campaigns* by waiting for the lock, and the holder is the
-leader. The leader's *term* is the fencing token of its grant. These leaders and terms belong to the
-application, and are unrelated to those of Raft.
+leader. The leader's *term* is the fencing token of its grant.
 """
 
 from __future__ import annotations

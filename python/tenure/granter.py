@@ -6,7 +6,7 @@ the lease to its holder. A lease's *epoch* is its fencing token, which increases
 holder.
 
 A granter acts only while it holds a lock of its own, so that one controller is active at a time.
-Its *term* is the fencing token of that lock, and is unrelated to Raft terms.
+Its *term* is the fencing token of that lock.
 """
 
 from __future__ import annotations

@@ -125,7 +125,7 @@ pub(super) fn slots_in_use(cell: GateRef) -> u32 {
 }
 
 /// Iterates over one of the two sets of counters that each thread has. `phase` selects the set (0
-/// or [`PHASE`]), and is unrelated to [`GatePhase`].
+/// or [`PHASE`]).
 fn counters_of(cell: GateRef, phase: u32) -> impl Iterator<Item = &'static PermitCounters> {
     (1..=slots_in_use(cell))
         .map(move |index| region::counters(cell, region::offset_of(index) + phase))

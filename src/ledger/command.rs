@@ -182,7 +182,7 @@ pub enum Op {
         /// The lock-delay to apply, in ms; `None` uses the grant's own lock-delay.
         delay_ms: Option<u32>,
     },
-    /// A no-op that only advances the ledger clock. Unrelated to the ticks of a schedule.
+    /// A no-op that only advances the ledger clock.
     Tick,
     /// Requests that the holders of a lock release it. Each holder is notified with
     /// [`super::event::Event::RevokeRequested`].

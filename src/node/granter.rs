@@ -1,7 +1,7 @@
 //! Granters: components that a controller uses to issue and extend leases and promote successors.
 //!
 //! To *promote* a node is to assign it the lease under a higher epoch. A granter's *term* is the
-//! fencing token of its own lock, and is unrelated to Raft terms.
+//! fencing token of its own lock.
 //!
 //! A controller must not promote a successor while the old holder's lease may still be valid, even
 //! if the controller itself has failed over. The controller therefore acts only while it holds the

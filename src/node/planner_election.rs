@@ -3,7 +3,7 @@
 //! A *planner* keeps a copy of replicated state, decides what should happen next, and submits its
 //! decisions to the ledger as *proposals*. The planner runs on the node that holds the election
 //! lock; the other nodes are *standbys*. The *owner* is the component that embeds the election and
-//! drives it from its own thread. A *term* here is one period of holding the lock, not a Raft term.
+//! drives it from its own thread. A *term* here is one period of holding the lock.
 //!
 //! Nothing here blocks: responses arrive on any thread and wake the owner's thread.
 //!

@@ -107,7 +107,7 @@ impl StatementState {
 }
 
 /// An SQL session: it executes statements, and keeps parameters and the open transaction between
-/// them. It is unrelated to the ledger sessions that hold locks. Thread-safe.
+/// them. Thread-safe.
 pub struct Statements {
     node: WeakNode,
     class: UserClass,

@@ -31,7 +31,6 @@ pub fn issued_lease_fields(lease: node::IssuedLease) -> IssuedLeaseFields {
 #[pymethods]
 impl Granter {
     /// The granter's term: the fencing token of the lock that allows this granter to issue leases.
-    /// It is unrelated to the Raft term.
     #[getter]
     fn term(&self) -> u64 {
         self.0.object.term().0

@@ -5,9 +5,8 @@
 //! election starts.
 //!
 //! openraft also has a *leader lease*: for some time after a message from the leader, a follower
-//! rejects vote requests. This lease is unrelated to the leases in the ledger. It is configured
-//! long enough for slow links ([`LEADER_LEASE`]), and step 4 bypasses it so that it does not delay
-//! a failover.
+//! rejects vote requests. This lease is configured long enough for slow links ([`LEADER_LEASE`]),
+//! and step 4 bypasses it so that it does not delay a failover.
 //!
 //! The steps are as follows. `election_min` and `election_max` are fields of [`ElectionTiming`].
 //!

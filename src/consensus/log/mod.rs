@@ -66,7 +66,7 @@ type ReadCallback = Box<dyn FnOnce(Result<Vec<Bytes>>) + Send>;
 
 enum LogJob {
     /// Writes and syncs `records`, then deletes the records up to and including journal sequence
-    /// number `purge` (not a Raft index), if it is set.
+    /// number `purge`, if it is set.
     Write {
         records: Vec<Bytes>,
         purge: Option<u64>,

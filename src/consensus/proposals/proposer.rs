@@ -5,7 +5,7 @@
 //!
 //! The ledger clock advances only with the timestamps (stamps) on log entries; see
 //! [`super::stamper`]. So that leases also expire in an idle cluster, the leader proposes *ticks*:
-//! entries that do nothing except carry a stamp. They are unrelated to the ticks of a job schedule.
+//! entries that do nothing except carry a stamp.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

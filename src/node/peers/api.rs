@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::directory::DirectoryFollower;
+use super::directory::DirectoryMirror;
 use super::service::{PeerService, PeerSettings};
 use super::settings::GossipSettings;
 use crate::base::change_feed::{ChangeFeed, FeedItem, FeedReadyCallback};
@@ -106,7 +106,7 @@ impl WatchSource<PeerChange> for PeerFeed {
 /// A node's gossip subsystem.
 pub(crate) struct NodePeers {
     service: PeerService,
-    directory: Arc<DirectoryFollower>,
+    directory: Arc<DirectoryMirror>,
     /// Node names of the primaries of the replica groups. This process sends requests to these
     /// nodes.
     primaries: Mutex<HashSet<String>>,
@@ -128,17 +128,17 @@ impl NodePeers {
             advertised if advertised.is_empty() => datagrams.address(),
             advertised => advertised,
         };
-        let directory = DirectoryFollower::start(session, address.clone(), runtime)?;
+        let directory = DirectoryMirror::start(session, address.clone(), runtime)?;
         let own = ListedHost { name: session.name().to_owned(), address, session: session.id().0 };
-        let follower = Arc::downgrade(&directory);
-        let client = follower.clone();
+        let mirror = Arc::downgrade(&directory);
+        let client = mirror.clone();
         let settings = PeerSettings {
             cluster: session.context.config.get("cluster_id")?.to_owned(),
             detector: settings.detector,
             clock: session.context.clock.clone(),
             refresh_directory: Box::new(move || {
-                if let Some(follower) = follower.upgrade() {
-                    follower.refresh();
+                if let Some(mirror) = mirror.upgrade() {
+                    mirror.refresh();
                 }
             }),
             on_unreachable: Box::new(move |peer| {

@@ -1,7 +1,6 @@
 //! Keeps a local copy of the ledger's directory of gossip participants, and registers this process
 //! in the ledger's directory. The directory lists each participant's name, address and session, and
-//! holds the keys that encrypt gossip datagrams. `DirectoryFollower` keeps the local copy current;
-//! it is unrelated to Raft followers.
+//! holds the keys that encrypt gossip datagrams. `DirectoryMirror` keeps the local copy current.
 //!
 //! Datagrams carry the sender's directory revision, so a process that missed a notification learns
 //! from its peers that its copy is stale. The directory revision is the sum of the revisions of the
@@ -120,7 +119,7 @@ impl HostList {
 /// Departed sessions, oldest first, each with the time this process learned of it (µs).
 type Departures = VecDeque<(u64, (String, u64, Departure))>;
 
-struct FollowerState {
+struct MirrorState {
     /// Watches on the participant list and the routing table.
     changes: [LockFeed; 2],
     list: HostList,
@@ -134,11 +133,11 @@ struct FollowerState {
 }
 
 /// A copy of the directory, kept current by a background task.
-pub(in crate::node) struct DirectoryFollower {
+pub(in crate::node) struct DirectoryMirror {
     session: Session,
     /// This process's advertised gossip address.
     address: String,
-    state: Mutex<FollowerState>,
+    state: Mutex<MirrorState>,
     directory: watch::Sender<Arc<Directory>>,
     /// The revision of the routing table at the last read.
     routes_rev: AtomicU64,
@@ -149,13 +148,13 @@ pub(in crate::node) struct DirectoryFollower {
     closed: AtomicBool,
 }
 
-impl DirectoryFollower {
-    /// Starts the task on `runtime`. The task exits when the follower is dropped.
+impl DirectoryMirror {
+    /// Starts the task on `runtime`. The task exits when the mirror is dropped.
     pub(super) fn start(
         session: &Session,
         address: String,
         runtime: &Handle,
-    ) -> Result<Arc<DirectoryFollower>> {
+    ) -> Result<Arc<DirectoryMirror>> {
         let wakeup: Arc<Notify> = Arc::default();
         let feed = |key: Key| {
             let notify = wakeup.clone();
@@ -163,10 +162,10 @@ impl DirectoryFollower {
         };
         let changes =
             [Key::new(GOSSIP_WATCH_KEY)?, Key::new(replication::ROUTES_WATCH_KEY)?].map(feed);
-        let follower = Arc::new(DirectoryFollower {
+        let mirror = Arc::new(DirectoryMirror {
             session: session.clone(),
             address,
-            state: Mutex::new(FollowerState {
+            state: Mutex::new(MirrorState {
                 changes,
                 list: HostList::default(),
                 departed: VecDeque::new(),
@@ -180,8 +179,8 @@ impl DirectoryFollower {
             wakeup: wakeup.clone(),
             closed: AtomicBool::new(false),
         });
-        drop(runtime.spawn(follow(Arc::downgrade(&follower), wakeup)));
-        Ok(follower)
+        drop(runtime.spawn(follow(Arc::downgrade(&mirror), wakeup)));
+        Ok(mirror)
     }
 
     pub(super) fn subscribe(&self) -> watch::Receiver<Arc<Directory>> {
@@ -240,7 +239,7 @@ impl DirectoryFollower {
 
     /// Returns whether this process must register its current session or supply the next gossip
     /// key. The process whose name sorts first in the directory is responsible for supplying keys.
-    fn is_registration_due(&self, state: &FollowerState) -> bool {
+    fn is_registration_due(&self, state: &MirrorState) -> bool {
         let (session, now_us) = (self.session.id(), self.now_us());
         let (clock_ms, last_read_us) = (state.list.clock_ms, state.last_read_us);
         let is_first =
@@ -270,7 +269,7 @@ impl DirectoryFollower {
         }
     }
 
-    fn read(&self, state: &mut FollowerState) -> Result<()> {
+    fn read(&self, state: &mut MirrorState) -> Result<()> {
         let (engine, now_us) = (&self.session.context.engine, self.now_us());
         let changes = state.changes.each_mut().map(|feed| feed.take(engine, now_us));
         let is_stale = self.is_stale.swap(false, SeqCst);
@@ -293,7 +292,7 @@ impl DirectoryFollower {
         Ok(())
     }
 
-    fn publish(&self, state: &FollowerState) {
+    fn publish(&self, state: &MirrorState) {
         let keys = &state.list.keys;
         self.directory.send_replace(Arc::new(Directory {
             rev: state.list.rev + self.routes_rev(),
@@ -308,7 +307,7 @@ impl DirectoryFollower {
 
     /// Registers the current session. The request also carries a new gossip encryption key, which
     /// the ledger adopts if a key rotation is due.
-    fn register(&self, state: &mut FollowerState) -> Result<()> {
+    fn register(&self, state: &mut MirrorState) -> Result<()> {
         let session = self.session.id();
         let (address, secret) = (self.address.clone(), self.session.context.gossip_secret());
         let request = Request { session, seq: 0, op: GossipOp::Join { address, secret }.into() };
@@ -348,12 +347,12 @@ fn record_departures(departed: &mut Departures, hosts: Vec<(ListedHost, Departur
     }
 }
 
-/// Body of the task. It holds a strong reference to the follower only during a call of `round`, so
-/// dropping the follower stops the task.
-async fn follow(follower: Weak<DirectoryFollower>, wakeup: Arc<Notify>) {
+/// Body of the task. It holds a strong reference to the mirror only during a call of `round`, so
+/// dropping the mirror stops the task.
+async fn follow(mirror: Weak<DirectoryMirror>, wakeup: Arc<Notify>) {
     let mut notified = true;
     loop {
-        let Some(strong) = follower.upgrade() else { return };
+        let Some(strong) = mirror.upgrade() else { return };
         if strong.closed.load(SeqCst) || strong.session.context.check().is_err() {
             return;
         }

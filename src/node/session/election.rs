@@ -1,6 +1,5 @@
-//! Leader election on top of a lock. The holder is the leader (unrelated to the Raft leader), and
-//! the grant's metadata is the value that the leader *proclaims*, that is, publishes to observers
-//! (its address, for example).
+//! Leader election on top of a lock. The holder is the leader, and the grant's metadata is the
+//! value that the leader *proclaims*, that is, publishes to observers (its address, for example).
 
 use std::time::Duration;
 
