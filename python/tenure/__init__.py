@@ -111,7 +111,6 @@ _SUBMODULES = (
     "node",
     "orchestrator",
     "plug",
-    "recovery",
     "replica",
     "shards",
     "statements",
@@ -133,7 +132,6 @@ if TYPE_CHECKING:
     from tenure import node as node
     from tenure import orchestrator as orchestrator
     from tenure import plug as plug
-    from tenure import recovery as recovery
     from tenure import replica as replica
     from tenure import shards as shards
     from tenure import statements as statements

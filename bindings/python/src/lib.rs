@@ -21,7 +21,6 @@ mod log;
 mod node;
 mod orchestrator;
 mod plug;
-mod recovery;
 mod replica;
 mod session;
 mod shards;
@@ -65,8 +64,6 @@ mod _core {
     use super::orchestrator::{Orchestrator, Simulation, Task, due_tick};
     #[pymodule_export]
     use super::plug::Plug;
-    #[pymodule_export]
-    use super::recovery::{inspect_member, recover_member};
     #[pymodule_export]
     use super::replica::Replica;
     #[pymodule_export]

@@ -18,7 +18,6 @@ from cluster import (
 )
 from fencedwriter import Writer
 from shell import tenure_command, values
-from tenure import recovery
 from waiting import scaled, scaled_ms, wait_until
 
 pytestmark = pytest.mark.suite("integration")
@@ -44,9 +43,9 @@ def test_recovery_from_quorum_loss_keeps_tokens_increasing(tmp_path):
         writer = Writer(cluster.addresses, tmp_path / "table")
         try:
             writer.wait_for_progress()
-            with pytest.raises(tenure.errors.DataLockedError):
-                recovery.inspect(cluster.root / "n0")
             survivor = str(cluster.root / "n0")
+            running = tenure_command("recover", "--inspect", "--data-dir", survivor)
+            assert (running.returncode, "in use by another process" in running.stderr) == (1, True)
             cluster.kill(1)
             cluster.kill(0)
             early = tenure_command("recover", "--data-dir", survivor)
