@@ -20,6 +20,7 @@ PY := $(VENV)/bin/python
 SETUP := scripts/setup.sh $(VENV)
 CARGO := scripts/progress.sh cargo
 PYTEST := $(PY) -m pytest -n $(JOBS) --dist worksteal
+DEMO := PYTHONPATH="$(CURDIR)/tests/python/rigs" $(PY)
 PYTHON_SOURCES := python tests/python examples bench scripts
 SIM_TESTS := cargo test -q --profile sim --features mutants
 
@@ -32,24 +33,24 @@ help: ## list the targets
 
 .PHONY: demo demo-orchestrator demo-postgres demo-redis demo-shards demo-sql
 demo: server ## split brain in a real database, without the gate and with it
-	@$(PY) examples/demo/demo.py
+	@$(DEMO) examples/demo/demo.py
 
 demo-orchestrator: server ## one schedule on three nodes with clock skew and a killed runner
-	@$(PY) examples/demo/orchestrator.py
+	@$(DEMO) examples/demo/orchestrator.py
 
 demo-postgres: postgres-extension ## two PostgreSQL primaries, of which one commits; SERVICE=etcd
 	@$(SETUP) $(filter etcd,$(SERVICE))
 	@PATH="$(VENV)/bin:$$PATH" examples/postgres/demo.sh $(SERVICE)
 
 demo-redis: redis-module ## the same faults in real Redis, under Sentinel and under the module
-	@$(PY) examples/demo/redis_failover.py
+	@$(DEMO) examples/demo/redis_failover.py
 
 demo-shards: server ## shard migrations and failovers under load
-	@$(PY) examples/demo/shards.py
+	@$(DEMO) examples/demo/shards.py
 
 demo-sql: python ## a cluster under load, queried with psql
 	@$(SETUP) postgresql
-	@$(PY) examples/demo/operator_sql.py
+	@$(DEMO) examples/demo/operator_sql.py
 
 ##@ Test tiers
 
@@ -246,7 +247,7 @@ docs: ## build the documentation site into build/docs, and check its links
 	@$(PY) scripts/docs/build.py build/docs $(VENV)/iframe-worker.js
 
 timeline: server ## redraw the README's failover timeline from a run of the demo
-	@$(PY) examples/demo/timeline.py docs/images/failover-timeline.svg
+	@$(DEMO) examples/demo/timeline.py docs/images/failover-timeline.svg
 
 screenshots: python ## regenerate the status page screenshots in docs/
 	@$(SETUP) browser

@@ -172,7 +172,7 @@ class Build:
         self.commands: dict[str, list[str | Path]] = {
             "tenure-bench": [self.cargo_dir / "tenure-bench"]
         }
-        python_path = (self.out / "python", BENCH, ROOT / "examples/demo")
+        python_path = (self.out / "python", BENCH, ROOT / "tests/python/rigs")
         self.env = {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, python_path))}
 
     def build(self, benchmarks: list[Benchmark]) -> None:

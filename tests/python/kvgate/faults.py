@@ -23,7 +23,7 @@ from typing_extensions import Self
 
 ROOT = Path(__file__).resolve().parents[3]
 sys.path[:0] = [
-    str(ROOT / "examples/demo"),
+    str(ROOT / "tests/python/rigs"),
     str(ROOT / "examples/kvgate"),
     str(ROOT / "tests/python/support"),
 ]

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 import redis
 from typing_extensions import Self
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 BINARY = Path(os.environ.get("KVGATE", TARGET / "kvgate" / "kvgate"))
 BLOCKED = "master lease expired"
