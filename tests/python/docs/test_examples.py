@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 
@@ -35,6 +36,17 @@ def test_python_example_prints_expected_output(example, tmp_path):
 
 def test_examples_are_found():
     assert len(EXAMPLES) >= 3
+
+
+def test_index_lists_every_example():
+    root = ROOT / "examples"
+    # A language's directory has one example per entry. Any other directory is one example.
+    languages = {root / "c", root / "cpp", root / "python"}
+    paths = {path for path in root.iterdir() if path.is_dir()} - languages
+    paths |= {path for language in languages for path in language.iterdir()}
+    examples = {path for path in paths if path.name[0].isalpha() and path.suffix != ".expected"}
+    links = re.findall(r"\]\((.+?)\)", (root / "README.md").read_text())
+    assert {root / link for link in links} == examples
 
 
 def test_c_example_prints_expected_output(prefix, tmp_path):
