@@ -6,14 +6,13 @@ cd "$(dirname "$0")/.."
 
 # `make check` leaves these to `make test`. Each entry is a substring of test names.
 real_time=(
-  client::tests::link crash_recovery:: engine::tests::client engine::conversation engine::tests::raft
-  engine::remote:: gate::inline_header gate::writers locks::in_doubt catalog::
-  node::peers::tests::service replication::runtime::tests::hints observability:: shards::rebalancing
-  shards::single_node
+  client::tests::link crash_recovery:: engine::conversation engine::remote:: engine::tests::client
+  engine::tests::raft gate::inline_header gate::writers locks::in_doubt node::peers::tests::service
+  observability:: replication::runtime::tests::hints shards::rebalancing shards::single_node
 )
 sweeps=(
-  fuzz:: ledger::tests::cost ledger::model_check orchestrator::fault_injection sim::liveness sim::runs
-  sim::deployment sim::shards
+  fuzz:: ledger::tests::cost ledger::model_check orchestrator::fault_injection sim::liveness
+  sim::runs sim::deployment sim::shards
 )
 # `make check` and `make test` leave these to `make test-slow`.
 slow=(
@@ -56,11 +55,14 @@ skip() {
 }
 
 filters=()
+filterset='all()'
 build=(--tests)
 profile=test
 case $1 in
   check)
     for name in "${real_time[@]}" "${sweeps[@]}" "${slow[@]}"; do filters+=(--skip "$name"); done
+    # These also run in real time. As a substring, the name would match `ledger::catalog` too.
+    filterset='not test(/^catalog::/)'
     ;;
   test) for name in "${slow[@]}"; do filters+=(--skip "$name"); done ;;
   slow)
@@ -96,7 +98,7 @@ if ! command -v cargo-nextest >/dev/null; then
 fi
 # Many tests wait more than they compute, so two of them share each core.
 cargo nextest run --cargo-quiet --cargo-profile $profile "${build[@]}" -j "$((2 * $(nproc)))" \
-  -- "${filters[@]}"
+  -E "$filterset" -- "${filters[@]}"
 # nextest writes this report below the workspace, regardless of CARGO_TARGET_DIR.
 echo "slowest Rust tests:"
 sed -n 's/.*<testcase name="\([^"]*\)".* time="\([0-9.]*\)".*/\2 s  \1/p' \

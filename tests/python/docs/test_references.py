@@ -21,12 +21,18 @@ NUMBERED_TABLES = [
 
 
 def functions_by_file() -> dict[str, set[str]]:
-    """Returns the names of the Rust and Python functions in each source file, by file name."""
+    """Returns the names of the Rust and Python functions in each source file.
+
+    Every suffix of a file's path is a key: ``mod.rs``, ``tests/mod.rs``, ``claims/tests/mod.rs``.
+    """
     functions = defaultdict(set)
     for folder in ("src", "tests"):
         for path in (ROOT / folder).rglob("*"):
             if path.suffix in (".rs", ".py", ".c", ".cpp"):
-                functions[path.name].update(re.findall(r"\b(?:fn|def) (\w+)", path.read_text()))
+                names = re.findall(r"\b(?:fn|def) (\w+)", path.read_text())
+                parts = path.relative_to(ROOT).parts
+                for start in range(len(parts)):
+                    functions["/".join(parts[start:])].update(names)
     return dict(functions)
 
 
@@ -37,7 +43,7 @@ def test_tests_named_in_the_docs_exist() -> None:
     problems = [
         f"{page}: {file}::{name} does not exist"
         for page, text in pages.items()
-        for file, name in re.findall(r"`(?:\w+/)*(\w+\.(?:rs|py))::(\w+)`", text)
+        for file, name in re.findall(r"`([\w/]+\.(?:rs|py))::(\w+)`", text)
         if name not in functions.get(file, ())
     ]
     problems += [

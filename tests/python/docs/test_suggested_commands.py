@@ -89,7 +89,7 @@ def test_suggested_commands_exist() -> None:
         ("README.md", "group", "create"),
         ("deploy/tenure@.service", "node", "--config"),
         ("src/node/switchover.rs", "group", "switchover"),
-        ("src/http/alerts.rs", "group", "alter"),
+        ("src/status/alerts.rs", "group", "alter"),
         ("src/http/page/work.js", "schedule", "resume"),
     } <= {(file, *arguments[:2]) for file, arguments in found}
     assert [
