@@ -19,6 +19,7 @@ from pathlib import Path
 
 from ledger import Ledger
 from output import Checks, echo
+from pgviews import view_server
 
 import tenure
 
@@ -75,11 +76,12 @@ def work(addresses: list[str], number: int, stop: threading.Event) -> None:
 
 def run_queries(addresses: list[str]) -> subprocess.CompletedProcess[str]:
     """Runs the queries and the release in one psql session."""
-    words: list[str] = []
+    commands: list[str] = []
     for question, query in [*QUERIES, ("Force-release the lock.", ACTION)]:
-        words += ["-c", f"\\echo {question.replace(chr(39), '')}", "-c", query]
-    command = [sys.executable, "-m", "tenure.sql", "--connect", ",".join(addresses), *words]
-    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False)
+        commands += [f"\\echo {question.replace(chr(39), '')}", query]
+    with view_server() as server:
+        server.install("--connect", ",".join(addresses))
+        return server.psql(*commands)
 
 
 def main() -> int:
@@ -111,7 +113,7 @@ def main() -> int:
             stack.callback(lambda: [thread.join() for thread in threads])
             stack.callback(stop.set)
             result = run_queries(at)
-            print(result.stdout)
+            print(result.stdout + result.stderr)
             checks.expect(result.returncode == 0, "every query succeeded")
             checks.expect(waiting.wait(60), "the waiter acquired the lock")
             checks.expect(lost.lost.wait(60), "the stuck client was notified of the loss")

@@ -25,7 +25,7 @@ impl SqlError {
         (self.code == UNSUPPORTED).then_some(
             "This server supports statements such as SHOW LOCKS LIKE 'orders/%', and SELECT from \
              one table with WHERE, ORDER BY, LIMIT and count(*). For all of SQL, use the views \
-             in a PostgreSQL server: run `python -m tenure.sql` (docs/guides/sql.md).",
+             in a PostgreSQL server: see `python -m tenure.sql` (docs/guides/sql.md).",
         )
     }
 }

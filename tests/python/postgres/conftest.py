@@ -8,12 +8,13 @@ import sys
 from pathlib import Path
 
 import pytest
+from pgviews import AS_OWNER, owned_directory
 
 import native
 from cluster import Cluster, free_address
 from etcdserver import etcd
 from paths import TARGET
-from pgservers import AS_OWNER, Installation, LeaseService, Server, owned_directory
+from pgservers import Installation, LeaseService, Server
 
 
 def pg_config(option: str) -> Path:

@@ -9,10 +9,8 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
-import shutil
 import signal
 import subprocess
-import tempfile
 import threading
 import time
 from collections.abc import Iterator, Sequence
@@ -20,14 +18,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import psycopg
+from pgviews import AS_OWNER
 
 import native
 from cluster import free_address, state_of
 from proxy import Proxy
 from waiting import LIMIT, scaled_ms, wait_until
 
-# PostgreSQL does not run as root.
-AS_OWNER = {"user": "postgres", "extra_groups": []} if os.geteuid() == 0 else {}
 SETTINGS = {
     "unix_socket_directories": "",
     "shared_buffers": "16MB",
@@ -37,15 +34,6 @@ SETTINGS = {
     "wal_retrieve_retry_interval": "200ms",
     "max_prepared_transactions": 4,
 }
-
-
-@contextlib.contextmanager
-def owned_directory() -> Iterator[Path]:
-    """Yields a directory for the servers' user, who cannot enter pytest's temporary directories."""
-    with tempfile.TemporaryDirectory(prefix="tenure-postgres-") as directory:
-        if AS_OWNER:
-            shutil.chown(directory, AS_OWNER["user"])
-        yield Path(directory)
 
 
 @dataclass(frozen=True)
