@@ -4,7 +4,7 @@
 //! writers can read them. A gate that *closes* rejects writes until a later grant reopens it. Only
 //! [`Publisher::close`] and [`Publisher::poison`] are permanent.
 //!
-//! The lease's TTL counts from the nonce's issue time; see the `nonces` module.
+//! A heartbeat's TTL counts from its nonce's issue time; see the `nonces` module.
 
 use crate::base::mutant::mutant;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};

@@ -1,7 +1,4 @@
 //! The orchestrator's public API for handlers, schedules, runs and budgets.
-//!
-//! It starts one run for each target of the schedule, such as a node or a replica group; a
-//! singleton schedule has no targets and starts one run per tick.
 
 use crate::base::sync::lock;
 use crate::engine::LedgerReader;

@@ -1,6 +1,4 @@
 //! [`TaskContext`]: a handler's access to its parameters, lease, checkpoint and stop signal.
-//!
-//! A *try* is one invocation of a task's handler within an attempt.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering::*};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
