@@ -38,7 +38,7 @@ pub struct Setting {
     pub description: &'static str,
 }
 
-const BOOL: SettingType = SettingType::Choice(&["false", "true"]);
+pub(crate) const BOOL: SettingType = SettingType::Choice(&["false", "true"]);
 
 /// Every setting, sorted by name.
 pub const SETTINGS: &[Setting] = &[
@@ -683,7 +683,7 @@ fn find(name: &str) -> Result<&'static Setting> {
         .ok_or_else(|| Error::new(Status::UnknownOption, format!("unknown setting {name:?}")))
 }
 
-fn check(setting: &Setting, value: &str) -> Result<()> {
+pub(crate) fn check(setting: &Setting, value: &str) -> Result<()> {
     match setting.value_type {
         SettingType::Text(_) if value.contains('\0') => {
             Err(Error::invalid(setting.name, "must not contain a NUL byte"))

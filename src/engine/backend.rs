@@ -13,7 +13,7 @@ use crate::base::{Error, FeatureLevel, Key, Moment, Result, SessionId, Status, T
 use crate::engine::lock_service::plug::Capabilities;
 use crate::ledger::schedules::OrchestratorState;
 use crate::ledger::{
-    KeyPattern, LedgerCounts, LedgerTime, LockView, Op, Outcome, Query, QueryResult, Request,
+    KeyPattern, LedgerCounts, LedgerReading, LockView, Op, Outcome, Query, QueryResult, Request,
 };
 use crate::store::{RedbState, SyncTimes};
 
@@ -134,7 +134,10 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
 
     /// Calls `read` once with the schedules and the ledger clock from this node's copy of the
     /// ledger. Fails with [`Status::Misuse`] if this node has no copy.
-    fn read_schedules(&self, _read: &mut dyn FnMut(&OrchestratorState, LedgerTime)) -> Result<()> {
+    fn read_schedules(
+        &self,
+        _read: &mut dyn FnMut(&OrchestratorState, LedgerReading),
+    ) -> Result<()> {
         Err(Error::new(Status::Misuse, "cannot run schedules: this node has no local ledger"))
     }
 
@@ -279,7 +282,7 @@ impl Engine {
     /// Same as [`Backend::read_schedules`].
     pub fn with_schedules<R>(
         &self,
-        read: impl FnOnce(&OrchestratorState, LedgerTime) -> R,
+        read: impl FnOnce(&OrchestratorState, LedgerReading) -> R,
     ) -> Result<R> {
         let (mut read, mut result) = (Some(read), None);
         self.read_schedules(&mut |state, clock| result = read.take().map(|f| f(state, clock)))?;

@@ -15,9 +15,9 @@ use crate::base::sync::lock;
 use crate::base::{Clock, Error, Key, KeyRef, Result, SessionId, Status, Token};
 use crate::ledger::{
     AllStripes, BusiestLocks, ClockPeriod, CommonState, HashedKey, KeyPattern, KeyRange,
-    LIST_ALL_THRESHOLD, LedgerCounts, LedgerTime, LockView, NEVER, Op, OpContext, OpTime, Outcome,
-    Params, Query, QueryResult, Request, RequestOrigin, Spec, Stripe, StripeSet, WatchStart,
-    first_locks, limit_to_usize, merge_busiest, page, schedules, stripe_of,
+    LIST_ALL_THRESHOLD, LedgerCounts, LedgerReading, LockView, NEVER, Op, OpContext, OpTime,
+    Outcome, Params, Query, QueryResult, Request, RequestOrigin, Spec, Stripe, StripeSet,
+    WatchStart, first_locks, limit_to_usize, merge_busiest, page, schedules, stripe_of,
 };
 
 use super::delivery::OutcomeDelivery;
@@ -493,13 +493,13 @@ impl Backend for MemoryEngine {
 
     fn read_schedules(
         &self,
-        read: &mut dyn FnMut(&schedules::OrchestratorState, LedgerTime),
+        read: &mut dyn FnMut(&schedules::OrchestratorState, LedgerReading),
     ) -> Result<()> {
         self.check_open()?;
         let panic_guard = MemoryPanicGuard(self);
         // A new `ClockPeriod` marks a gap in which the ledger clock stood still, such as an
         // election. An in-memory ledger has no such gaps, so its period never changes.
-        let clock = LedgerTime { now_ms: self.now(), period: ClockPeriod::default() };
+        let clock = LedgerReading { now_ms: self.now(), period: ClockPeriod::default() };
         read(&lock(&self.common.components.schedules), clock);
         std::mem::forget(panic_guard);
         Ok(())

@@ -24,7 +24,7 @@ use crate::consensus::{
     QueueBounds, Unconnected,
 };
 use crate::ledger::{
-    AclTable, Event, KeyPattern, Ledger, LedgerTime, LockView, Op, Outcome, Params, Query,
+    AclTable, Event, KeyPattern, Ledger, LedgerReading, LockView, Op, Outcome, Params, Query,
     QueryResult, Request, WatchStart, schedules,
 };
 use crate::net::{self, NetStatus, TransportSecurity};
@@ -677,7 +677,7 @@ impl Backend for RaftEngine {
 
     fn read_schedules(
         &self,
-        read: &mut dyn FnMut(&schedules::OrchestratorState, LedgerTime),
+        read: &mut dyn FnMut(&schedules::OrchestratorState, LedgerReading),
     ) -> Result<()> {
         self.consensus.read_local(|ledger| {
             ledger.with_orchestrator(|state| read(state, ledger.clock_reading()))

@@ -449,7 +449,8 @@ fn add_group_metrics(table: &mut MetricTable, cluster: &StatusView) {
     let each = |value: fn(&GroupStatus) -> Option<f64>| -> Series<f64> {
         cluster.known_groups().filter_map(|g| Some((vec![name(g)], value(g)?))).collect()
     };
-    let mode = |g: &GroupStatus| (vec![name(g), ("mode", g.mode.as_str().to_owned())], 1.0);
+    let mode =
+        |g: &GroupStatus| (vec![name(g), ("mode", g.settings.mode.as_str().to_owned())], 1.0);
     table.gauges(
         "group_mode",
         "1 for the group's replication mode.",
@@ -465,7 +466,11 @@ fn add_group_metrics(table: &mut MetricTable, cluster: &StatusView) {
         "Epoch of the group's primary.",
         each(|group| Some(group.epoch? as f64)),
     );
-    table.gauges("group_size", "Target number of replicas.", each(|g| Some(g.size.into())));
+    table.gauges(
+        "group_size",
+        "Target number of replicas.",
+        each(|g| Some(g.settings.size.into())),
+    );
     table.gauges(
         "group_in_sync_replicas",
         "Number of replicas that are running and have the group's data.",
@@ -474,7 +479,7 @@ fn add_group_metrics(table: &mut MetricTable, cluster: &StatusView) {
     table.gauges(
         "group_min_in_sync",
         "Number of in-sync replicas required to acknowledge writes.",
-        each(|group| Some(group.min_in_sync.into())),
+        each(|group| Some(group.settings.min_in_sync.into())),
     );
     table.gauges(
         "group_floor_epoch",
@@ -489,7 +494,7 @@ fn add_group_metrics(table: &mut MetricTable, cluster: &StatusView) {
     table.gauges(
         "group_max_loss_seconds",
         "Maximum number of seconds of recent writes that are lost if the primary fails.",
-        each(|group| group.epoch.map(|_| group.max_loss_ms as f64 / 1e3)),
+        each(|group| Some(group.epoch.and(group.max_loss)?.as_secs_f64())),
     );
     let options = cluster.known_groups().flat_map(|group| {
         let sample = move |option: &&str| (vec![name(group), ("name", (*option).to_owned())], 1.0);
@@ -501,7 +506,8 @@ fn add_group_metrics(table: &mut MetricTable, cluster: &StatusView) {
         options.collect(),
     );
     let sample = |NodeCallbackError { node, error }: &NodeCallbackError| {
-        let labels = [("group", &error.group), ("node", node), ("callback", &error.callback)];
+        let group = error.group.clone().unwrap_or_default();
+        let labels = [("group", &group), ("node", node), ("callback", &error.callback)];
         (labels.map(|(name, value)| (name, value.clone())).to_vec(), flag(error.is_failing))
     };
     table.gauges(
@@ -553,7 +559,7 @@ fn add_replica_metrics(table: &mut MetricTable, cluster: &StatusView) {
     table.gauges(
         "replica_lag_seconds",
         "How long the replica has been behind the primary.",
-        each(|_, replica| Some(replica.lag_ms? as f64 / 1e3)),
+        each(|_, replica| Some(replica.lag?.as_secs_f64())),
     );
     table.gauges(
         "replica_lag_offset",

@@ -43,7 +43,7 @@ pub struct Stamp {
 
 /// A reading of the ledger clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LedgerTime {
+pub struct LedgerReading {
     /// The ledger time, in ms.
     pub now_ms: u64,
     /// The uninterrupted period to which the reading belongs.
@@ -77,10 +77,10 @@ impl ReplicatedClock {
         self.now
     }
 
-    pub(super) fn reading(&self) -> LedgerTime {
+    pub(super) fn reading(&self) -> LedgerReading {
         let period =
             ClockPeriod { term: self.term, instance_id: self.instance_id, clamped: self.clamped };
-        LedgerTime { now_ms: self.now, period }
+        LedgerReading { now_ms: self.now, period }
     }
 
     /// Returns the stamp from which the next step is measured.

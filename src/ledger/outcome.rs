@@ -164,7 +164,7 @@ impl Outcome {
             Outcome::Component(ComponentOutcome::Routes(RouteOutcome::Rejected(
                 RouteRejection::NotPrimary { .. },
             ))) => {
-                let rejection = RouteRejection::NotPrimary { current: Token(0) };
+                let rejection = RouteRejection::NotPrimary { current: None };
                 Outcome::Component(ComponentOutcome::Routes(RouteOutcome::Rejected(rejection)))
             }
             other => other,

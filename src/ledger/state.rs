@@ -10,7 +10,7 @@ use crate::base::{FeatureLevel, Key, SessionId, Token};
 
 use super::acl::{AclTable, ClientUsage};
 use super::bounds::limit_to_usize;
-use super::clock::{LedgerTime, ReplicatedClock, Stamp};
+use super::clock::{LedgerReading, ReplicatedClock, Stamp};
 use super::command::{LogEntry, Op, Request};
 use super::event::Event;
 use super::issued_leases::IssuedLeaseInfo;
@@ -250,7 +250,7 @@ impl Ledger {
     /// Returns the ledger time and its `ClockPeriod`. A period is an interval in which the ledger
     /// clock counted all elapsed time. The clock does not count the time between two periods, for
     /// example during a leader change.
-    pub fn clock_reading(&self) -> LedgerTime {
+    pub fn clock_reading(&self) -> LedgerReading {
         self.clock.reading()
     }
 

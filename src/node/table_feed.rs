@@ -5,7 +5,7 @@ use crate::base::change_feed::FeedReadyCallback;
 use crate::base::{Error, Result, Status};
 use crate::engine::{Engine, KeyWatch, LedgerReader};
 use crate::ledger::replication::{
-    ProgressPage, REPORTS_MAX, RoutePage, RouteQuery, RouteQueryResult, RouteRow,
+    GroupId, ProgressPage, REPORTS_MAX, RoutePage, RouteQuery, RouteQueryResult, RouteRow,
 };
 use crate::ledger::{
     ComponentQuery, ComponentResult, HolderChange, KeyPattern, Query, QueryResult,
@@ -143,7 +143,10 @@ pub(crate) fn read_table<C: Default>(
 ///
 /// # Errors
 /// Any engine error.
-pub(crate) fn read_progress(ledger: &impl LedgerReader, groups: &[u32]) -> Result<ProgressPage> {
+pub(crate) fn read_progress(
+    ledger: &impl LedgerReader,
+    groups: &[GroupId],
+) -> Result<ProgressPage> {
     let mut all: Option<ProgressPage> = None;
     for groups in groups.chunks(REPORTS_MAX) {
         let query = RouteQuery::Progress(groups.to_vec());
@@ -156,4 +159,12 @@ pub(crate) fn read_progress(ledger: &impl LedgerReader, groups: &[u32]) -> Resul
         }
     }
     Ok(all.unwrap_or_default())
+}
+
+/// Returns an empty page, which carries the table's revision and the ledger time.
+pub(crate) fn read_revision(ledger: &impl LedgerReader) -> Result<RoutePage> {
+    match query_table(ledger, RouteQuery::Revision)? {
+        RouteQueryResult::Rows(page) => Ok(page),
+        _ => Err(Error::new(Status::Internal, "unexpected result of a revision query")),
+    }
 }

@@ -1,23 +1,24 @@
 //! Bookkeeping of the driver's calls: deadlines, retries and the errors of host callbacks.
 //!
-//! The *driver* is the state machine that runs a node's replica groups and shard migrations. The
-//! driver issues commands, which the node executes. A command that returns a result is a *call*.
-//! Each call belongs to a *lane* (a [`CallLane`]), which identifies the part of the driver that
-//! issued the call. A lane runs at most one host callback at a time. A callback that hangs
+//! The driver issues commands, which the node executes. A command that returns a result is a
+//! *call*. Each call belongs to a *lane* (a [`CallLane`]), which identifies the part of the driver
+//! that issued the call. A lane runs at most one host callback at a time. A callback that hangs
 //! therefore occupies only one thread and blocks only its own lane.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::command::{CallId, CallResult, HostCall};
 use crate::base::text::truncated;
-use crate::base::{Error, Status};
+use crate::base::{Error, LocalTime, Status};
 use crate::ledger::replication::{CallbackError, NOTE_MAX, RouteOutcome, RouteRejection};
 
 /// Backoff after a failed call.
-pub(super) const RETRY_US: u64 = 200_000;
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Minimum and maximum backoff after a callback returns `Again` (not ready yet). Within these
 /// bounds, the backoff is an eighth of the time waited so far.
-const AGAIN_RETRY_US: (u64, u64) = (500, 50_000);
+const AGAIN_BACKOFF_MIN: Duration = Duration::from_micros(500);
+const AGAIN_BACKOFF_MAX: Duration = Duration::from_millis(50);
 
 /// The lane of a call, which identifies the part of the driver that issued it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,7 +38,7 @@ pub(super) enum CallLane {
 pub(super) enum CallCompletion {
     Finished(CallResult),
     /// The host is not ready. Issue the call again at this time, if it is still needed.
-    RetryAt(u64),
+    RetryAt(LocalTime),
 }
 
 /// Limits a state machine to one call in flight. After the state machine has submitted a change to
@@ -47,14 +48,14 @@ pub(super) enum CallCompletion {
 pub(super) struct CallPacer<K> {
     pub(super) call: Option<(CallId, K)>,
     /// Revision that the local table must reach before the next call.
-    pub(super) rev: u64,
+    pub(super) rev: Option<u64>,
     /// Earliest time of the next call.
-    pub(super) retry_us: u64,
+    pub(super) retry_at: LocalTime,
 }
 
 impl<K> Default for CallPacer<K> {
     fn default() -> CallPacer<K> {
-        CallPacer { call: None, rev: 0, retry_us: 0 }
+        CallPacer { call: None, rev: None, retry_at: LocalTime::default() }
     }
 }
 
@@ -70,13 +71,13 @@ impl<K> CallPacer<K> {
         &mut self,
         call: CallId,
         completion: CallCompletion,
-        now_us: u64,
+        now: LocalTime,
     ) -> Option<(K, CallResult)> {
         let (_, kind) = self.call.take_if(|(id, _)| *id == call)?;
         let result = match completion {
             CallCompletion::Finished(result) => result,
-            CallCompletion::RetryAt(retry_us) => {
-                self.retry_us = retry_us;
+            CallCompletion::RetryAt(retry_at) => {
+                self.retry_at = retry_at;
                 return None;
             }
         };
@@ -84,9 +85,9 @@ impl<K> CallPacer<K> {
             CallResult::Submitted(
                 RouteOutcome::Done { rev }
                 | RouteOutcome::Rejected(RouteRejection::Changed { rev }),
-            ) => self.rev = rev,
+            ) => self.rev = Some(rev),
             CallResult::Submitted(RouteOutcome::Rejected(_)) | CallResult::Failed(_) => {
-                self.retry_us = now_us + RETRY_US;
+                self.retry_at = now + RETRY_DELAY;
             }
             _ => {}
         }
@@ -105,14 +106,14 @@ impl CallResult {
 struct RunningCallback {
     lane: CallLane,
     call: HostCall,
-    started_us: u64,
-    timeout_us: u64,
+    started_at: LocalTime,
+    timeout: Duration,
     is_overdue: bool,
 }
 
 impl RunningCallback {
-    fn deadline_us(&self) -> Option<u64> {
-        (!self.is_overdue).then_some(self.started_us + self.timeout_us)
+    fn deadline(&self) -> Option<LocalTime> {
+        (!self.is_overdue).then_some(self.started_at + self.timeout)
     }
 }
 
@@ -127,7 +128,7 @@ pub(super) struct CallTable {
     /// The host callback that each lane is running.
     busy_lanes: BTreeMap<CallLane, CallId>,
     /// The callback that keeps returning `Again` in a lane, and the time of its first call.
-    waiting: BTreeMap<CallLane, (&'static str, u64)>,
+    waiting: BTreeMap<CallLane, (&'static str, LocalTime)>,
     /// The errors of each callback, one for each group in which the callback is currently failing.
     /// Once the callback no longer fails in any group, only its last error is kept.
     errors: BTreeMap<&'static str, Vec<CallbackError>>,
@@ -145,7 +146,8 @@ impl CallTable {
         &mut self,
         lane: &CallLane,
         call: &HostCall,
-        (now_us, timeout_us): (u64, u64),
+        now: LocalTime,
+        timeout: Duration,
     ) -> Option<CallId> {
         if self.busy_lanes.contains_key(lane) {
             return None;
@@ -155,9 +157,9 @@ impl CallTable {
         }
         self.last_call += 1;
         self.busy_lanes.insert(lane.clone(), self.last_call);
-        let (lane, call) = (lane.clone(), call.clone());
-        let running =
-            RunningCallback { lane, call, started_us: now_us, timeout_us, is_overdue: false };
+        let lane = lane.clone();
+        let call = call.clone();
+        let running = RunningCallback { lane, call, started_at: now, timeout, is_overdue: false };
         self.callbacks.insert(self.last_call, running);
         Some(self.last_call)
     }
@@ -176,18 +178,19 @@ impl CallTable {
     }
 
     /// Completes a call. Returns its lane and the outcome to deliver; `None` if the call has
-    /// already been reported as failed. `timeout_us` limits how long a callback may keep returning
+    /// already been reported as failed. `timeout` limits how long a callback may keep returning
     /// `Again`.
     pub(super) fn finish(
         &mut self,
         id: CallId,
         mut result: CallResult,
-        (now_us, timeout_us): (u64, u64),
+        now: LocalTime,
+        timeout: Duration,
     ) -> Option<(CallLane, CallCompletion)> {
         if let Some(lane) = self.requests.remove(&id) {
             return Some((lane, CallCompletion::Finished(result)));
         }
-        let RunningCallback { lane, call, started_us, is_overdue, .. } =
+        let RunningCallback { lane, call, started_at, is_overdue, .. } =
             self.callbacks.remove(&id)?;
         self.busy_lanes.remove(&lane);
         let (callback, group) = call.name_and_group();
@@ -198,15 +201,15 @@ impl CallTable {
         if let CallResult::Failed(error) = &result
             && error.status() == Status::Again
         {
-            let since_us = waiting.map_or(started_us, |(_, since_us)| since_us);
-            let waited_us = now_us.saturating_sub(since_us);
-            if waited_us < timeout_us {
-                self.waiting.insert(lane.clone(), (callback, since_us));
-                let backoff_us = (waited_us / 8).clamp(AGAIN_RETRY_US.0, AGAIN_RETRY_US.1);
-                return Some((lane, CallCompletion::RetryAt(now_us + backoff_us)));
+            let since = waiting.map_or(started_at, |(_, since)| since);
+            let waited = now - since;
+            if waited < timeout {
+                self.waiting.insert(lane.clone(), (callback, since));
+                let backoff = (waited / 8).clamp(AGAIN_BACKOFF_MIN, AGAIN_BACKOFF_MAX);
+                return Some((lane, CallCompletion::RetryAt(now + backoff)));
             }
             let message =
-                format!("not ready within {} ms: {}", timeout_us / 1_000, error.message());
+                format!("not ready within {} ms: {}", timeout.as_millis(), error.message());
             result = CallResult::Failed(Error::new(Status::Timeout, message));
         }
         match &result {
@@ -218,12 +221,12 @@ impl CallTable {
 
     /// Records an error for each callback that has passed its deadline. Returns the failures to
     /// deliver. The lanes stay busy until the callbacks return.
-    pub(super) fn expire(&mut self, now_us: u64) -> Vec<(CallId, CallLane, CallCompletion)> {
+    pub(super) fn expire(&mut self, now: LocalTime) -> Vec<(CallId, CallLane, CallCompletion)> {
         let mut overdue = Vec::new();
         for (id, running) in &mut self.callbacks {
-            if running.deadline_us().is_some_and(|deadline_us| deadline_us <= now_us) {
+            if running.deadline().is_some_and(|deadline| deadline <= now) {
                 running.is_overdue = true;
-                let message = format!("did not return within {} ms", running.timeout_us / 1_000);
+                let message = format!("did not return within {} ms", running.timeout.as_millis());
                 overdue.push((*id, running.lane.clone(), running.call.clone(), message));
             }
         }
@@ -240,8 +243,8 @@ impl CallTable {
     }
 
     /// Returns the earliest deadline of a running callback.
-    pub(super) fn next_deadline_us(&self) -> u64 {
-        self.callbacks.values().filter_map(RunningCallback::deadline_us).min().unwrap_or(u64::MAX)
+    pub(super) fn next_deadline(&self) -> Option<LocalTime> {
+        self.callbacks.values().filter_map(RunningCallback::deadline).min()
     }
 
     /// Discards the state of a lane whose state machine has stopped.
@@ -250,24 +253,29 @@ impl CallTable {
     }
 
     /// Records and logs a callback's error. A repeated error is logged only once.
-    pub(super) fn record_error(&mut self, callback: &'static str, group: &str, message: &str) {
+    pub(super) fn record_error(
+        &mut self,
+        callback: &'static str,
+        group: Option<&str>,
+        message: &str,
+    ) {
         let error = CallbackError {
             callback: callback.to_owned(),
-            group: group.to_owned(),
+            group: group.map(str::to_owned),
             message: truncated(message, NOTE_MAX).to_owned(),
             is_failing: true,
         };
         let errors = self.errors.entry(callback).or_default();
         if !errors.contains(&error) {
             tracing::warn!(callback, group, error = message, "a host callback failed");
-            errors.retain(|other| other.is_failing && other.group != group);
+            errors.retain(|other| other.is_failing && other.group != error.group);
             errors.push(error);
         }
     }
 
-    fn record_success(&mut self, callback: &'static str, group: &str) {
+    fn record_success(&mut self, callback: &'static str, group: Option<&str>) {
         if let Some(errors) = self.errors.get_mut(callback) {
-            resolve(errors, |error| error.group == group);
+            resolve(errors, |error| error.group.as_deref() == group);
         }
     }
 
@@ -297,18 +305,21 @@ fn resolve(errors: &mut Vec<CallbackError>, matches: impl Fn(&CallbackError) -> 
 mod tests {
     use super::*;
 
-    const TIMEOUT_US: u64 = 1_000_000;
+    const TIMEOUT: Duration = Duration::from_secs(1);
+
+    const START: LocalTime = LocalTime(Duration::ZERO);
+    const LATER: LocalTime = LocalTime(TIMEOUT.saturating_mul(2));
 
     fn lane(call: &HostCall) -> CallLane {
-        CallLane::Group(call.name_and_group().1.to_owned())
+        CallLane::Group(call.name_and_group().1.unwrap().to_owned())
     }
 
     fn position(group: &str) -> HostCall {
-        HostCall::Position { group: group.to_owned() }
+        HostCall::Position { group: Some(group.to_owned()) }
     }
 
-    fn start(calls: &mut CallTable, call: &HostCall, now_us: u64) -> Option<CallId> {
-        calls.start_callback(&lane(call), call, (now_us, TIMEOUT_US))
+    fn start(calls: &mut CallTable, call: &HostCall, now: LocalTime) -> Option<CallId> {
+        calls.start_callback(&lane(call), call, now, TIMEOUT)
     }
 
     /// Runs a `position` callback that returns at once.
@@ -316,89 +327,90 @@ mod tests {
         calls: &mut CallTable,
         group: &str,
         error: Option<Status>,
-        now_us: u64,
+        now: LocalTime,
     ) -> CallCompletion {
-        let id = start(calls, &position(group), now_us).unwrap();
+        let id = start(calls, &position(group), now).unwrap();
         let result = error.map_or(CallResult::Done, |status| CallResult::Failed(status.into()));
-        calls.finish(id, result, (now_us, TIMEOUT_US)).unwrap().1
+        calls.finish(id, result, now, TIMEOUT).unwrap().1
     }
 
     /// Returns the group of each error, and whether the callback is still failing.
     fn errors(calls: &CallTable) -> Vec<(String, bool)> {
-        calls.errors().into_iter().map(|error| (error.group, error.is_failing)).collect()
+        calls.errors().into_iter().map(|error| (error.group.unwrap(), error.is_failing)).collect()
     }
 
     #[test]
     fn hung_callback_fails_once_and_blocks_only_its_own_lane() {
         let mut calls = CallTable::default();
-        let hung = start(&mut calls, &position("a"), 0).unwrap();
-        assert_eq!(calls.next_deadline_us(), TIMEOUT_US);
-        assert!(calls.expire(TIMEOUT_US - 1).is_empty());
-        assert_eq!(calls.expire(TIMEOUT_US).len(), 1);
-        assert!(calls.expire(2 * TIMEOUT_US).is_empty());
-        assert_eq!(
-            calls.next_deadline_us(),
-            u64::MAX,
-            "an overdue call must not cause a busy loop"
-        );
-        assert_eq!(start(&mut calls, &position("a"), 2 * TIMEOUT_US), None);
-        run(&mut calls, "b", None, 2 * TIMEOUT_US);
-        assert!(calls.finish(hung, CallResult::Done, (2 * TIMEOUT_US, TIMEOUT_US)).is_none());
+        let hung = start(&mut calls, &position("a"), START).unwrap();
+        assert_eq!(calls.next_deadline(), Some(START + TIMEOUT));
+        assert!(calls.expire(START + (TIMEOUT - Duration::from_micros(1))).is_empty());
+        assert_eq!(calls.expire(START + TIMEOUT).len(), 1);
+        assert!(calls.expire(LATER).is_empty());
+        assert_eq!(calls.next_deadline(), None, "an overdue call must not cause a busy loop");
+        assert_eq!(start(&mut calls, &position("a"), LATER), None);
+        run(&mut calls, "b", None, LATER);
+        assert!(calls.finish(hung, CallResult::Done, LATER, TIMEOUT).is_none());
         assert_eq!(errors(&calls), [("a".to_owned(), true)]);
-        assert!(start(&mut calls, &position("a"), 2 * TIMEOUT_US).is_some());
+        assert!(start(&mut calls, &position("a"), LATER).is_some());
     }
 
     #[test]
     fn late_deletion_is_shown_as_an_error_but_still_accepted() {
         let mut calls = CallTable::default();
-        let id = start(&mut calls, &HostCall::DropGroup { group: "a".into() }, 0).unwrap();
-        assert!(calls.expire(TIMEOUT_US).is_empty());
+        let id = start(&mut calls, &HostCall::DropGroup { group: "a".into() }, START).unwrap();
+        assert!(calls.expire(START + TIMEOUT).is_empty());
         assert_eq!(errors(&calls), [("a".to_owned(), true)]);
-        assert!(calls.finish(id, CallResult::Done, (2 * TIMEOUT_US, TIMEOUT_US)).is_some());
+        assert!(calls.finish(id, CallResult::Done, LATER, TIMEOUT).is_some());
         assert_eq!(errors(&calls), [("a".to_owned(), false)]);
     }
 
     #[test]
     fn again_backs_off_and_becomes_an_error_only_at_the_deadline() {
-        let (mut calls, mut now_us, mut attempts) = (CallTable::default(), 0, 0);
+        let mut calls = CallTable::default();
+        let mut now = START;
+        let mut attempts = 0;
         let result = loop {
             assert_eq!(errors(&calls), []);
-            match run(&mut calls, "a", Some(Status::Again), now_us) {
-                CallCompletion::RetryAt(at_us) => (now_us, attempts) = (at_us, attempts + 1),
+            match run(&mut calls, "a", Some(Status::Again), now) {
+                CallCompletion::RetryAt(at) => {
+                    now = at;
+                    attempts += 1;
+                }
                 CallCompletion::Finished(result) => break result,
             }
             assert!(attempts < 100, "no backoff");
         };
         assert!(matches!(result, CallResult::Failed(error) if error.status() == Status::Timeout));
-        assert!((TIMEOUT_US..TIMEOUT_US + AGAIN_RETRY_US.1).contains(&now_us), "{now_us}");
+        assert!((TIMEOUT..TIMEOUT + AGAIN_BACKOFF_MAX).contains(&(now - START)), "{now:?}");
         assert_eq!(errors(&calls), [("a".to_owned(), true)]);
-        let next = run(&mut calls, "a", Some(Status::Again), now_us);
+        let next = run(&mut calls, "a", Some(Status::Again), now);
         assert!(matches!(next, CallCompletion::RetryAt(_)), "a retry has a new deadline");
     }
 
     #[test]
     fn success_in_one_group_does_not_hide_an_error_in_another() {
         let mut calls = CallTable::default();
-        run(&mut calls, "a", Some(Status::Io), 0);
-        run(&mut calls, "b", Some(Status::Io), 0);
-        run(&mut calls, "b", None, 0);
+        run(&mut calls, "a", Some(Status::Io), START);
+        run(&mut calls, "b", Some(Status::Io), START);
+        run(&mut calls, "b", None, START);
         assert_eq!(errors(&calls), [("a".to_owned(), true)]);
-        run(&mut calls, "a", None, 0);
+        run(&mut calls, "a", None, START);
         assert_eq!(errors(&calls), [("a".to_owned(), false)]);
     }
 
     #[test]
     fn pacer_backs_off_after_a_rejection_but_only_waits_for_the_table_after_a_conflict() {
         for (outcome, expected) in [
-            (RouteOutcome::Done { rev: 7 }, (7, 0)),
-            (RouteOutcome::Rejected(RouteRejection::Changed { rev: 7 }), (7, 0)),
-            (RouteOutcome::Rejected(RouteRejection::Stale), (0, 5 + RETRY_US)),
+            (RouteOutcome::Done { rev: 7 }, (Some(7), START)),
+            (RouteOutcome::Rejected(RouteRejection::Changed { rev: 7 }), (Some(7), START)),
+            (RouteOutcome::Rejected(RouteRejection::Stale), (None, LATER + RETRY_DELAY)),
         ] {
             let mut pacer = CallPacer { call: Some((1, ())), ..CallPacer::default() };
             let completion = || CallCompletion::Finished(CallResult::Submitted(outcome));
-            assert!(pacer.complete(2, completion(), 5).is_none() && pacer.awaits(1));
-            assert!(pacer.complete(1, completion(), 5).is_some());
-            assert_eq!((pacer.rev, pacer.retry_us), expected);
+            assert!(pacer.complete(2, completion(), LATER).is_none() && pacer.awaits(1));
+            assert!(pacer.complete(1, completion(), LATER).is_some());
+            assert_eq!((pacer.rev, pacer.retry_at), expected);
         }
     }
 }

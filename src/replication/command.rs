@@ -1,12 +1,11 @@
-//! Commands that the shard driver issues, and their results.
-//!
-//! The *driver* is the state machine that runs a node's replica groups and shard migrations. It
-//! does no I/O; the node executes its commands. A *group* is a primary and its replicas. Shards are
-//! copied to another group by a *migration*, whose *cutover* transfers their ownership.
+//! Commands that the driver issues, and their results.
+
+use std::time::Duration;
 
 use crate::base::{Error, Token};
 use crate::ledger::replication::{
-    AbortReason, MigrationStep, ProgressPage, ReplicaPosition, RouteOp, RouteOutcome, ShardRange,
+    AbortReason, GroupId, MigrationStep, ProgressPage, ReplicaPosition, RouteOp, RouteOutcome,
+    ShardRange,
 };
 
 /// ID of a command that expects a result.
@@ -88,8 +87,8 @@ pub struct Upstream {
 pub enum HostCall {
     /// Return the end of the local log.
     Position {
-        /// The group; empty to ask about data that belongs to no group.
-        group: String,
+        /// The group; `None` to ask about data that belongs to no group.
+        group: Option<String>,
     },
     /// Replicate from a primary, or detach.
     Follow {
@@ -98,7 +97,7 @@ pub enum HostCall {
         /// The primary; `None` to detach.
         primary: Option<Upstream>,
         /// Epoch of the group's last promoted primary.
-        epoch: Token,
+        epoch: Option<Token>,
     },
     /// Become primary.
     Promote {
@@ -138,18 +137,18 @@ pub enum HostCall {
 
 impl HostCall {
     /// Returns the name of the callback, and the group for which it is called.
-    pub fn name_and_group(&self) -> (&'static str, &str) {
+    pub fn name_and_group(&self) -> (&'static str, Option<&str>) {
         match self {
-            HostCall::Position { group } => ("position", group),
-            HostCall::Follow { group, .. } => ("follow", group),
-            HostCall::Promote { group, .. } => ("promote", group),
-            HostCall::CopyBegin(copy) => ("copy_begin", &copy.from),
-            HostCall::CopyPoll(copy) => ("copy_poll", &copy.from),
-            HostCall::CopyFinish { copy, .. } => ("copy_finish", &copy.from),
-            HostCall::CopyEnd(copy, _) => ("copy_end", &copy.from),
-            HostCall::DropShards { group, .. } => ("drop_shards", group),
-            HostCall::DropGroup { group } => ("drop_group", group),
-            HostCall::Load => ("load", ""),
+            HostCall::Position { group } => ("position", group.as_deref()),
+            HostCall::Follow { group, .. } => ("follow", Some(group)),
+            HostCall::Promote { group, .. } => ("promote", Some(group)),
+            HostCall::CopyBegin(copy) => ("copy_begin", Some(&copy.from)),
+            HostCall::CopyPoll(copy) => ("copy_poll", Some(&copy.from)),
+            HostCall::CopyFinish { copy, .. } => ("copy_finish", Some(&copy.from)),
+            HostCall::CopyEnd(copy, _) => ("copy_end", Some(&copy.from)),
+            HostCall::DropShards { group, .. } => ("drop_shards", Some(group)),
+            HostCall::DropGroup { group } => ("drop_group", Some(group)),
+            HostCall::Load => ("load", None),
         }
     }
 
@@ -185,8 +184,8 @@ pub struct MigrationNotice {
     pub id: u64,
     /// The event.
     pub event: MigrationEvent,
-    /// Human-readable explanation; empty if none.
-    pub note: String,
+    /// Human-readable explanation.
+    pub note: Option<String>,
 }
 
 /// A command for the node to execute. The result of a command that has a [`CallId`] must be passed
@@ -197,6 +196,8 @@ pub enum DriverCommand {
     Campaign {
         /// The group.
         group: String,
+        /// TTL of the lease.
+        ttl: Duration,
     },
     /// Close a group's gate, release its lock after the last write in flight, and stop campaigning.
     Withdraw {
@@ -228,8 +229,8 @@ pub enum DriverCommand {
         call: CallId,
         /// The group.
         group: String,
-        /// Timeout, in ms.
-        timeout_ms: u64,
+        /// Timeout.
+        timeout: Duration,
     },
     /// Admit writes again after a `Drain`.
     Resume {
@@ -247,8 +248,8 @@ pub enum DriverCommand {
         call: CallId,
         /// The group.
         group: String,
-        /// Timeout, in ms.
-        timeout_ms: u64,
+        /// Timeout.
+        timeout: Duration,
     },
     /// Call the host.
     Host(CallId, HostCall),
@@ -256,7 +257,7 @@ pub enum DriverCommand {
     Submit(CallId, RouteOp),
     /// Read the reported positions of the groups with these IDs, with linearizable reads. If that
     /// takes several queries, the result carries the table revision of the first query.
-    ReadProgress(CallId, Vec<u32>),
+    ReadProgress(CallId, Vec<GroupId>),
     /// Notify the host of a migration event, and log it.
     Report(MigrationNotice),
 }

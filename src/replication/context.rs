@@ -1,21 +1,17 @@
 //! [`PollContext`]: what the driver's state machines read, and how they issue commands.
-//!
-//! The *driver* is the state machine that runs a node's replica groups and shard migrations. It
-//! consists of smaller state machines, and a *poll* runs each of them once. A *pacer* (`CallPacer`)
-//! limits a state machine to one call in flight. A *lane* (`CallLane`) identifies the issuer of a
-//! call, and runs at most one host callback at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::calls::{CallLane, CallPacer, CallTable};
 use super::command::{CallId, DriverCommand, HostCall};
 use super::options::ShardOptions;
 use crate::base::text::truncated;
-use crate::base::{SessionId, Token};
+use crate::base::{LedgerTime, LocalTime, SessionId, Token};
 use crate::ledger::RequiredLock;
 use crate::ledger::replication::{
-    GroupProgress, GroupRow, LogPosition, NOTE_MAX, PrimaryOp, RouteOp, RouteTable, ShardRange,
-    group_lock_key,
+    GroupId, GroupProgress, GroupRow, LogPosition, NOTE_MAX, PrimaryOp, RouteOp, RouteTable,
+    ShardRange, group_lock_key,
 };
 
 /// A group's primary, or the holder of its lock.
@@ -41,17 +37,18 @@ pub(super) struct ImportBatch {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CloseDeadlines {
     /// Until this time, the node tries to hand its primary roles to other replicas.
-    pub(super) switchover_us: u64,
+    pub(super) switchover: LocalTime,
     /// Until this time, the node waits for the writes in flight in the groups that it could not
     /// hand over.
-    pub(super) drain_us: u64,
+    pub(super) drain: LocalTime,
 }
 
-/// Context of one poll.
+/// Context of one *poll*, which runs each of the driver's state machines once.
 pub(super) struct PollContext<'a> {
     pub(super) name: &'a str,
-    /// The session under which this process is registered; 0 if it is not registered.
-    pub(super) session: SessionId,
+    /// The session under which this process is registered.
+    pub(super) session: Option<SessionId>,
+    pub(super) session_ttl: Duration,
     pub(super) options: &'a ShardOptions,
     pub(super) table: &'a RouteTable,
     /// The holders of the groups' locks, by group name.
@@ -60,14 +57,14 @@ pub(super) struct PollContext<'a> {
     pub(super) primaries: &'a BTreeMap<String, GroupPrimary>,
     /// The positions that each group's replicas have reported, as last read from the ledger, with
     /// the table revision of that read.
-    pub(super) progress: &'a BTreeMap<u32, (u64, GroupProgress)>,
-    pub(super) wanted_progress: &'a mut BTreeSet<u32>,
+    pub(super) progress: &'a BTreeMap<GroupId, (u64, GroupProgress)>,
+    pub(super) wanted_progress: &'a mut BTreeSet<GroupId>,
     pub(super) confirmations: Confirmations<'a>,
     pub(super) imports: &'a BTreeMap<u64, ImportBatch>,
     pub(super) closing: Option<CloseDeadlines>,
-    pub(super) now_us: u64,
+    pub(super) now: LocalTime,
     /// Local estimate of the ledger clock.
-    pub(super) clock_ms: u64,
+    pub(super) clock: LedgerTime,
     /// Number of switchovers in progress on this node.
     pub(super) switchovers: usize,
     pub(super) commands: Vec<DriverCommand>,
@@ -75,26 +72,26 @@ pub(super) struct PollContext<'a> {
     pub(super) lane: CallLane,
     pub(super) calls: &'a mut CallTable,
     /// Earliest wake-up time that any state machine has requested.
-    pub(super) wake_us: u64,
+    pub(super) wake: Option<LocalTime>,
 }
 
 impl<'a> PollContext<'a> {
-    /// Requests a poll no later than `at_us`.
-    pub(super) fn wake_at(&mut self, at_us: u64) {
-        self.wake_us = self.wake_us.min(at_us);
+    /// Requests a poll no later than `at`.
+    pub(super) fn wake_at(&mut self, at: LocalTime) {
+        self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
     }
 
-    /// Returns whether `at_us` has been reached. If not, requests a poll at that time.
-    pub(super) fn is_due(&mut self, at_us: u64) -> bool {
-        if self.now_us < at_us {
-            self.wake_at(at_us);
+    /// Returns whether `at` has been reached. If not, requests a poll at that time.
+    pub(super) fn is_due(&mut self, at: LocalTime) -> bool {
+        if self.now < at {
+            self.wake_at(at);
         }
-        self.now_us >= at_us
+        self.now >= at
     }
 
     /// Returns whether a state machine may issue a call now.
     pub(super) fn can_call<K>(&mut self, pacer: &CallPacer<K>) -> bool {
-        pacer.call.is_none() && self.is_due(pacer.retry_us) && pacer.rev <= self.table.rev
+        pacer.call.is_none() && self.is_due(pacer.retry_at) && pacer.rev <= Some(self.table.rev)
     }
 
     /// Issues a command that is not a host callback.
@@ -112,19 +109,18 @@ impl<'a> PollContext<'a> {
     /// Calls the host, unless the lane's previous callback is still running. In that case the
     /// driver polls again when that callback returns.
     pub(super) fn call_host<K>(&mut self, pacer: &mut CallPacer<K>, kind: K, call: HostCall) {
-        self.call_host_within(pacer, kind, call, self.options.callback_timeout_ms);
+        self.call_host_within(pacer, kind, call, self.options.callback_timeout);
     }
 
-    /// Like [`PollContext::call_host`], with a deadline of `timeout_ms`.
+    /// Like [`PollContext::call_host`], with a deadline of `timeout`.
     pub(super) fn call_host_within<K>(
         &mut self,
         pacer: &mut CallPacer<K>,
         kind: K,
         call: HostCall,
-        timeout_ms: u64,
+        timeout: Duration,
     ) {
-        let times = (self.now_us, 1_000 * timeout_ms);
-        if let Some(id) = self.calls.start_callback(&self.lane, &call, times) {
+        if let Some(id) = self.calls.start_callback(&self.lane, &call, self.now, timeout) {
             pacer.call = Some((id, kind));
             self.commands.push(DriverCommand::Host(id, call));
         }
@@ -151,10 +147,10 @@ impl<'a> PollContext<'a> {
         pacer: &mut CallPacer<K>,
         kind: K,
         group: &str,
-        timeout_ms: u64,
+        timeout: Duration,
     ) {
         let group = group.to_owned();
-        self.call(pacer, kind, |call| DriverCommand::WaitGracePeriod { call, group, timeout_ms });
+        self.call(pacer, kind, |call| DriverCommand::WaitGracePeriod { call, group, timeout });
     }
 
     pub(super) fn submit<K>(&mut self, pacer: &mut CallPacer<K>, kind: K, op: RouteOp) {
@@ -177,14 +173,15 @@ impl<'a> PollContext<'a> {
     }
 
     /// Returns a group's reported positions, if they were read at table revision `rev` or later.
-    pub(super) fn progress(&self, group: &GroupRow, rev: u64) -> Option<&'a GroupProgress> {
-        let read = self.progress.get(&group.number).filter(|(read_rev, _)| *read_rev >= rev);
+    /// `None` accepts any read.
+    pub(super) fn progress(&self, group: &GroupRow, rev: Option<u64>) -> Option<&'a GroupProgress> {
+        let read = self.progress.get(&group.id).filter(|(read_rev, _)| Some(*read_rev) >= rev);
         read.map(|(_, progress)| progress)
     }
 
     /// Requests a new read of a group's reported positions.
     pub(super) fn request_progress(&mut self, group: &GroupRow) {
-        self.wanted_progress.insert(group.number);
+        self.wanted_progress.insert(group.id);
     }
 
     /// Returns the number of groups whose primary is `node`.

@@ -1,6 +1,6 @@
 //! [`ShardDriver`]: a node's copy of the routing table, and the state machines that act on it.
 //!
-//! The driver runs the node's replica groups and shard migrations. It does no I/O: it returns
+//! The *driver* runs the node's replica groups and shard migrations. It does no I/O: it returns
 //! commands for the node to execute, and receives their results. A node has one `ReplicaMachine`
 //! per replica, and one `MigrationMachine` per shard migration for which the node is the source
 //! group's primary.
@@ -9,6 +9,7 @@
 //! positions that its replicas have reported.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::calls::{CallCompletion, CallLane, CallPacer, CallTable};
 use super::command::{CallId, CallResult, DriverCommand, HostCall};
@@ -18,12 +19,14 @@ use super::group::failover::ReplicaMachine;
 use super::group::registration::NodeRegistration;
 use super::group::sampler::SentReport;
 use super::options::ShardOptions;
+use super::shard::cleanup::ShardCleanup;
 use super::shard::migration::MigrationMachine;
+use super::status::ReplicaRole;
 use crate::base::mutant::mutant;
-use crate::base::{Error, Result, SessionId, Status, Token};
+use crate::base::{Error, LedgerTime, LocalTime, Result, SessionId, Status, Token};
 use crate::ledger::replication::{
-    GroupPhase, GroupProgress, LogPosition, Migration, MigrationKind, NodeSpec, ProcessIdentity,
-    REPORTS_MAX, RouteOp, RoutePage, RouteRejection, RouteRow, RouteTable,
+    GroupId, GroupProgress, LogPosition, Migration, MigrationKind, NodeSpec, ProcessIdentity,
+    REPORTS_MAX, ReplicationMode, RouteOp, RoutePage, RouteRejection, RouteRow, RouteTable,
 };
 
 /// The exclusive right to write one batch of a migration, from [`ShardDriver::begin_import`].
@@ -41,9 +44,8 @@ pub struct ShardDriver {
     name: String,
     options: ShardOptions,
     table: RouteTable,
-    /// Ledger time in ms at the last table read, and the local time of that read in microseconds.
-    /// `None` until the first read.
-    clock: Option<(u64, u64)>,
+    /// Both clocks at the last table read; `None` until the first read.
+    clock: Option<(LedgerTime, LocalTime)>,
     /// The holders of the groups' locks, by group name.
     holders: BTreeMap<String, GroupPrimary>,
     /// The lock holders that have been promoted to primary, by group name.
@@ -51,16 +53,18 @@ pub struct ShardDriver {
     registration: NodeRegistration,
     groups: BTreeMap<String, ReplicaMachine>,
     migrations: BTreeMap<u64, MigrationMachine>,
+    /// One for each group whose primary is this node.
+    cleanups: BTreeMap<String, ShardCleanup>,
     calls: CallTable,
     /// Limits the node to one batch of position reports in flight. The pacer stores those reports,
     /// each with its group name.
     report_pacer: CallPacer<Vec<(String, SentReport)>>,
     /// The last group in the previous batch of reports. The next batch starts after this group.
-    report_cursor: String,
+    report_cursor: Option<String>,
     /// The progress of each group whose primary is this node, as last read from the ledger, with
     /// the table revision of that read.
-    progress: BTreeMap<u32, (u64, GroupProgress)>,
-    wanted_progress: BTreeSet<u32>,
+    progress: BTreeMap<GroupId, (u64, GroupProgress)>,
+    wanted_progress: BTreeSet<GroupId>,
     progress_pacer: CallPacer<()>,
     load_pacer: CallPacer<()>,
     /// The batches that the host is writing, by ticket ID.
@@ -72,19 +76,22 @@ pub struct ShardDriver {
 }
 
 impl ShardOptions {
-    /// Returns what a node with these options declares when it registers. `only_group` names the
-    /// only group that the node may join. It is empty for a host that stores shards.
-    pub fn node_spec(&self, only_group: &str, process: ProcessIdentity) -> NodeSpec {
+    /// Returns what a node with these options declares when it registers.
+    pub fn node_spec(
+        &self,
+        process: ProcessIdentity,
+        modes: Vec<ReplicationMode>,
+        session_ttl: Duration,
+    ) -> NodeSpec {
         NodeSpec {
             address: self.address.clone(),
             labels: self.labels.clone(),
             weight: self.weight.max(1),
             max_groups: self.max_groups,
             max_ranges: self.max_ranges,
-            only_group: only_group.to_owned(),
-            // The winner may first have to wait until the old primary's lease expires. The second
-            // TTL lets a winner whose callback times out step down by itself.
-            promotion_timeout_ms: self.callback_timeout_ms + 2 * self.lease_ttl_ms,
+            modes,
+            callback_timeout: self.callback_timeout,
+            session_ttl,
             process,
             ..NodeSpec::default()
         }
@@ -98,8 +105,8 @@ impl ShardDriver {
         ShardDriver { name: name.to_owned(), options, registration, ..ShardDriver::default() }
     }
 
-    /// Sets the node's current session; 0 if none is open.
-    pub fn set_session(&mut self, session: SessionId) {
+    /// Sets the node's current session.
+    pub fn set_session(&mut self, session: Option<SessionId>) {
         self.registration.session = session;
     }
 
@@ -112,12 +119,12 @@ impl ShardDriver {
     /// Declares that this node's earlier process with the ID `process` has exited. The current
     /// process can then replace the old registration without waiting for the old session to expire.
     pub fn set_exited(&mut self, process: u64) {
-        self.registration.exited = process;
+        self.registration.exited = Some(process);
     }
 
     /// Returns whether this process is registered under its current session.
     pub fn is_registered(&self) -> bool {
-        self.registration.registered_session(&self.name, &self.table).0 != 0
+        self.registration.registered_session(&self.name, &self.table).is_some()
     }
 
     /// Returns why the ledger rejected this process's last registration.
@@ -126,15 +133,17 @@ impl ShardDriver {
     }
 
     /// Starts a graceful shutdown of the node (the node is then *closing*), which should be
-    /// complete by `now_us + timeout_us`. The node transfers its primary roles and then
+    /// complete by `now + timeout`. The node transfers its primary roles and then
     /// unregisters. If a role cannot be transferred, the node makes sure that no replica is elected
     /// without this node's last writes (see the `switchover` module).
-    pub fn close(&mut self, now_us: u64, timeout_us: u64) {
-        let at = |quarters: u64| now_us.saturating_add(timeout_us / 4 * quarters);
-        let limit_us = 1_000 * self.options.switchover_timeout_ms;
-        let switchover_us = at(2).min(now_us + limit_us);
-        let drain_us = at(3).min(switchover_us + limit_us);
-        self.closing.get_or_insert(CloseDeadlines { switchover_us, drain_us });
+    pub fn close(&mut self, now: LocalTime, timeout: Duration) {
+        let at = |quarters: u32| now + timeout / 4 * quarters;
+        let limits =
+            self.table.groups_of(&self.name).map(|group| group.settings.switchover_timeout);
+        let limit = limits.max().unwrap_or_default();
+        let switchover = at(2).min(now + limit);
+        let drain = at(3).min(switchover + limit);
+        self.closing.get_or_insert(CloseDeadlines { switchover, drain });
     }
 
     /// Returns whether the shutdown that [`ShardDriver::close`] started is complete.
@@ -151,24 +160,24 @@ impl ShardDriver {
         &self.table
     }
 
-    /// Estimates the ledger clock at local time `now_us`, in ms.
-    pub fn clock_ms(&self, now_us: u64) -> u64 {
-        let (clock_ms, read_us) = self.clock.unwrap_or((0, now_us));
-        clock_ms + now_us.saturating_sub(read_us) / 1_000
+    /// Estimates the ledger clock at local time `now`.
+    pub fn clock(&self, now: LocalTime) -> LedgerTime {
+        self.clock.map(|(clock, read_at)| clock + (now - read_at)).unwrap_or_default()
     }
 
-    /// Replaces the local table with one that was read at `now_us`. Ignores a table that is older
+    /// Replaces the local table with one that was read at `now`. Ignores a table that is older
     /// than the current one.
-    pub fn replace(&mut self, table: RouteTable, clock_ms: u64, now_us: u64) {
+    pub fn replace(&mut self, table: RouteTable, clock: LedgerTime, now: LocalTime) {
         if table.rev >= self.table.rev {
-            (self.table, self.clock) = (table, Some((clock_ms, now_us)));
+            self.table = table;
+            self.clock = Some((clock, now));
             self.update_primaries();
         }
     }
 
     /// Applies a page of incremental changes. The page must start at or before the local table's
     /// revision, so that no change is missed. Ignores a page that is older than the local table.
-    pub fn update(&mut self, page: RoutePage, now_us: u64) {
+    pub fn update(&mut self, page: RoutePage, now: LocalTime) {
         if page.rev < self.table.rev {
             return;
         }
@@ -176,7 +185,8 @@ impl ShardDriver {
             |row: &RouteRow| matches!(row, RouteRow::Group(_) | RouteRow::GroupDeleted(_));
         let has_groups = page.rows.iter().any(is_group);
         page.rows.into_iter().for_each(|row| self.table.put(row));
-        (self.table.rev, self.clock) = (page.rev, Some((page.clock_ms, now_us)));
+        self.table.rev = page.rev;
+        self.clock = Some((page.clock, now));
         if has_groups {
             self.update_primaries();
         }
@@ -212,9 +222,9 @@ impl ShardDriver {
     }
 
     /// Records that this node has acquired a group's lease. The gate is still closed.
-    pub fn on_elected(&mut self, group: &str, epoch: Token, now_us: u64) {
+    pub fn on_elected(&mut self, group: &str, epoch: Token, now: LocalTime) {
         if let Some(machine) = self.groups.get_mut(group) {
-            machine.on_elected(epoch, now_us);
+            machine.on_elected(epoch, now);
         }
     }
 
@@ -230,6 +240,14 @@ impl ShardDriver {
         self.groups.get(group).and_then(ReplicaMachine::primary_epoch)
     }
 
+    /// Returns the role that the host currently has in a group.
+    pub fn role(&self, group: &str) -> ReplicaRole {
+        if self.table.group(group).is_none_or(|row| row.replica(&self.name).is_none()) {
+            return ReplicaRole::Unassigned;
+        }
+        self.groups.get(group).map_or(ReplicaRole::Detached, ReplicaMachine::role)
+    }
+
     /// Returns the groups whose lease this node holds.
     pub fn leases(&self) -> impl Iterator<Item = &str> {
         let held = self.groups.iter().filter(|(_, machine)| machine.lease_epoch().is_some());
@@ -239,8 +257,9 @@ impl ShardDriver {
     /// Returns what this node's writes to a group must wait for.
     pub fn ack_rule(&self, group: &str) -> AckRule {
         let rule = || {
-            let (row, primary) = (self.table.group(group)?, self.groups.get(group)?.primary()?);
-            let floor = self.progress.get(&row.number).and_then(|(_, progress)| progress.floor);
+            let row = self.table.group(group)?;
+            let primary = self.groups.get(group)?.primary()?;
+            let floor = self.progress.get(&row.id).and_then(|(_, progress)| progress.floor);
             Some(primary.ack_rule(row, floor))
         };
         rule().unwrap_or_default()
@@ -261,14 +280,14 @@ impl ShardDriver {
         let row = match table.migrations.get(&id) {
             Some(row) if row.is_abortable() && !row.ranges().is_empty() => row,
             Some(_) => return error(Status::Fenced, "the migration has already cut over"),
-            None if table.last_migration_id() >= id => {
+            None if table.last_migration_id() >= Some(id) => {
                 return error(Status::Fenced, "the migration has finished");
             }
             None => return error(Status::Again, "this node has not seen the migration yet"),
         };
         let source = self.holders.get(table.group_name(row.group()));
         let latest = self.source_epochs.entry(id).or_default();
-        *latest = epoch.max(*latest).max(source.map_or(Token(0), |holder| holder.epoch));
+        *latest = epoch.max(*latest).max(source.map_or(epoch, |holder| holder.epoch));
         if epoch < *latest && !mutant!("deposed-source-copies") {
             return error(Status::Fenced, "the source group has a newer primary");
         }
@@ -277,7 +296,8 @@ impl ShardDriver {
         let Some(machine) = machine else {
             return error(Status::Fenced, "this node is not the target's primary");
         };
-        if !machine.primary().is_some_and(|primary| primary.cleanup.is_ready(id)) {
+        let cleanup = self.cleanups.get(group).filter(|c| Some(c.epoch) == machine.primary_epoch());
+        if !cleanup.is_some_and(|cleanup| cleanup.is_ready(id)) {
             return error(Status::Again, "earlier writes are still in flight");
         }
         let conflicts = |name: &str, ranges| name == group && overlap(ranges, row.ranges());
@@ -303,36 +323,47 @@ impl ShardDriver {
     }
 
     /// Delivers the result of a call.
-    pub fn on_result(&mut self, call: CallId, result: CallResult, now_us: u64) {
-        let timeout_us = 1_000 * self.options.callback_timeout_ms;
-        if let Some((lane, completion)) = self.calls.finish(call, result, (now_us, timeout_us)) {
-            self.deliver(call, &lane, completion, now_us);
+    pub fn on_result(&mut self, call: CallId, result: CallResult, now: LocalTime) {
+        let timeout = self.options.callback_timeout;
+        if let Some((lane, completion)) = self.calls.finish(call, result, now, timeout) {
+            self.deliver(call, &lane, completion, now);
         }
     }
 
-    fn deliver(&mut self, call: CallId, lane: &CallLane, completion: CallCompletion, now_us: u64) {
+    fn deliver(
+        &mut self,
+        call: CallId,
+        lane: &CallLane,
+        completion: CallCompletion,
+        now: LocalTime,
+    ) {
         match lane {
-            CallLane::Group(name) | CallLane::Cleanup(name) => {
+            CallLane::Cleanup(name) => {
+                if let Some(cleanup) = self.cleanups.get_mut(name) {
+                    cleanup.on_result(call, completion, now);
+                }
+            }
+            CallLane::Group(name) => {
                 if let Some(machine) = self.groups.get_mut(name) {
-                    machine.on_result(call, completion, now_us);
+                    machine.on_result(call, completion, now);
                 }
             }
             CallLane::Migration(id) => {
                 if let Some(machine) = self.migrations.get_mut(id) {
-                    machine.on_result(call, completion, now_us);
+                    machine.on_result(call, completion, now);
                 }
             }
             CallLane::Load => {
-                if self.load_pacer.complete(call, completion, now_us).is_some() {
-                    self.load_pacer.retry_us = now_us + 1_000 * self.options.balance_ms;
+                if self.load_pacer.complete(call, completion, now).is_some() {
+                    self.load_pacer.retry_at = now + self.options.balance_interval;
                 }
             }
             CallLane::Node if self.report_pacer.awaits(call) => {
-                let completed = self.report_pacer.complete(call, completion, now_us);
+                let completed = self.report_pacer.complete(call, completion, now);
                 let recorded = completed.filter(|(_, result)| result.is_success());
                 // Reports do not depend on the routing table, so the next batch need not wait for
                 // the local table to catch up.
-                self.report_pacer.rev = 0;
+                self.report_pacer.rev = None;
                 for (name, sent) in recorded.into_iter().flat_map(|(reports, _)| reports) {
                     if let Some(machine) = self.groups.get_mut(&name) {
                         machine.sampler.on_recorded(sent);
@@ -340,24 +371,25 @@ impl ShardDriver {
                 }
             }
             CallLane::Node if self.progress_pacer.awaits(call) => {
-                let completed = self.progress_pacer.complete(call, completion, now_us);
+                let completed = self.progress_pacer.complete(call, completion, now);
                 if let Some((_, CallResult::Progress(page))) = completed {
                     let entry = |progress: GroupProgress| (progress.group, (page.rev, progress));
                     self.progress.extend(page.groups.into_iter().map(entry));
                 }
             }
-            CallLane::Node => self.registration.on_result(call, completion, now_us),
+            CallLane::Node => self.registration.on_result(call, completion, now),
         }
     }
 
     /// Creates the state machines that the table requires, and discards those that are done.
     fn update_machines(&mut self) {
-        let (table, calls) = (&self.table, &mut self.calls);
+        let table = &self.table;
+        let calls = &mut self.calls;
         self.groups.retain(|name, machine| {
             if machine.is_done {
                 calls.forget(&CallLane::Group(name.clone()));
                 calls.forget(&CallLane::Cleanup(name.clone()));
-                calls.resolve_errors(|error| error.group == *name);
+                calls.resolve_errors(|error| error.group.as_ref() == Some(name));
             }
             !machine.is_done
         });
@@ -365,19 +397,23 @@ impl ShardDriver {
             if machine.is_done() {
                 let group = table.group_name(machine.group);
                 calls.forget(&CallLane::Migration(*id));
-                calls.resolve_errors(|e| e.group == group && e.callback.starts_with("copy"));
+                calls.resolve_errors(|e| {
+                    e.group.as_deref() == Some(group) && e.callback.starts_with("copy")
+                });
             }
             !machine.is_done()
         });
         self.source_epochs.retain(|id, _| table.migrations.contains_key(id));
-        let epoch_of = |groups: &BTreeMap<String, ReplicaMachine>, group: u32| {
+        let epoch_of = |groups: &BTreeMap<String, ReplicaMachine>, group: GroupId| {
             groups.get(table.group_name(group))?.primary_epoch()
         };
         self.progress.retain(|group, _| epoch_of(&self.groups, *group).is_some());
-        let only_group = &self.registration.spec.only_group;
-        if let Some(node) = table.nodes.get(&self.name).filter(|_| self.is_registered()) {
+        let spec = &self.registration.spec;
+        if self.is_registered()
+            && let Some(node) = table.nodes.get(&self.name)
+        {
             let names = table.groups_of(&self.name).map(|group| &group.name).chain(&node.drops);
-            for name in names.filter(|name| only_group.is_empty() || *name == only_group) {
+            for name in names.filter(|name| spec.stores_shards() || spec.is_only_for(name)) {
                 if !self.groups.contains_key(name) {
                     self.groups.insert(name.clone(), ReplicaMachine::new(name));
                 }
@@ -391,7 +427,7 @@ impl ShardDriver {
         }
     }
 
-    /// Returns the commands due at `now_us`, and the latest time at which to poll again.
+    /// Returns the commands due at `now`, and the latest time at which to poll again.
     /// `confirmations` returns the position that a replica's session has confirmed in a group.
     ///
     /// Before it executes the commands, the caller must make the current routing entries and
@@ -399,17 +435,18 @@ impl ShardDriver {
     /// wait for the writes in flight, and relies on all later writes using the new values.
     pub fn poll(
         &mut self,
-        now_us: u64,
+        now: LocalTime,
         confirmations: &dyn Fn(&str, SessionId) -> Option<LogPosition>,
-    ) -> (Vec<DriverCommand>, u64) {
-        for (call, lane, completion) in self.calls.expire(now_us) {
-            self.deliver(call, &lane, completion, now_us);
+    ) -> (Vec<DriverCommand>, Option<LocalTime>) {
+        for (call, lane, completion) in self.calls.expire(now) {
+            self.deliver(call, &lane, completion, now);
         }
         if self.clock.is_none() {
-            return (Vec::new(), u64::MAX);
+            return (Vec::new(), None);
         }
         self.update_machines();
-        let (table, is_active) = (&self.table, self.is_active());
+        let table = &self.table;
+        let is_active = self.is_active();
         let session = self.registration.registered_session(&self.name, table);
         let is_switching = |machine: &&ReplicaMachine| {
             machine.primary().is_some_and(|primary| primary.switchover.is_active())
@@ -417,6 +454,7 @@ impl ShardDriver {
         let mut context = PollContext {
             name: &self.name,
             session,
+            session_ttl: self.registration.spec.session_ttl,
             options: &self.options,
             table,
             holders: &self.holders,
@@ -425,18 +463,19 @@ impl ShardDriver {
             confirmations,
             imports: &self.imports,
             closing: self.closing,
-            now_us,
-            clock_ms: self.clock_ms(now_us),
+            now,
+            clock: self.clock(now),
             switchovers: self.groups.values().filter(is_switching).count(),
             commands: Vec::new(),
             lane: CallLane::Node,
             wanted_progress: &mut self.wanted_progress,
             calls: &mut self.calls,
-            wake_us: u64::MAX,
+            wake: None,
         };
         for (name, machine) in &mut self.groups {
             context.lane = CallLane::Group(name.clone());
             machine.step(&mut context);
+            step_cleanup(&mut self.cleanups, name, machine.primary_epoch(), &mut context);
         }
         for (id, machine) in &mut self.migrations {
             context.lane = CallLane::Migration(*id);
@@ -450,10 +489,11 @@ impl ShardDriver {
             let has_lease = self.groups.values().any(|machine| machine.lease_epoch().is_some());
             self.registration.step(!has_lease && self.migrations.is_empty(), &mut context);
         }
-        if session.0 != 0 {
+        if session.is_some() {
             let process = self.registration.spec.process.id;
-            let (pacer, cursor) = (&mut self.report_pacer, &mut self.report_cursor);
-            send_reports(&mut self.groups, (pacer, cursor), process, &mut context);
+            let pacer = &mut self.report_pacer;
+            let cursor = &mut self.report_cursor;
+            send_reports(&mut self.groups, pacer, cursor, process, &mut context);
             read_progress(&mut self.progress_pacer, &mut context);
             context.lane = CallLane::Load;
             if self.registration.spec.stores_shards() && context.can_call(&self.load_pacer) {
@@ -464,23 +504,44 @@ impl ShardDriver {
         // the node, may be waiting until that state machine is gone.
         if self.groups.values().any(|m| m.is_done) || self.migrations.values().any(|m| m.is_done())
         {
-            context.wake_at(now_us);
+            context.wake_at(now);
         }
-        let (commands, wake_us) = (context.commands, context.wake_us);
-        (commands, wake_us.min(self.calls.next_deadline_us()))
+        if let Some(deadline) = context.calls.next_deadline() {
+            context.wake_at(deadline);
+        }
+        (context.commands, context.wake)
     }
 }
 
 fn is_promoted(table: &RouteTable, group: &str, holder: &GroupPrimary) -> bool {
-    let group = table.group(group);
-    group.is_some_and(|group| group.phase == GroupPhase::Serving && group.epoch == holder.epoch)
+    table.group(group).is_some_and(|group| group.is_serving_in(holder.epoch))
+}
+
+/// Runs a group's [`ShardCleanup`], which lasts for one epoch of this node as the group's primary.
+fn step_cleanup(
+    cleanups: &mut BTreeMap<String, ShardCleanup>,
+    name: &str,
+    epoch: Option<Token>,
+    context: &mut PollContext<'_>,
+) {
+    if cleanups.get(name).is_some_and(|cleanup| Some(cleanup.epoch) != epoch) {
+        cleanups.remove(name);
+    }
+    if let Some(epoch) = epoch
+        && let Some(group) = context.table.group(name)
+        && context.table.can_own_shards(group)
+    {
+        let new = || ShardCleanup::new(group, epoch);
+        cleanups.entry(name.to_owned()).or_insert_with(new).step(group, context);
+    }
 }
 
 /// Submits the pending position reports in one operation. If they do not all fit, the next
 /// operation continues after the group `cursor`, so that no group starves.
 fn send_reports(
     groups: &mut BTreeMap<String, ReplicaMachine>,
-    (pacer, cursor): (&mut CallPacer<Vec<(String, SentReport)>>, &mut String),
+    pacer: &mut CallPacer<Vec<(String, SentReport)>>,
+    cursor: &mut Option<String>,
     process: u64,
     context: &mut PollContext<'_>,
 ) {
@@ -488,16 +549,17 @@ fn send_reports(
         return;
     }
     let mut machines: Vec<_> = groups.iter_mut().collect();
-    let first = machines.partition_point(|(name, _)| **name <= *cursor);
+    let first = machines.partition_point(|(name, _)| Some(*name) <= cursor.as_ref());
     machines.rotate_left(first);
     let pending = machines.into_iter().filter_map(|(name, machine)| {
         machine.next_report(context).map(|sent| (name.clone(), sent))
     });
     let sent: Vec<(String, SentReport)> = pending.take(REPORTS_MAX).collect();
     let Some((last, _)) = sent.last() else { return };
-    cursor.clone_from(last);
+    *cursor = Some(last.clone());
     let reports = sent.iter().map(|(_, sent)| sent.report).collect();
-    let (seq, seen_rev) = (context.calls.last_call + 1, context.table.rev);
+    let seq = context.calls.last_call + 1;
+    let seen_rev = context.table.rev;
     context.submit(pacer, sent, RouteOp::Report { process, seq, seen_rev, reports });
 }
 

@@ -1,152 +1,280 @@
-//! Human-readable explanations of what blocks a group, a node or a migration.
+//! Explanations of what blocks a group, a server or a migration.
 
-use std::collections::BTreeMap;
+use std::fmt;
 
-use super::context::GroupPrimary;
+use super::status::{Explanation, Problem, ProblemCode, TableView};
+use crate::base::suggestions::did_you_mean;
+use crate::base::{Error, NodeId, Result};
 use crate::ledger::replication::{
-    ElectionBasis, ElectionBlocker, GroupPhase, GroupProgress, GroupReplica, GroupRow, Migration,
-    MigrationKind, MigrationStep, NodeState, Placement, ReplicaPosition, RouteTable,
+    ElectionBasis, ElectionBlocker, GroupId, GroupPhase, GroupProgress, GroupReplica, GroupRow,
+    Migration, MigrationStep, NodeRow, NodeState, Placement, ProgressPage, ReplicaChange,
+    ReplicaPosition, RouteTable,
 };
 
-/// Returns (subject, explanation) pairs for the group or node `name` and for the migration `id`.
-/// Covers all subjects if `name` is empty and `id` is 0. `progress` is keyed by group ID.
-pub fn explain(
-    table: &RouteTable,
-    primaries: &BTreeMap<String, GroupPrimary>,
-    progress: &BTreeMap<u32, GroupProgress>,
-    name: &str,
-    id: u64,
-) -> Vec<(String, String)> {
-    if table.settings.frozen {
-        let reason = "frozen after a cluster recovery, so no group has a primary; compare the \
-             routing table with the data on the servers, then run `tenure shard confirm`";
-        return vec![("shards".to_owned(), reason.to_owned())];
-    }
-    let mut reasons = Vec::new();
-    let all = name.is_empty() && id == 0;
-    for group in table.groups.values().filter(|group| all || group.name == name) {
-        let subject = format!("group {}", group.name);
-        reasons.extend(
-            explain_group(
-                table,
-                primaries.contains_key(&group.name),
-                group,
-                progress.get(&group.number),
-            )
-            .into_iter()
-            .map(|reason| (subject.clone(), reason)),
-        );
-    }
-    for node in table.nodes.values().filter(|node| all || node.name == name) {
-        for error in node.spec.errors.iter().filter(|error| error.is_failing) {
-            let reason = format!("callback {} fails: {}", error.callback, error.message);
-            reasons.push((format!("node {}", node.name), reason));
-        }
-        if node.spec.has_data {
-            let reason = "has data but no group, so it is never assigned automatically";
-            reasons.push((format!("node {}", node.name), reason.to_owned()));
-        }
-        if table.is_available(&node.name) {
-            continue;
-        }
-        for group in table.groups_of(&node.name) {
-            let is_primary =
-                primaries.get(&group.name).is_some_and(|primary| primary.node == node.name);
-            let reason = if is_primary {
-                let others = group.replicas.iter().filter(|r| r.node != node.name);
-                match others.filter(|replica| table.is_primary_candidate(replica)).count() {
-                    0 => format!(
-                        "primary of group {}, which has no available in-sync replica",
-                        group.name
-                    ),
-                    _ => format!("switching over group {}", group.name),
-                }
-            } else if node.state == NodeState::Decommissioning {
-                explain_decommission(table, group, &node.name)
-            } else {
-                continue;
-            };
-            reasons.push((format!("node {}", node.name), reason));
-        }
-    }
-    for row in table.migrations.values().filter(|row| all || row.id == id) {
-        reasons.push((format!("migration {}", row.id), explain_migration(table, primaries, row)));
-    }
-    reasons
+/// What to explain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExplainSubject<'a> {
+    /// All groups, servers and migrations.
+    All,
+    /// The group or the server with this name.
+    Name(&'a str),
+    /// One group.
+    Group(&'a str),
+    /// One server.
+    Server(&'a str),
+    /// The migration with this ID.
+    Migration(u64),
 }
 
-/// Returns the reasons why a group is unhealthy; empty if it is healthy.
-pub fn explain_group(
-    table: &RouteTable,
-    has_primary: bool,
-    group: &GroupRow,
-    progress: Option<&GroupProgress>,
-) -> Vec<String> {
-    let no_progress = GroupProgress::default();
-    let progress = progress.unwrap_or(&no_progress);
-    let mut reasons = Vec::new();
-    match &group.phase {
-        GroupPhase::Serving if has_primary => {}
-        GroupPhase::Serving => {
-            reasons.push(format!(
-                "no primary: {} is unreachable or has lost its lease",
-                group.primary
-            ));
-        }
-        GroupPhase::Elected(elect) => {
-            reasons.push(format!("no primary: {} is being promoted", elect.node));
-        }
-        GroupPhase::Electing if table.settings.frozen => {
-            let reason = "no primary: the routing table is frozen after a cluster recovery; \
-                 compare it with the data on the servers, then run `tenure shard confirm`";
-            reasons.push(reason.to_owned());
-        }
-        GroupPhase::Electing => reasons.push(explain_election(table, group, progress)),
+impl ExplainSubject<'_> {
+    fn covers_group(self, name: &str) -> bool {
+        [ExplainSubject::All, ExplainSubject::Name(name), ExplainSubject::Group(name)]
+            .contains(&self)
     }
-    for replica in group.replicas.iter().filter(|_| has_primary) {
-        let cause = match (replica.session.0, progress.position(&replica.node)) {
-            (0, _) => "it is down".to_owned(),
-            (_, Some(position)) if progress.position(&group.primary) == Some(position) => {
-                format!("it has the primary's position ({position}), but that is not confirmed yet")
-            }
-            (_, Some(position)) => format!("it is behind the primary (position: {position})"),
-            (_, None) => "it has not reported its position".to_owned(),
+
+    pub(super) fn covers_server(self, name: &str) -> bool {
+        [ExplainSubject::All, ExplainSubject::Name(name), ExplainSubject::Server(name)]
+            .contains(&self)
+    }
+
+    /// Returns the groups whose positions the explanation needs.
+    pub(super) fn groups(self, table: &RouteTable) -> Vec<GroupId> {
+        table.groups.values().filter(|g| self.covers_group(&g.name)).map(|g| g.id).collect()
+    }
+
+    /// Checks that a named group or server exists.
+    pub(super) fn check(self, table: &RouteTable) -> Result<()> {
+        let groups = table.groups.values().map(|group| group.name.as_str());
+        let servers = table.nodes.keys().map(String::as_str);
+        let (name, known): (&str, Vec<&str>) = match self {
+            ExplainSubject::All | ExplainSubject::Migration(_) => return Ok(()),
+            ExplainSubject::Name(name) => (name, groups.chain(servers).collect()),
+            ExplainSubject::Group(name) => (name, groups.collect()),
+            ExplainSubject::Server(name) => (name, servers.collect()),
         };
-        if !replica.in_sync {
-            reasons.push(format!("{} is not in sync: {cause}", replica.node));
-        } else if !replica.is_proven() {
-            reasons.push(format!("{} has restarted or lost records: {cause}", replica.node));
-        } else if replica.session.0 == 0 {
-            reasons.push(format!("{} is down, and still in the in-sync set", replica.node));
-        } else if replica.node != group.primary
-            && progress.position(&replica.node) == Some(ReplicaPosition::Empty)
-        {
-            reasons.push(format!("{} has not completed its first synchronization", replica.node));
+        NodeId::from_argument("name", name)?;
+        if known.contains(&name) {
+            return Ok(());
+        }
+        Err(Error::invalid("name", format_args!("unknown {self}{}", did_you_mean(name, known))))
+    }
+}
+
+impl fmt::Display for ExplainSubject<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ExplainSubject::All => f.write_str("shards"),
+            ExplainSubject::Name(name) => write!(f, "group or node {name}"),
+            ExplainSubject::Group(name) => write!(f, "group {name}"),
+            ExplainSubject::Server(name) => write!(f, "node {name}"),
+            ExplainSubject::Migration(id) => write!(f, "migration {id}"),
         }
     }
-    if !group.successor.is_empty() {
-        reasons.push(format!("switching over to {}, which must catch up first", group.successor));
+}
+
+impl ProblemCode {
+    pub(crate) fn with(self, message: impl Into<String>) -> Problem {
+        Problem { code: self, message: message.into() }
     }
-    if group.replicas.len() < group.size as usize && table.replica_migration(group.number).is_none()
-    {
-        let (have, want) = (group.replicas.len(), group.size);
-        reasons.push(format!("{have} of {want} replicas, and no migration is adding one"));
+}
+
+impl Problem {
+    pub(super) fn of(self, subject: ExplainSubject<'_>) -> Explanation {
+        Explanation { subject: subject.to_string(), problem: self }
     }
-    reasons
+}
+
+impl TableView<'_> {
+    /// Explains a subject. `page` has the positions of the subject's groups.
+    pub(crate) fn explain(
+        &self,
+        subject: ExplainSubject<'_>,
+        page: &ProgressPage,
+    ) -> Vec<Explanation> {
+        let table = self.table;
+        if table.settings.frozen {
+            let message = "frozen after a cluster recovery, so no group has a primary; compare the \
+                           routing table with the data on the servers, then run `tenure shard \
+                           confirm`";
+            return vec![ProblemCode::Frozen.with(message).of(ExplainSubject::All)];
+        }
+        let mut explanations = Vec::new();
+        for group in table.groups.values().filter(|group| subject.covers_group(&group.name)) {
+            for problem in self.group_problems(group, page.group(group.id)) {
+                explanations.push(problem.of(ExplainSubject::Group(&group.name)));
+            }
+        }
+        for node in table.nodes.values().filter(|node| subject.covers_server(&node.name)) {
+            for problem in self.server_problems(node) {
+                explanations.push(problem.of(ExplainSubject::Server(&node.name)));
+            }
+        }
+        for row in table.migrations.values() {
+            let migration = ExplainSubject::Migration(row.id);
+            if subject == ExplainSubject::All || subject == migration {
+                explanations
+                    .push(ProblemCode::Migrating.with(self.describe_migration(row)).of(migration));
+            }
+        }
+        explanations
+    }
+
+    /// Returns the reasons why a group is unhealthy.
+    pub(crate) fn group_problems(
+        &self,
+        group: &GroupRow,
+        progress: Option<&GroupProgress>,
+    ) -> Vec<Problem> {
+        let no_progress = GroupProgress::default();
+        let progress = progress.unwrap_or(&no_progress);
+        let mut problems = Vec::new();
+        if let Some(primary) = self.primaries.get(&group.name) {
+            let problem = |replica| replica_problem(replica, &primary.node, progress);
+            problems.extend(group.replicas.iter().filter_map(problem));
+        } else {
+            problems.push(why_no_primary(self.table, group, progress));
+        }
+        if let Some(successor) = &group.successor {
+            let message = format!("switching over to {successor}, which must catch up first");
+            problems.push(ProblemCode::SwitchingOver.with(message));
+        }
+        let count = group.replicas.len();
+        let size = group.settings.size;
+        if count < size as usize && self.table.replica_migration(group.id).is_none() {
+            let message = format!("{count} of {size} replicas, and no migration is adding one");
+            problems.push(ProblemCode::TooFewReplicas.with(message));
+        }
+        problems
+    }
+
+    fn server_problems(&self, node: &NodeRow) -> Vec<Problem> {
+        let table = self.table;
+        let mut problems = Vec::new();
+        for error in node.spec.errors.iter().filter(|error| error.is_failing) {
+            let message = format!("callback {} fails: {}", error.callback, error.message);
+            problems.push(ProblemCode::CallbackFailing.with(message));
+        }
+        if node.spec.has_data {
+            let message = "has data but no group, so it is never assigned automatically";
+            problems.push(ProblemCode::UnassignedData.with(message));
+        }
+        if table.is_available(&node.name) {
+            return problems;
+        }
+        for group in table.groups_of(&node.name) {
+            let name = &group.name;
+            if self.is_primary(group, &node.name) {
+                if group.others().any(|replica| table.is_primary_candidate(replica)) {
+                    problems.push(
+                        ProblemCode::SwitchingOver.with(format!("switching over group {name}")),
+                    );
+                } else {
+                    let message =
+                        format!("primary of group {name}, which has no available in-sync replica");
+                    problems.push(ProblemCode::NoSuccessor.with(message));
+                }
+            } else if node.state == NodeState::Decommissioning {
+                let message = explain_decommission(table, group, &node.name);
+                problems.push(ProblemCode::Decommissioning.with(message));
+            }
+        }
+        problems
+    }
+
+    fn describe_migration(&self, row: &Migration) -> String {
+        if let Some(fault) = self.table.inconsistency(row) {
+            return fault;
+        }
+        let group = self.table.group_name(row.group());
+        if !self.primaries.contains_key(group) {
+            return format!("waiting for a primary of group {group}");
+        }
+        let to = self.table.group_name(row.target());
+        let added = row.replica_change().and_then(ReplicaChange::added);
+        let state = match (row.step, added, row.departing()) {
+            (MigrationStep::Copy, ..) if !self.primaries.contains_key(to) => {
+                return format!("waiting for a primary of group {to}");
+            }
+            (MigrationStep::Copy, ..) => {
+                let attempt = row.attempt + 1;
+                format!("copying to group {to}, {} of {}, attempt {attempt}", row.copied, row.total)
+            }
+            (MigrationStep::Fence, ..) => "copying the final writes".to_owned(),
+            (MigrationStep::Cleanup, ..) => format!("group {group} is deleting its copy"),
+            (MigrationStep::CatchUp, Some(node), _) => {
+                format!("{node} is catching up in group {group}")
+            }
+            (MigrationStep::Replace, _, Some(node)) => {
+                format!("removing {node} from group {group}")
+            }
+            _ => "rolling back".to_owned(),
+        };
+        match &row.note {
+            Some(note) => format!("{state}: {note}"),
+            None => state,
+        }
+    }
+}
+
+fn replica_problem(
+    replica: &GroupReplica,
+    primary: &str,
+    progress: &GroupProgress,
+) -> Option<Problem> {
+    let node = &replica.node;
+    let cause = match progress.position(node) {
+        _ if replica.session.is_none() => "it is down".to_owned(),
+        Some(position) if progress.position(primary) == Some(position) => {
+            format!("it has the primary's position ({position}), but that is not confirmed yet")
+        }
+        Some(position) => format!("it is behind the primary (position: {position})"),
+        None => "it has not reported its position".to_owned(),
+    };
+    let problem = if !replica.in_sync {
+        ProblemCode::ReplicaOutOfSync.with(format!("{node} is not in sync: {cause}"))
+    } else if !replica.is_proven() {
+        ProblemCode::ReplicaUnproven.with(format!("{node} has restarted or lost records: {cause}"))
+    } else if replica.session.is_none() {
+        ProblemCode::ReplicaDown.with(format!("{node} is down, and still in the in-sync set"))
+    } else if node != primary && progress.position(node) == Some(ReplicaPosition::Empty) {
+        ProblemCode::ReplicaSyncing
+            .with(format!("{node} has not completed its first synchronization"))
+    } else {
+        return None;
+    };
+    Some(problem)
+}
+
+fn why_no_primary(table: &RouteTable, group: &GroupRow, progress: &GroupProgress) -> Problem {
+    if let Some(promotion) = group.serving() {
+        return ProblemCode::LeaseLost
+            .with(format!("no primary: {} has lost its lease", promotion.node));
+    }
+    if let GroupPhase::Elected(elect) = &group.phase {
+        return ProblemCode::Promoting
+            .with(format!("no primary: {} is being promoted", elect.node));
+    }
+    if table.settings.frozen {
+        return ProblemCode::Frozen.with(
+            "no primary: the routing table is frozen after a cluster recovery; compare it with the \
+             data on the servers, then run `tenure shard confirm`",
+        );
+    }
+    explain_election(table, group, progress)
 }
 
 /// Explains a blocked election. Includes the replicas' positions, which an operator needs in order
 /// to choose a remedy.
-fn explain_election(table: &RouteTable, group: &GroupRow, progress: &GroupProgress) -> String {
+fn explain_election(table: &RouteTable, group: &GroupRow, progress: &GroupProgress) -> Problem {
     let Some(blocker) = table.election_blocker(group, progress) else {
-        return "no primary: an election is in progress".to_owned();
+        return ProblemCode::Electing.with("no primary: an election is in progress");
     };
     let describe = |replica: &GroupReplica| {
         let position = progress.position(&replica.node);
         let position = position.map_or("not reported".to_owned(), |position| position.to_string());
-        let state = match replica.session.0 {
-            0 => " (down)",
-            _ if !replica.is_proven() && group.epoch.0 != 0 => " (unproven)",
+        let state = match replica.session {
+            None => " (down)",
+            _ if !replica.is_proven() && group.last_promotion.is_some() => " (unproven)",
             _ => "",
         };
         format!("{} {position}{state}", replica.node)
@@ -162,11 +290,17 @@ fn explain_election(table: &RouteTable, group: &GroupRow, progress: &GroupProgre
         }
         ElectionBlocker::NeedsFirstPrimary(_) | ElectionBlocker::EmptyFirstPrimary(_) => "",
     };
-    format!("no primary: {blocker}{remedy}; positions: {positions}")
+    let code = match blocker {
+        ElectionBlocker::MissingReports(_) => ProblemCode::MissingReports,
+        ElectionBlocker::BehindFloor(_) => ProblemCode::BehindFloor,
+        ElectionBlocker::NeedsFirstPrimary(_) => ProblemCode::NeedsFirstPrimary,
+        ElectionBlocker::EmptyFirstPrimary(_) => ProblemCode::EmptyFirstPrimary,
+    };
+    code.with(format!("no primary: {blocker}{remedy}; positions: {positions}"))
 }
 
 fn explain_decommission(table: &RouteTable, group: &GroupRow, node: &str) -> String {
-    match table.replica_migration(group.number) {
+    match table.replica_migration(group.id) {
         Some(row) => {
             format!("its replica of group {} is being replaced by migration {}", group.name, row.id)
         }
@@ -180,39 +314,5 @@ fn explain_decommission(table: &RouteTable, group: &GroupRow, node: &str) -> Str
                 None => format!("no node can take its replica of group {}", group.name),
             }
         }
-    }
-}
-
-fn explain_migration(
-    table: &RouteTable,
-    primaries: &BTreeMap<String, GroupPrimary>,
-    row: &Migration,
-) -> String {
-    if let Some(fault) = table.inconsistency(row) {
-        return fault;
-    }
-    let group = table.group_name(row.group());
-    if !primaries.contains_key(group) {
-        return format!("waiting for a primary of group {group}");
-    }
-    let note = if row.note.is_empty() { String::new() } else { format!(": {}", row.note) };
-    match (&row.kind, row.step) {
-        (MigrationKind::Shards { to, .. }, MigrationStep::Copy) => {
-            let to = table.group_name(*to);
-            if !primaries.contains_key(to) {
-                return format!("waiting for a primary of group {to}");
-            }
-            let (done, total) = (row.copied, row.total);
-            format!("copying to group {to}, {done} of {total}, attempt {}{note}", row.attempt + 1)
-        }
-        (_, MigrationStep::Fence) => format!("copying the final writes{note}"),
-        (_, MigrationStep::Cleanup) => format!("group {group} is deleting its copy{note}"),
-        (MigrationKind::Replica { node, .. }, MigrationStep::CatchUp) => {
-            format!("{node} is catching up in group {group}{note}")
-        }
-        (MigrationKind::Replica { replaces, .. }, MigrationStep::Replace) => {
-            format!("removing {replaces} from group {group}{note}")
-        }
-        _ => format!("rolling back{note}"),
     }
 }

@@ -1,9 +1,13 @@
-//! Replica group and sharding logic of a node: failover, switchover, shard migration, rebalancing
-//! and reads on replicas.
+//! Replica groups and shards.
 //!
-//! This module has no threads, clocks or I/O. [`ShardDriver`] takes routing table rows, call
-//! results and the time as inputs, and returns commands. The same code therefore runs in a real
-//! node and in a simulation that kills primaries at every step.
+//! [`Replica`] gives a database automatic failover within one group. [`Shards`] also divides the
+//! data into *shards*, numbered partitions that migrate between groups. The *routing table* in the
+//! ledger records the groups and the shards that they own. [`Groups`] and [`Servers`] administer
+//! them. The "common errors" are listed on [`crate::Node`].
+//!
+//! Only `runtime` has threads, clocks and I/O. The driver takes routing table rows, call results
+//! and the time as inputs, and returns commands. The same code therefore runs in a real node and in
+//! a simulation that kills primaries at every step.
 
 mod calls;
 mod command;
@@ -14,19 +18,30 @@ mod group;
 mod options;
 mod runtime;
 mod shard;
+mod status;
 #[cfg(test)]
 mod tests;
 
+pub use crate::ledger::replication::{
+    AbortReason, CallbackError, GROUP_SETTINGS, GroupConfig, GroupSetting, GroupSettingKind,
+    GroupSettings, GroupSpec, LogPosition, MigrationOutcome, MigrationStep, NodeState,
+    ReplicaPosition, ReplicationMode, ShardRange, format_ranges, parse_ranges,
+};
 pub use command::{
     CallId, CallResult, CopyOutcome, CopyProgress, DriverCommand, HostCall, MigrationEvent,
     MigrationNotice, ShardCopy, Upstream,
 };
 pub use context::GroupPrimary;
 pub use driver::{ImportTicket, ShardDriver};
-pub use explain::{explain, explain_group};
+pub use explain::ExplainSubject;
 pub use group::acks::{AckRule, AckTracker, WriteKind};
-pub use options::ShardOptions;
+pub use options::{ReplicaOptions, ShardOptions};
 pub use runtime::*;
 pub use shard::balance::{BalancePlan, Balancer};
 pub use shard::load::{LoadReport, LoadWeights, NodeLoad, ShardLoad};
-pub use shard::reads::{ReadDecision, ReadIndexCache, ReadLevel};
+pub use shard::reads::{ReadDecision, ReadIndexCache, ReadLevel, ReadTicket};
+pub(crate) use status::TableView;
+pub use status::{
+    Explanation, GroupState, GroupStatus, MigrationStatus, MigrationSubject, Migrations, Problem,
+    ProblemCode, RangeStatus, ReplicaData, ReplicaRole, ReplicaState, ReplicaStatus, ServerStatus,
+};

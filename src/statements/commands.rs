@@ -8,13 +8,12 @@ use super::table::{MIGRATION_COMMAND, SqlValue};
 use crate::base::escape::escape;
 use crate::base::suggestions::did_you_mean_name;
 use crate::base::{Error, Result, Status};
-use crate::ledger::replication::RouteCommand;
 use crate::node::{Node, Session};
 use crate::orchestrator::{Orchestrator, OrchestratorOptions, RunNow};
 use crate::replication::{
-    ReadLevel, ShardCommand, ShardOptions, ShardPlan, format_ranges, parse_ranges,
+    BalanceMode, MigrationStatus, PlanScenario, PlannedChange, ReadLevel, ShardOptions, ShardPlan,
+    parse_ranges,
 };
-use crate::status::MigrationOverview;
 
 /// Reason that holders see when an operator revokes a lock.
 const REVOKE_REASON: &str = "revoked by an operator";
@@ -30,47 +29,48 @@ const SESSION_TTL: Duration = Duration::from_secs(30);
 pub(super) fn execute_command(node: &Node, statement: &AdminStatement) -> Result<Vec<Row>> {
     let state = |name: &str, state: &str| vec![vec![SqlValue::text(name), SqlValue::text(state)]];
     let shards = || node.shards(None, &ShardOptions::default());
-    let execute = |change: RouteCommand| shards()?.execute(change.into());
+
     Ok(match statement {
         AdminStatement::DrainNode(name) => {
-            execute(RouteCommand::Evacuate(name.clone()))?;
+            node.servers().evacuate(name)?;
             state(name, "evacuating")
         }
         AdminStatement::UndrainNode(name) => {
-            execute(RouteCommand::Restore(name.clone()))?;
+            node.servers().restore(name)?;
             state(name, "active")
         }
         AdminStatement::TransferLeader(to) => {
             node.transfer_leader(to.as_deref())?;
             to.as_ref().map_or_else(Vec::new, |to| state(to, "leader"))
         }
-        AdminStatement::Rebalance { dry_run: true } => {
-            shards()?.plan(None)?.changes.iter().map(planned_row).collect()
-        }
+        AdminStatement::Rebalance { dry_run: true } => shards()?
+            .plan(&PlanScenario { balance: true, ..PlanScenario::default() })?
+            .changes
+            .iter()
+            .map(planned_row)
+            .collect(),
         AdminStatement::Rebalance { dry_run: false } => {
-            shards()?.execute(ShardCommand::Rebalance)?;
+            shards()?.balance(BalanceMode::Now)?;
             migration_rows(node, |_| true)?
         }
         AdminStatement::MoveShards { shards: moved, to } => {
-            let id = execute(RouteCommand::Migrate {
-                ranges: parse_ranges(moved)?,
-                to: to.clone(),
-                budget_ms: 0,
-            })?;
-            migration_rows(node, |moved| moved.id == id)?
+            let id = shards()?.migrate(&parse_ranges(moved)?, to, None)?;
+            migration_rows(node, |moved| Some(moved.id) == id)?
         }
         AdminStatement::AbortMigration(id) => {
-            execute(RouteCommand::Abort(*id))?;
+            shards()?.abort(*id)?;
             let mut row = vec![SqlValue::Null; MIGRATION_COMMAND.len()];
             row[0] = SqlValue::integer(*id);
             row[MIGRATION_COMMAND.len() - 1] = SqlValue::text("aborted");
             vec![row]
         }
         AdminStatement::DecommissionNode { node: name, dry_run } => {
-            let change = RouteCommand::Decommission(vec![name.clone()]);
-            let plan = match dry_run {
-                true => shards()?.plan(Some(change.into()))?,
-                false => execute(change).map(|_| ShardPlan::default())?,
+            let plan = if *dry_run {
+                shards()?
+                    .plan(&PlanScenario { balance: false, decommission: vec![name.clone()] })?
+            } else {
+                node.servers().decommission([name])?;
+                ShardPlan::default()
             };
             decommission_rows(name, &plan)
         }
@@ -93,7 +93,7 @@ pub(super) fn execute_command(node: &Node, statement: &AdminStatement) -> Result
         }
         AdminStatement::ResumeSchedule(id) => {
             run_schedule_command(node, id, "resumed", |orchestrator| {
-                orchestrator.unpause(Some(id)).map(|()| None)
+                orchestrator.resume(Some(id)).map(|()| None)
             })?
         }
         AdminStatement::RunSchedule(id) => {
@@ -105,27 +105,27 @@ pub(super) fn execute_command(node: &Node, statement: &AdminStatement) -> Result
 }
 
 /// Formats a planned rebalancing step as a row.
-fn planned_row(change: &RouteCommand) -> Row {
-    let (shards, source, target) = if let RouteCommand::Migrate { ranges, to, .. } = change {
-        (format_ranges(ranges), "", to.as_str())
-    } else if let RouteCommand::ChangeReplica { node, replaces, .. } = change {
-        (String::new(), replaces.as_str(), node.as_str())
-    } else {
-        Default::default()
+fn planned_row(change: &PlannedChange) -> Row {
+    let subject = match change {
+        PlannedChange::Migrate { shards, group } => [Some(shards), None, Some(group)],
+        PlannedChange::Add { node, replaces, .. } => [None, replaces.as_ref(), Some(node)],
+        PlannedChange::Remove { node, .. } => [None, Some(node), None],
+        PlannedChange::Switchover { to, .. } => [None, None, Some(to)],
+        PlannedChange::Abort { .. } => [None, None, None],
     };
-    let texts = [shards.as_str(), source, target, "planned"].map(SqlValue::text);
-    [SqlValue::Null].into_iter().chain(texts).collect()
+    let texts = subject.map(SqlValue::optional_text);
+    [SqlValue::Null].into_iter().chain(texts).chain([SqlValue::text("planned")]).collect()
 }
 
 /// Returns the migrations in progress that match `is_wanted`.
-fn migration_rows(node: &Node, is_wanted: impl Fn(&MigrationOverview) -> bool) -> Result<Vec<Row>> {
-    let row = |migration: MigrationOverview| {
+fn migration_rows(node: &Node, is_wanted: impl Fn(&MigrationStatus) -> bool) -> Result<Vec<Row>> {
+    let row = |migration: MigrationStatus| {
         vec![
             SqlValue::integer(migration.id),
-            SqlValue::text(migration.shards),
-            SqlValue::text(migration.from),
-            SqlValue::text(migration.to),
-            SqlValue::text(migration.step),
+            SqlValue::optional_text(migration.subject.shards()),
+            SqlValue::optional_text(migration.subject.source()),
+            SqlValue::optional_text(migration.subject.target()),
+            SqlValue::text(migration.step.as_str()),
         ]
     };
     Ok(node
@@ -152,20 +152,24 @@ fn decommission_rows(name: &str, plan: &ShardPlan) -> Vec<Row> {
     }
     let mut rows = vec![row("", format!("decommission {name}"), "")];
     for change in &plan.changes {
-        if let RouteCommand::Switchover { group, node } = change {
-            rows.push(row(group, format!("{node} becomes primary"), ""));
-        } else if let RouteCommand::ChangeReplica { group, node, replaces } = change {
-            let action = match (node.as_str(), replaces.as_str()) {
-                ("", old) => format!("{old} is removed"),
-                (new, "") => format!("{new} is added"),
-                (new, old) => format!("{new} replaces {old}"),
-            };
-            rows.push(row(group, action, ""));
-        } else if let RouteCommand::Migrate { ranges, to, .. } = change {
-            rows.push(row(to, format!("{to} receives shards {}", format_ranges(ranges)), ""));
-        } else if let RouteCommand::Abort(id) = change {
-            rows.push(row("", format!("migration {id} is aborted"), ""));
-        }
+        let (group, step) = match change {
+            PlannedChange::Switchover { group, to } => (group, format!("{to} becomes primary")),
+            PlannedChange::Remove { group, node } => (group, format!("{node} is removed")),
+            PlannedChange::Add { group, node, replaces: None } => {
+                (group, format!("{node} is added"))
+            }
+            PlannedChange::Add { group, node, replaces: Some(old) } => {
+                (group, format!("{node} replaces {old}"))
+            }
+            PlannedChange::Migrate { shards, group } => {
+                (group, format!("{group} receives shards {shards}"))
+            }
+            PlannedChange::Abort { migration: id } => {
+                rows.push(row("", format!("migration {id} is aborted"), ""));
+                continue;
+            }
+        };
+        rows.push(row(group, step, ""));
     }
     rows.extend(plan.notes.iter().map(|note| row("", "note".to_owned(), note)));
     rows

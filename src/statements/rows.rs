@@ -6,14 +6,16 @@ use super::sqlstate::{SqlState, StatementError};
 use super::statement::{ROWS_MAX, RoutingKey, RowFilter};
 use super::table::{SqlValue, Table};
 use crate::base::clock::NS_PER_MS;
+use crate::base::time::millis;
 use crate::base::{Error, Key, Result, Status};
 use crate::engine::LedgerReader;
 use crate::ledger::schedules::RunInfo;
 use crate::ledger::{LockMode, LockView};
 use crate::node::{Node, PeerState};
 use crate::replication::{GroupStatus, ReplicaStatus};
+use crate::replication::{MigrationStatus, RangeStatus};
 use crate::status;
-use crate::status::{LevelReader, NodeCallbackError, RangeOverview, next_ticks};
+use crate::status::{LevelReader, NodeCallbackError, next_ticks};
 
 /// Page size range for lock scans. The page size follows the statement's `LIMIT`. A lock may yield
 /// no rows: `SHOW WAITERS` skips the locks that have no waiters. Without a minimum page size,
@@ -113,9 +115,9 @@ pub(super) fn routing(
     let (primary, token) = primary_columns(range);
     Ok(vec![
         SqlValue::integer(shard),
-        SqlValue::text(&range.group),
+        SqlValue::optional_text(range.group.as_ref()),
         primary,
-        SqlValue::text(&range.address),
+        SqlValue::optional_text(range.address.as_ref()),
         token,
     ])
 }
@@ -373,21 +375,18 @@ fn waiter_rows(lock: &LockView, rows: &mut Vec<Row>) {
     }));
 }
 
-fn primary_columns(range: &RangeOverview) -> (SqlValue, SqlValue) {
-    match &range.primary {
-        Some((name, token)) => (SqlValue::text(name), SqlValue::integer(token.0)),
-        None => (SqlValue::Null, SqlValue::Null),
-    }
+fn primary_columns(range: &RangeStatus) -> (SqlValue, SqlValue) {
+    (SqlValue::optional_text(range.primary.as_ref()), SqlValue::optional(range.epoch))
 }
 
-fn range(range: &RangeOverview) -> Row {
+fn range(range: &RangeStatus) -> Row {
     let (primary, token) = primary_columns(range);
     vec![
-        SqlValue::integer(range.first),
-        SqlValue::integer(range.last),
-        SqlValue::text(&range.group),
+        SqlValue::integer(range.shards.first),
+        SqlValue::integer(range.shards.last),
+        SqlValue::optional_text(range.group.as_ref()),
         primary,
-        SqlValue::text(&range.address),
+        SqlValue::optional_text(range.address.as_ref()),
         token,
         SqlValue::text(range.replicas.join(" ")),
     ]
@@ -396,19 +395,21 @@ fn range(range: &RangeOverview) -> Row {
 fn group(group: &GroupStatus) -> Row {
     vec![
         SqlValue::text(&group.name),
-        SqlValue::text(group.mode.as_str()),
-        SqlValue::text(group.primary.as_deref().unwrap_or_default()),
+        SqlValue::text(group.settings.mode.as_str()),
+        SqlValue::optional_text(group.primary.as_ref()),
         SqlValue::optional(group.epoch),
-        SqlValue::integer(group.size),
+        SqlValue::integer(group.settings.size),
         SqlValue::integer(group.in_sync_count()),
-        SqlValue::integer(group.min_in_sync),
-        SqlValue::Boolean(group.durable),
+        SqlValue::integer(group.settings.min_in_sync),
+        SqlValue::Boolean(group.settings.durable),
         SqlValue::optional(group.floor.map(|floor| floor.epoch)),
         SqlValue::optional(group.floor.map(|floor| floor.offset)),
-        SqlValue::optional(group.epoch.map(|_| group.max_loss_ms)),
+        SqlValue::optional(group.epoch.and(group.max_loss).map(millis)),
         SqlValue::integer(group.shards),
         SqlValue::text(group.unsafe_options.join(" ")),
-        SqlValue::text(group.problems.join("; ")),
+        SqlValue::optional_text(group.problem_summary()),
+        SqlValue::text(group.state.as_str()),
+        SqlValue::text(group.settings.to_string()),
     ]
 }
 
@@ -422,12 +423,12 @@ fn replicas(group: &GroupStatus) -> Vec<Row> {
             SqlValue::Boolean(replica.alive),
             SqlValue::Boolean(replica.in_sync),
             SqlValue::Boolean(replica.proven),
-            SqlValue::text(replica.data),
+            SqlValue::text(replica.data.as_str()),
             SqlValue::optional(replica.position.map(|position| position.epoch)),
             SqlValue::optional(replica.position.map(|position| position.offset)),
-            SqlValue::optional(replica.lag_ms),
+            SqlValue::optional(replica.lag.map(millis)),
             SqlValue::optional(replica.lag_offset),
-            SqlValue::text(replica.state),
+            SqlValue::text(replica.state.as_str()),
         ]
     };
     group.replicas.iter().map(row).collect()
@@ -437,7 +438,7 @@ fn callback_error(NodeCallbackError { node, error }: &NodeCallbackError) -> Row 
     vec![
         SqlValue::text(node),
         SqlValue::text(&error.callback),
-        SqlValue::text(&error.group),
+        SqlValue::optional_text(error.group.as_ref()),
         SqlValue::Boolean(error.is_failing),
         SqlValue::text(&error.message),
     ]
@@ -461,18 +462,18 @@ fn events(node: &Node, reader: &LevelReader<'_>) -> Result<Vec<Row>> {
 }
 
 fn migrations(reader: &LevelReader<'_>) -> Result<Vec<Row>> {
-    let row = |migration: crate::status::MigrationOverview| {
+    let row = |migration: MigrationStatus| {
         vec![
             SqlValue::integer(migration.id),
-            SqlValue::text(migration.shards),
-            SqlValue::text(migration.from),
-            SqlValue::text(migration.to),
-            SqlValue::text(migration.step),
+            SqlValue::optional_text(migration.subject.shards()),
+            SqlValue::optional_text(migration.subject.source()),
+            SqlValue::optional_text(migration.subject.target()),
+            SqlValue::text(migration.step.as_str()),
             SqlValue::integer(migration.copied),
             SqlValue::optional(Some(migration.total).filter(|total| *total != 0)),
             SqlValue::milliseconds(migration.age),
             SqlValue::milliseconds(migration.idle),
-            SqlValue::text(migration.note),
+            SqlValue::optional_text(migration.note),
         ]
     };
     Ok(reader.migrations()?.into_iter().map(row).collect())

@@ -73,6 +73,10 @@ impl SqlValue {
         number.map_or(SqlValue::Null, SqlValue::integer)
     }
 
+    pub(super) fn optional_text(text: Option<impl ToString>) -> SqlValue {
+        text.map_or(SqlValue::Null, |text| SqlValue::text(text.to_string()))
+    }
+
     pub(super) fn milliseconds(time: Duration) -> SqlValue {
         SqlValue::integer(time.as_millis())
     }
@@ -336,6 +340,8 @@ const GROUPS: &[Column] = &[
     integer("shards", "number of shards that the group owns"),
     text("unsafe_options", "unsafe options that are enabled"),
     text("problems", "what keeps the group from being healthy; null if nothing does"),
+    text("state", "serving, promoting, electing, blocked or frozen"),
+    text("settings", "all group settings, as name=value pairs"),
 ];
 
 const REPLICAS: &[Column] = &[
@@ -353,8 +359,8 @@ const REPLICAS: &[Column] = &[
     integer("lag_offset", "the primary's offset minus the replica's; null if unknown"),
     text(
         "state",
-        "`primary`, `in sync`, `syncing` (in the in-sync set, but empty or resyncing), \
-         `unproven`, `learner` (outside the in-sync set), `down` or `unknown`",
+        "`primary`, `in_sync`, `syncing` (in the in-sync set, but empty or resyncing), \
+         `unproven`, `out_of_sync` (outside the in-sync set), `down` or `unknown`",
     ),
 ];
 

@@ -262,9 +262,9 @@ fn member_lagging(status: &StatusView) -> Vec<Finding> {
 }
 
 fn group_finding(status: &StatusView, group: &GroupStatus, title: String, effect: &str) -> Finding {
-    let details = match group.problems.join("; ") {
-        problems if problems.is_empty() => String::new(),
-        problems => format!(" Status: {problems}."),
+    let details = match group.problem_summary() {
+        None => String::new(),
+        Some(problems) => format!(" Status: {problems}."),
     };
     Finding {
         node: String::new(),
@@ -289,9 +289,9 @@ fn group_below_min_in_sync(status: &StatusView) -> Vec<Finding> {
         let title = format!("Group {} cannot acknowledge writes", escaped(&group.name));
         let consequence = format!(
             "Writes wait until {} replicas are running and in sync; currently {running}.",
-            group.min_in_sync
+            group.settings.min_in_sync
         );
-        (running < group.min_in_sync as usize)
+        (running < group.settings.min_in_sync as usize)
             .then(|| group_finding(status, group, title, &consequence))
     };
     status.known_groups().filter(|group| group.primary.is_some()).filter_map(finding).collect()
@@ -304,9 +304,10 @@ fn group_under_replicated(status: &StatusView) -> Vec<Finding> {
         let consequence = format!(
             "In sync: {current} of {}. If the primary fails, an automatic failover may not be \
              possible.",
-            count(group.size.into(), "replica"),
+            count(group.settings.size.into(), "replica"),
         );
-        (current < group.size as usize).then(|| group_finding(status, group, title, &consequence))
+        (current < group.settings.size as usize)
+            .then(|| group_finding(status, group, title, &consequence))
     };
     status.known_groups().filter(|group| group.primary.is_some()).filter_map(finding).collect()
 }
@@ -314,13 +315,13 @@ fn group_under_replicated(status: &StatusView) -> Vec<Finding> {
 fn callback_failing(status: &StatusView) -> Vec<Finding> {
     let failing = status.callback_errors.iter().flatten().filter(|row| row.error.is_failing);
     let finding = |NodeCallbackError { node, error }: &NodeCallbackError| {
-        let group = match error.group.as_str() {
-            "" => String::new(),
-            group => format!(" for group {}", escaped(group)),
+        let group = match &error.group {
+            None => String::new(),
+            Some(group) => format!(" for group {}", escaped(group)),
         };
         Finding {
             node: node.clone(),
-            subject: error.group.clone(),
+            subject: error.group.clone().unwrap_or_default(),
             title: format!("The {} callback of {} is failing", error.callback, escaped(node)),
             text: format!("Last error{group}: {}", error.message),
             fix: command(status, "exec 'SHOW CALLBACK_ERRORS'"),

@@ -17,10 +17,9 @@ pub use self::format::format_duration;
 pub use self::ledger_events::{LedgerEvent, LedgerEvents};
 pub(crate) use self::overview::next_ticks;
 pub use self::overview::{
-    BusyLock, GroupOverview, LedgerOverview, MigrationOverview, NodeCallbackError, RouteOverview,
-    ScheduleOverview,
+    BusyLock, GroupOverview, LedgerOverview, NodeCallbackError, RouteOverview, ScheduleOverview,
 };
-pub(crate) use self::reader::{LevelReader, RangeOverview};
+pub(crate) use self::reader::LevelReader;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -41,6 +40,7 @@ use crate::base::escape::escape;
 use crate::base::sync::lock;
 use crate::node::{LedgerLease, LockMode, MemberHealth, MemberReportResult, Node};
 use crate::orchestrator::{RunScope, RunState};
+use crate::replication::{MigrationStatus, MigrationSubject};
 
 /// Timeout for collecting member reports.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -525,18 +525,18 @@ fn tick_summary(ticks: Vec<i64>, now_ms: i64) -> (NextTicks, Option<i64>) {
     }
 }
 
-fn migration_row(row: &MigrationOverview) -> MigrationRow {
+fn migration_row(row: &MigrationStatus) -> MigrationRow {
     let (done, total) = (row.copied, row.total);
     let is_stuck = row.idle >= STALL_THRESHOLD;
     let shown = if total == 0 { String::new() } else { format!("{done} of {total} copied") };
-    let text = if row.note.is_empty() { shown } else { row.note.clone() };
+    let text = row.note.clone().unwrap_or(shown);
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     MigrationRow {
         id: row.id,
-        shard: if row.shards.is_empty() { "replica".to_owned() } else { row.shards.clone() },
-        from: row.from.clone(),
-        to: row.to.clone(),
-        step: row.step,
+        shard: row.subject.shards().unwrap_or_else(|| "replica".to_owned()),
+        from: row.subject.source().unwrap_or_default().to_owned(),
+        to: row.subject.target().unwrap_or_default().to_owned(),
+        step: row.step.as_str(),
         progress: if total == 0 { 0.0 } else { (done as f64 / total as f64).min(1.0) },
         for_ms: ms(row.age),
         text,
@@ -562,13 +562,13 @@ fn shard_map(routes: &RouteOverview, members: &[MemberRow]) -> ShardMap {
         group(at).map_or(Vec::new(), |g| g.replicas.iter().filter_map(index_of).collect())
     });
     let mut moving = BTreeMap::new();
-    for row in routes.migrations.iter().filter(|row| !row.shards.is_empty()) {
-        let to = routes.groups.iter().find(|group| group.name == row.to);
+    for row in &routes.migrations {
+        let MigrationSubject::Shards { shards, from, to } = &row.subject else { continue };
+        let to = routes.groups.iter().find(|group| group.name == *to);
         let Some(to) = to.and_then(|group| index_of(group.primary.as_ref()?)) else { continue };
-        let is_migrating =
-            |column: &String| row.shards.split(',').any(|range| range_contains(range, column));
-        let migrating = columns.iter().enumerate().filter(|(_, column)| {
-            if routes.owners.is_empty() { **column == row.from } else { is_migrating(column) }
+        let is_migrating = |shard: u32| shards.iter().any(|range| range.shards().contains(&shard));
+        let migrating = columns.iter().enumerate().filter(|(at, column)| {
+            if routes.owners.is_empty() { *column == from } else { is_migrating(*at as u32) }
         });
         moving.extend(migrating.map(|(at, _)| (at, to)));
     }
@@ -584,15 +584,6 @@ fn shard_map(routes: &RouteOverview, members: &[MemberRow]) -> ShardMap {
         lost: down.chain(unreachable).find_map(index_of),
         groups: routes.owners.is_empty().then_some(columns),
         members: nodes,
-    }
-}
-
-/// Returns whether a shard range such as `7` or `0-4095` contains `shard`.
-fn range_contains(range: &str, shard: &str) -> bool {
-    let (first, last) = range.split_once('-').unwrap_or((range, range));
-    match (first.parse::<u32>(), last.parse::<u32>(), shard.parse::<u32>()) {
-        (Ok(first), Ok(last), Ok(shard)) => (first..=last).contains(&shard),
-        _ => false,
     }
 }
 
@@ -738,7 +729,24 @@ mod tests {
     fn migration_is_stuck_after_a_minute_without_progress() {
         for (seconds, is_stuck) in [(59, false), (60, true)] {
             let idle = Duration::from_secs(seconds);
-            let migration = MigrationOverview { idle, ..MigrationOverview::default() };
+            let migration = MigrationStatus {
+                id: 1,
+                rev: 1,
+                subject: MigrationSubject::Shards {
+                    shards: Vec::new(),
+                    from: "a".into(),
+                    to: "b".into(),
+                },
+                step: crate::replication::MigrationStep::Copy,
+                attempt: 0,
+                copied: 0,
+                total: 0,
+                pause: None,
+                age: idle,
+                idle,
+                note: None,
+                end: None,
+            };
             assert_eq!(migration_row(&migration).stuck, is_stuck);
         }
     }

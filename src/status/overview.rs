@@ -1,28 +1,22 @@
 //! A summary of the ledger for operators: locks, schedules, groups and shards.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use serde::Serialize;
 
 use super::ledger_events::LedgerEvent;
-use super::reader::{read_groups, read_primaries};
 use crate::base::clock::NS_PER_MS;
-use crate::base::sync::lock;
 use crate::base::{Key, Result};
 use crate::engine::{LedgerReader, LocalLedger};
 use crate::ledger::catalog::CatalogHostRow;
-use crate::ledger::replication::{
-    CallbackError, GroupReplica, GroupRow, Migration, MigrationKind, RouteTable,
-};
+use crate::ledger::replication::{CallbackError, GroupId, GroupReplica, GroupRow, RouteTable};
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{HistoryRecord, OrchestratorStatus, Schedule, ScheduleInfo};
 use crate::ledger::{BusiestLocks, PAGE_MAX, Query, QueryResult};
 use crate::node::Node;
 use crate::node::context::NodeContext;
 use crate::node::options::{Contenders, contenders};
-use crate::node::table_feed::{TableUpdate, read_table};
-use crate::replication::{GroupStatus, format_ranges};
+use crate::replication::{GroupStatus, MigrationStatus, RoutingSnapshot};
 
 /// Maximum number of schedules in an overview.
 const OVERVIEW_SCHEDULES_MAX: u32 = 200;
@@ -77,32 +71,6 @@ pub struct GroupOverview {
     pub shards: u32,
 }
 
-/// A shard or replica migration in a [`RouteOverview`].
-#[derive(Clone, Debug, Default)]
-pub struct MigrationOverview {
-    /// Migration ID.
-    pub id: u64,
-    /// The migrating shards, such as `0-4095`. Empty for a replica migration.
-    pub shards: String,
-    /// Source group or replica. Empty if there is none.
-    pub from: String,
-    /// Destination group or replica. Empty if there is none.
-    pub to: String,
-    /// Current step. A shard migration has `copy`, `fence` (writes are paused for the final copy)
-    /// and `cleanup`. A replica migration has `catch_up`, `replace` and `rollback`.
-    pub step: &'static str,
-    /// Amount of existing data copied so far, in the host's own unit.
-    pub copied: u64,
-    /// Estimated total amount, in the same unit; 0 if unknown.
-    pub total: u64,
-    /// Time since the migration was requested.
-    pub age: Duration,
-    /// Time since the last progress.
-    pub idle: Duration,
-    /// Status message from the primary. May be empty.
-    pub note: String,
-}
-
 /// The last error of a host callback on one node, in a [`RouteOverview`].
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct NodeCallbackError {
@@ -130,7 +98,7 @@ pub struct RouteOverview {
     /// Up to 200 callback errors. Callbacks that are still failing come first.
     pub callback_errors: Vec<NodeCallbackError>,
     /// Migrations in progress.
-    pub migrations: Vec<MigrationOverview>,
+    pub migrations: Vec<MigrationStatus>,
 }
 
 /// An operator's summary of the ledger, read from this node's copy, which may be stale.
@@ -155,10 +123,6 @@ pub struct LedgerOverview {
     /// The catalog hosts: the processes that have opened the schema catalog.
     pub hosts: Vec<CatalogHostRow>,
 }
-
-/// This node's copy of the routing table, which each overview brings up to date.
-#[derive(Default)]
-struct CachedRoutes(Mutex<RouteTable>);
 
 impl Node {
     /// Returns up to `limit` locks whose names start with `prefix`, longest queue first. Reads this
@@ -197,50 +161,35 @@ impl Node {
     }
 
     fn routes(&self, ledger: &LocalLedger<'_>) -> Result<RouteOverview> {
-        let cached = self.attached::<CachedRoutes>();
-        let mut table = lock(&cached.0);
-        let clock_ms = match read_table(ledger, table.rev, RouteTable::put)? {
-            TableUpdate::Changes(page) => {
-                page.rows.into_iter().for_each(|row| table.put(row));
-                table.rev = page.rev;
-                page.clock_ms
-            }
-            TableUpdate::Copy(copy, page) => {
-                *table = copy;
-                table.rev = page.rev;
-                page.clock_ms
-            }
-        };
-        let primaries = read_primaries(ledger, table.groups.values())?;
-        let has_primary = |group: &GroupRow| primaries.contains(&group.number);
+        let snapshot = RoutingSnapshot::read(self, ledger)?;
+        let view = snapshot.view();
+        let table = view.table;
+        let has_primary = |group: &GroupRow| view.primaries.contains_key(&group.name);
         let mut listed: Vec<&GroupRow> = table.groups.values().collect();
         listed.sort_by_cached_key(|group| (has_primary(group), !is_degraded_or_unsafe(group)));
         listed.truncate(OVERVIEW_STATUSES_MAX);
-        let mut callback_errors = callback_errors(&table);
+        let mut callback_errors = callback_errors(table);
         callback_errors.truncate(OVERVIEW_STATUSES_MAX);
         let groups = table.groups.values().take(OVERVIEW_GROUPS_MAX).map(|group| GroupOverview {
             name: group.name.clone(),
-            primary: has_primary(group).then(|| group.primary.clone()),
+            primary: view.primaries.get(&group.name).map(|primary| primary.node.clone()),
             replicas: group.members(),
-            size: group.size,
-            shards: table.owned(group.number),
+            size: group.settings.size,
+            shards: table.owned(group.id),
         });
         let shards = table.settings.shards;
-        let group_index =
-            |owner: u32| table.groups.keys().take(OVERVIEW_GROUPS_MAX).position(|n| *n == owner);
+        let group_index = |owner: GroupId| {
+            table.groups.keys().take(OVERVIEW_GROUPS_MAX).position(|n| *n == owner)
+        };
         let listed_shards = if shards as usize <= OVERVIEW_GROUPS_MAX { 0..shards } else { 0..0 };
         Ok(RouteOverview {
             shards,
             owners: listed_shards.map(|shard| table.owner(shard).and_then(group_index)).collect(),
             groups: groups.collect(),
             group_count: table.groups.len() as u64,
-            statuses: read_groups(ledger, &table, listed, &primaries)?,
+            statuses: snapshot.groups(ledger, listed)?,
             callback_errors,
-            migrations: table
-                .migrations
-                .values()
-                .map(|row| migration_overview(&table, row, clock_ms))
-                .collect(),
+            migrations: view.migrations(snapshot.clock).open,
         })
     }
 }
@@ -290,10 +239,9 @@ pub(crate) fn next_ticks(schedule: &Schedule, now_ms: i64) -> Vec<i64> {
 
 /// Returns whether a group is under-replicated or has an unsafe option enabled.
 fn is_degraded_or_unsafe(group: &GroupRow) -> bool {
-    let is_current = |r: &&GroupReplica| r.session.0 != 0 && r.in_sync && r.is_proven();
-    group.replicas.iter().filter(is_current).count() < group.size as usize
-        || group.unclean_election
-        || group.trust_restarted_disks
+    let is_current = |r: &&GroupReplica| r.session.is_some() && r.in_sync && r.is_proven();
+    group.replicas.iter().filter(is_current).count() < group.settings.size as usize
+        || !group.settings.unsafe_options().is_empty()
 }
 
 /// Returns the callback errors of all nodes. Callbacks that are still failing come first. Nodes
@@ -307,33 +255,4 @@ pub(crate) fn callback_errors(table: &RouteTable) -> Vec<NodeCallbackError> {
     }
     errors.sort_by_key(|row| !row.error.is_failing);
     errors
-}
-
-pub(crate) fn migration_overview(
-    table: &RouteTable,
-    row: &Migration,
-    clock_ms: u64,
-) -> MigrationOverview {
-    let (shards, from, to) = match &row.kind {
-        MigrationKind::Shards { ranges, from, to } => {
-            let name = |group: &u32| table.group_name(*group).to_owned();
-            (format_ranges(ranges), name(from), name(to))
-        }
-        MigrationKind::Replica { node, replaces, .. } => {
-            (String::new(), replaces.clone(), node.clone())
-        }
-    };
-    let since = |at_ms: u64| Duration::from_millis(clock_ms.saturating_sub(at_ms));
-    MigrationOverview {
-        id: row.id,
-        shards,
-        from,
-        to,
-        step: row.step.as_str(),
-        copied: row.copied,
-        total: row.total,
-        age: since(row.started_ms),
-        idle: since(row.progress_ms),
-        note: row.note.clone(),
-    }
 }

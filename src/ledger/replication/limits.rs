@@ -1,16 +1,20 @@
-//! Size limits of routing table operations, checked before an operation enters the Raft log.
+//! Validation of routing table operations for all front ends, done before an operation enters the
+//! Raft log.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::super::bounds::{check_bytes, check_count};
-use super::op::{PrimaryOp, RouteCommand, RouteOp};
-use super::row::{NodeSpec, ShardRange};
 use super::{
-    BALANCER_KEY, CALLBACK_ERRORS_MAX, COMMAND_NODES_MAX, GROUP_NAME_MAX, NODE_LABELS_MAX,
-    NODE_TEXT_MAX, NOTE_MAX, RANGES_MAX, REPLICAS_MAX, REPORTS_MAX,
+    BALANCER_KEY, CALLBACK_ERRORS_MAX, COMMAND_NODES_MAX, GROUP_NAME_MAX, GroupSpec, MigrationOp,
+    NODE_LABELS_MAX, NODE_TEXT_MAX, NOTE_MAX, NodeSpec, PrimaryOp, RANGES_MAX, REPLICAS_MAX,
+    REPORTS_MAX, ReplicaChange, ReplicationMode, RouteCommand, RouteOp, SHARDS_MAX, ShardRange,
 };
 use crate::base::ids::NODE_ID_MAX;
-use crate::base::{Error, Result};
+use crate::base::{Error, NodeId, Result};
+
+/// Upper limit of a migration's `max_pause`, which later attempts multiply.
+const PAUSE_MAX: Duration = Duration::from_millis(u32::MAX as u64);
 
 pub(super) fn check_op(op: &RouteOp) -> Result<()> {
     match op {
@@ -47,9 +51,15 @@ impl NodeSpec {
     /// [`crate::base::Status::InvalidArgument`], naming the field.
     pub fn check(&self) -> Result<()> {
         check_bytes("address", &self.address, NODE_TEXT_MAX)?;
-        check_bytes("group", &self.only_group, GROUP_NAME_MAX)?;
+        self.only_group.as_deref().map_or(Ok(()), check_group_name)?;
+        check_count("modes", self.modes.len(), ReplicationMode::ALL.len())?;
+        if self.modes.is_empty() {
+            let cause = "the host must support `sync` mode, `async` mode or both";
+            return Err(Error::invalid("modes", cause));
+        }
         check_count("errors", self.errors.len(), CALLBACK_ERRORS_MAX)?;
-        let mut texts = self.errors.iter().flat_map(|e| [&e.callback, &e.group, &e.message]);
+        let mut texts =
+            self.errors.iter().flat_map(|e| [&e.callback, &e.message].into_iter().chain(&e.group));
         texts.try_for_each(|text| check_bytes("errors", text, NOTE_MAX))?;
         check_labels(&self.labels)
     }
@@ -65,39 +75,88 @@ fn check_ranges(ranges: &[ShardRange]) -> Result<()> {
     Ok(())
 }
 
+fn check_name(field: &str, name: &str) -> Result<()> {
+    NodeId::from_argument(field, name).map(drop)
+}
+
+fn check_group_name(name: &str) -> Result<()> {
+    check_bytes("group", name, GROUP_NAME_MAX)?;
+    check_name("group", name)
+}
+
+fn check_names(field: &str, names: &[String], max: usize) -> Result<()> {
+    check_count(field, names.len(), max)?;
+    if names.is_empty() {
+        return Err(Error::invalid(field, "name at least one node"));
+    }
+    names.iter().try_for_each(|name| check_name(field, name))
+}
+
+fn check_transfer(ranges: &[ShardRange], group: &str) -> Result<()> {
+    check_group_name(group)?;
+    if ranges.is_empty() {
+        return Err(Error::invalid("shards", "name at least one shard"));
+    }
+    check_ranges(ranges)
+}
+
+fn check_group_spec(spec: &GroupSpec) -> Result<()> {
+    check_group_name(&spec.name)?;
+    check_names("replicas", &spec.replicas, REPLICAS_MAX)?;
+    for (index, node) in spec.replicas.iter().enumerate() {
+        if spec.replicas[..index].contains(node) {
+            return Err(Error::invalid("replicas", format_args!("{node} is listed twice")));
+        }
+    }
+    if let Some(primary) = &spec.primary {
+        check_name("primary", primary)?;
+        if !spec.replicas.contains(primary) {
+            return Err(Error::invalid(
+                "primary",
+                format_args!("{primary} is not one of the replicas"),
+            ));
+        }
+    }
+    check_ranges(&spec.shards)?;
+    spec.config.check()
+}
+
 fn check_command(command: &RouteCommand) -> Result<()> {
-    let name = |field: &str, name: &str| check_bytes(field, name, NODE_ID_MAX);
     match command {
-        RouteCommand::CreateGroup(group) => {
-            check_bytes("group", &group.name, GROUP_NAME_MAX)?;
-            check_count("replicas", group.replicas.len(), REPLICAS_MAX)?;
-            group.replicas.iter().try_for_each(|node| name("replicas", node))?;
-            name("primary", &group.primary)?;
-            check_ranges(&group.ranges)
+        RouteCommand::CreateGroup(spec) => check_group_spec(spec),
+        RouteCommand::AlterGroup { group, config } => {
+            check_group_name(group)?;
+            config.check_alterable()
         }
-        RouteCommand::AlterGroup(change) => name("group", &change.group),
-        RouteCommand::Migrate { ranges, to, .. } => {
-            name("to", to)?;
-            check_ranges(ranges)
+        RouteCommand::Migrate { ranges, to, max_pause } => {
+            if max_pause.is_some_and(|pause| pause < Duration::from_millis(1) || pause > PAUSE_MAX)
+            {
+                let cause = format_args!("must be between 1 and {} ms", PAUSE_MAX.as_millis());
+                return Err(Error::invalid("max_pause", cause));
+            }
+            check_transfer(ranges, to)
         }
-        RouteCommand::ChangeReplica { group, node, replaces } => {
-            name("group", group)?;
-            name("replica", node)?;
-            name("replaces", replaces)
+        RouteCommand::Assign { ranges, to } => check_transfer(ranges, to),
+        RouteCommand::ChangeReplica { group, change } => {
+            check_group_name(group)?;
+            match change {
+                ReplicaChange::Add(node) | ReplicaChange::Remove(node) => check_name("node", node),
+                ReplicaChange::Replace { old, new } => {
+                    check_name("node", new)?;
+                    check_name("replaces", old)
+                }
+            }
         }
         RouteCommand::Switchover { group, node } | RouteCommand::AcceptLoss { group, node } => {
-            name("group", group)?;
-            name("node", node)
+            check_group_name(group)?;
+            check_name("node", node)
         }
-        RouteCommand::DropGroup(group) => name("group", group),
-        RouteCommand::Evacuate(node) | RouteCommand::Restore(node) => name("node", node),
-        RouteCommand::Decommission(nodes) => {
-            check_count("nodes", nodes.len(), COMMAND_NODES_MAX)?;
-            nodes.iter().try_for_each(|node| name("nodes", node))
-        }
-        RouteCommand::Assign { ranges, to } => {
-            name("to", to)?;
-            check_ranges(ranges)
+        RouteCommand::DropGroup(group) => check_group_name(group),
+        RouteCommand::Evacuate(node) | RouteCommand::Restore(node) => check_name("node", node),
+        RouteCommand::Decommission(nodes) => check_names("nodes", nodes, COMMAND_NODES_MAX),
+        RouteCommand::DefineShards(shards) if !(1..=SHARDS_MAX).contains(shards) => {
+            let cause = format_args!("the number of shards must be between 1 and {SHARDS_MAX}");
+            Err(Error::invalid("number", cause))
         }
         RouteCommand::DefineShards(_)
         | RouteCommand::Abort(_)
@@ -108,8 +167,7 @@ fn check_command(command: &RouteCommand) -> Result<()> {
 
 fn check_primary_op(step: &PrimaryOp) -> Result<()> {
     match step {
-        PrimaryOp::Unfence { note, .. }
-        | PrimaryOp::Progress { note, .. }
+        PrimaryOp::Migrate { step: MigrationOp::Unfence { note, .. }, .. }
         | PrimaryOp::Abort { note, .. }
         | PrimaryOp::CancelSwitchover(note) => check_bytes("note", note, NOTE_MAX),
         PrimaryOp::Admit { node, .. }
@@ -119,12 +177,9 @@ fn check_primary_op(step: &PrimaryOp) -> Result<()> {
             check_count("holders", holders.len(), REPLICAS_MAX)?;
             holders.iter().try_for_each(|node| check_bytes("holders", node, NODE_ID_MAX))
         }
-        PrimaryOp::Fence { .. }
-        | PrimaryOp::Cutover { .. }
-        | PrimaryOp::CleanupDone(_)
+        PrimaryOp::Migrate { .. }
         | PrimaryOp::RemoveReplica(_)
         | PrimaryOp::Promoted { .. }
-        | PrimaryOp::AcknowledgeFence { .. }
         | PrimaryOp::HandOver { .. }
         | PrimaryOp::RaiseFloor { .. } => Ok(()),
     }

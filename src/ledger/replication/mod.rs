@@ -1,23 +1,21 @@
 //! The routing table: replica groups, the shards that they store, and migrations.
 //!
 //! The host database stores and replicates the data. The ledger decides which replica of a group
-//! becomes primary, and which group owns each shard. As in Kafka, each group has a set of *in-sync*
-//! replicas. The others are *learners* (unrelated to Raft learners).
+//! becomes primary, and which group owns each shard. As in Kafka, each group has a set of in-sync
+//! replicas.
 //!
-//! A primary holds the group's lock ([`group_lock_key`]), whose fencing token is its *epoch*. Every
+//! A primary holds the group's lock ([`group_lock_key`]), whose fencing token is its epoch. Every
 //! change that a primary proposes carries its epoch, so the ledger rejects changes from a deposed
 //! primary.
 //!
-//! This module is the ledger's side of failover and migration. `election` describes how a primary
-//! is chosen, and `replication::shard::migration` describes how shards move. A shard migration
-//! copies the data, *fences* the shards (pauses writes to them), and then *cuts over* (makes the
-//! target group their owner).
+//! This module is the ledger's side of failover and migration. `group::election` describes how a
+//! primary is chosen, and `replication::shard::migration` describes how shards move.
 //!
 //! Invariants after every operation:
 //! - A shard has at most one owner. A new migration of a shard can start only after the previous
 //!   one has cut over or been aborted.
 //! - The group's lock is granted only to the process that an election or a switchover has chosen.
-//! - A learner joins the in-sync set only when the primary admits it, or when the learner itself
+//! - A replica joins the in-sync set only when the primary admits it, or when that replica itself
 //!   becomes primary. There are two exceptions, which mark every replica as in sync: the first
 //!   election of a group that has no data, and a forced recovery (see `Routes::freeze`).
 //! - From `Fence` until `Cutover` or `Unfence`, a migrating shard stays fenced against writes, even
@@ -27,27 +25,38 @@
 mod command;
 mod group;
 mod limits;
+mod migration;
 mod op;
 mod row;
+mod shard;
 mod state;
 mod table;
 #[cfg(test)]
 mod tests;
 
-pub use group::election::{ElectionBlocker, REPORT_WAIT_MS, UNSAFE_WAIT_MS};
+pub(crate) use group::command::SpecDifference;
+pub use group::election::{ElectionBlocker, REPORT_WAIT, UNSAFE_WAIT};
 pub use group::placement::{Placement, Replacement};
 pub use group::position::{LogPosition, PositionHistory, ReplicaPosition};
 pub use group::progress::{GroupProgress, ReplicaProgress};
+pub use group::row::{
+    ElectionBasis, GroupId, GroupPhase, GroupReplica, GroupRow, PrimaryElect, Promotion,
+    PromotionCause, ReplicationMode,
+};
+pub use group::server::{CallbackError, NodeRow, NodeSpec, NodeState, ProcessIdentity};
+pub use group::settings::{
+    GROUP_SETTINGS, GroupConfig, GroupSetting, GroupSettingKind, GroupSettings, SettingsConflict,
+};
+pub use migration::{
+    AbortReason, FinishedMigration, Migration, MigrationKind, MigrationOutcome, MigrationStep,
+    ReplicaChange,
+};
 pub use op::{
-    GroupChange, GroupSpec, PositionReport, PrimaryOp, ProgressPage, RouteCommand, RouteOp,
+    GroupSpec, MigrationOp, PositionReport, PrimaryOp, ProgressPage, RouteCommand, RouteOp,
     RouteOutcome, RoutePage, RouteQuery, RouteQueryResult, RouteRejection,
 };
-pub use row::{
-    AbortReason, CallbackError, ElectionBasis, FinishedMigration, GroupPhase, GroupReplica,
-    GroupRow, Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow, NodeSpec,
-    NodeState, PageCursor, PrimaryElect, ProcessIdentity, PromotionCause, ReplicationMode,
-    RouteRow, RouteSettings, ShardRange,
-};
+pub use row::{PageCursor, RouteRow, RouteSettings};
+pub use shard::range::{ShardRange, format_ranges, parse_ranges};
 pub use state::{Routes, RoutesImage};
 pub use table::RouteTable;
 

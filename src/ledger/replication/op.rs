@@ -1,26 +1,20 @@
 //! Routing table operations, queries and their results.
-//!
-//! A *group* is a primary and its replicas. A replica outside the group's in-sync set is a
-//! *learner* (unrelated to Raft learners).
-//!
-//! A shard migration copies the data, *fences* the shards (pauses writes to them), and then *cuts
-//! over* (makes the target group their owner). After a forced recovery (a restart of the cluster
-//! from a state that lacks later log entries), the table is *frozen*: until an operator confirms
-//! that the table is correct, the ledger accepts only corrections to it. The *rebalancer* is the
-//! node that is elected to plan migrations automatically.
+
+use std::time::Duration;
 
 use super::super::issued_leases::RequiredLock;
-use super::group::position::{LogPosition, ReplicaPosition};
-use super::group::progress::GroupProgress;
-use super::row::{AbortReason, NodeSpec, PageCursor, ReplicationMode, RouteRow, ShardRange};
-use crate::base::Token;
+use super::{
+    AbortReason, GroupConfig, GroupId, GroupProgress, LogPosition, NodeSpec, PageCursor,
+    ReplicaChange, ReplicaPosition, ReplicationMode, RouteRow, SettingsConflict, ShardRange,
+};
 use crate::base::codec::{Decode, Encode};
+use crate::base::{LedgerTime, Token};
 
 /// A replica's report of its log position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct PositionReport {
     /// Group ID.
-    pub group: u32,
+    pub group: GroupId,
     /// The position.
     pub position: ReplicaPosition,
     /// The election round ([`super::GroupRow::round`]) in which the replica detached (stopped
@@ -39,8 +33,8 @@ pub enum RouteOp {
         /// What the node declares.
         spec: NodeSpec,
         /// ID of the previously registered process, if the caller has verified that the previous
-        /// process has exited; otherwise 0.
-        exited: u64,
+        /// process has exited.
+        exited: Option<u64>,
     },
     /// Clears the registration of the process with this ID.
     Leave(u64),
@@ -62,7 +56,7 @@ pub enum RouteOp {
     /// Starts an election in a group whose lease is free.
     OpenElection {
         /// Group ID.
-        group: u32,
+        group: GroupId,
         /// The group's `round` (the table revision at which its current phase started), as the
         /// caller saw it. The operation does nothing if the round has changed.
         round: u64,
@@ -101,40 +95,23 @@ pub struct GroupSpec {
     pub name: String,
     /// Nodes of the initial replicas, in order of preference for becoming primary.
     pub replicas: Vec<String>,
-    /// Target number of replicas; 0 for the length of `replicas`.
-    pub size: u32,
-    /// Minimum number of in-sync replicas required to acknowledge writes in `sync` mode; 0 for half
-    /// of `size`, rounded up.
-    pub min_in_sync: u32,
-    /// When a write is acknowledged.
-    pub mode: ReplicationMode,
-    /// Whether replicas confirm and report only what they have persisted. `None` means true in
-    /// `sync` mode and false in `async` mode.
-    pub durable: Option<bool>,
+
     /// The first primary: the replica whose existing data replaces that of the other replicas. If
     /// no replica is named, the group elects a primary only once every replica has reported that it
     /// has no data.
-    pub primary: String,
+    pub primary: Option<String>,
     /// Unassigned shards to assign to the new group.
-    pub ranges: Vec<ShardRange>,
+    pub shards: Vec<ShardRange>,
+    /// The settings that differ from their defaults.
+    pub config: GroupConfig,
 }
 
-/// New settings for a group. `None` keeps the current value.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct GroupChange {
-    /// Name of the group.
-    pub group: String,
-    /// Target number of replicas. Lowering it removes no replica.
-    pub size: Option<u32>,
-    /// Minimum number of in-sync replicas required to acknowledge writes in `sync` mode.
-    pub min_in_sync: Option<u32>,
-    /// Unsafe option: if no safe election is possible for 10 s, elect the furthest replica anyway.
-    pub unclean_election: Option<bool>,
-    /// Unsafe option for durable groups: if no safe election is possible for 10 s, assume that
-    /// restarted replicas have lost no records. The ledger then cannot detect a disk that has lost
-    /// only the writes since the replica's last position report. Replicas report every 250 ms by
-    /// default.
-    pub trust_restarted_disks: Option<bool>,
+impl GroupSpec {
+    /// Defines a group with default settings, no data and no shards.
+    pub fn new(name: &str, replicas: impl IntoIterator<Item = impl Into<String>>) -> GroupSpec {
+        let replicas = replicas.into_iter().map(Into::into).collect();
+        GroupSpec { name: name.to_owned(), replicas, ..GroupSpec::default() }
+    }
 }
 
 /// A command that changes groups, shards or nodes.
@@ -145,7 +122,12 @@ pub enum RouteCommand {
     /// Creates a group.
     CreateGroup(GroupSpec),
     /// Changes the settings of a group.
-    AlterGroup(GroupChange),
+    AlterGroup {
+        /// Name of the group.
+        group: String,
+        /// The new values.
+        config: GroupConfig,
+    },
     /// Deletes a group that owns no shards.
     DropGroup(String),
     /// Migrates shards to a group.
@@ -154,18 +136,15 @@ pub enum RouteCommand {
         ranges: Vec<ShardRange>,
         /// Name of the target group.
         to: String,
-        /// Maximum write pause of the first cutover attempt, in ms. 0 selects the `pause_ms` option
-        /// of the source group's primary.
-        budget_ms: u32,
+        /// See [`super::Migration::max_pause`].
+        max_pause: Option<Duration>,
     },
     /// Adds, removes or replaces a replica of a group.
     ChangeReplica {
         /// Name of the group.
         group: String,
-        /// Node of the replica to add; empty for none.
-        node: String,
-        /// Node of the replica to remove; empty for none.
-        replaces: String,
+        /// The change.
+        change: ReplicaChange,
     },
     /// Requests a switchover to an in-sync replica. In a group that has never had a primary, names
     /// the first primary instead.
@@ -211,60 +190,16 @@ pub enum PrimaryOp {
     /// Records that the elected replica has promoted its host: the database server now acts as
     /// primary.
     Promoted {
-        /// Upper bound on the time span of the writes that are lost if this primary fails, in ms.
-        max_loss_ms: u64,
+        /// TTL with which the replica holds the lease.
+        lease_ttl: Duration,
     },
-    /// Fences the migrating shards, which pauses writes to them.
-    Fence {
+    /// Advances a shard migration.
+    Migrate {
         /// Migration ID.
         id: u64,
-        /// Cutover attempt number.
-        attempt: u32,
+        /// The step.
+        step: MigrationOp,
     },
-    /// Acknowledges that the source group has paused writes to the migrating shards. The target
-    /// group's primary proposes this, and from then on does not redirect requests for the migrating
-    /// shards to the source.
-    AcknowledgeFence {
-        /// Migration ID.
-        id: u64,
-        /// Cutover attempt number.
-        attempt: u32,
-    },
-    /// Abandons a cutover attempt, so that writes resume at the source.
-    Unfence {
-        /// Migration ID.
-        id: u64,
-        /// Cutover attempt number.
-        attempt: u32,
-        /// Human-readable reason.
-        note: String,
-    },
-    /// Cuts over: transfers ownership of the shards to the target group.
-    Cutover {
-        /// Migration ID.
-        id: u64,
-        /// Cutover attempt number.
-        attempt: u32,
-        /// Epoch of the target primary that confirmed the copy.
-        target_epoch: Token,
-        /// Source log offset up to which the target has all writes.
-        position: u64,
-        /// Duration of the write pause, in microseconds.
-        pause_us: u64,
-    },
-    /// Records the progress of a migration and restarts the migration's stall timeout.
-    Progress {
-        /// Migration ID.
-        id: u64,
-        /// Amount of existing data copied so far.
-        copied: u64,
-        /// Estimated total amount of existing data.
-        total: u64,
-        /// Human-readable status.
-        note: String,
-    },
-    /// Completes a migration after the source has deleted its copy.
-    CleanupDone(u64),
     /// Aborts a migration before its cutover.
     Abort {
         /// Migration ID.
@@ -306,8 +241,8 @@ pub enum PrimaryOp {
     HandOver {
         /// The primary's final position.
         position: LogPosition,
-        /// How long writes have been paused, in microseconds.
-        pause_us: u64,
+        /// How long writes have been paused.
+        pause: Duration,
         /// Revision of the group's row, as for `Admit`.
         rev: u64,
     },
@@ -323,6 +258,50 @@ pub enum PrimaryOp {
     },
 }
 
+/// A step of a shard migration.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum MigrationOp {
+    /// Fences the migrating shards, which pauses writes to them.
+    Fence {
+        /// Cutover attempt number.
+        attempt: u32,
+    },
+    /// Acknowledges that the source group has paused writes to the migrating shards. The target
+    /// group's primary proposes this, and from then on does not redirect requests for the migrating
+    /// shards to the source.
+    AcknowledgeFence {
+        /// Cutover attempt number.
+        attempt: u32,
+    },
+    /// Abandons a cutover attempt, so that writes resume at the source.
+    Unfence {
+        /// Cutover attempt number.
+        attempt: u32,
+        /// Human-readable reason.
+        note: String,
+    },
+    /// Cuts over: transfers ownership of the shards to the target group.
+    Cutover {
+        /// Cutover attempt number.
+        attempt: u32,
+        /// Epoch of the target primary that confirmed the copy.
+        target_epoch: Token,
+        /// Source log offset up to which the target has all writes.
+        position: u64,
+        /// Duration of the write pause.
+        pause: Duration,
+    },
+    /// Records the progress of a migration and restarts the migration's stall timeout.
+    Progress {
+        /// Amount of existing data copied so far.
+        copied: u64,
+        /// Estimated total amount of existing data.
+        total: u64,
+    },
+    /// Completes a migration after the source has deleted its copy.
+    CleanupDone,
+}
+
 /// Reason for rejecting an operation. A rejected operation changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RouteRejection {
@@ -334,8 +313,8 @@ pub enum RouteRejection {
     /// The caller does not hold the required lock under the token that it sent. A cutover is also
     /// rejected in this way if the target group's primary has changed.
     NotPrimary {
-        /// Token of the lock's current holder; 0 if none.
-        current: Token,
+        /// Token of the lock's current holder.
+        current: Option<Token>,
     },
     /// The migration or the group is no longer in the state that the operation assumes.
     Stale,
@@ -346,11 +325,8 @@ pub enum RouteRejection {
     },
     /// The command's shards belong to more than one group.
     SeveralGroups,
-    /// The number of shards is already defined, or the requested number is out of range.
-    Defined {
-        /// Current number of shards; 0 if not defined.
-        shards: u32,
-    },
+    /// The number of shards is already defined.
+    AlreadyDefined,
     /// No such shard.
     NoShard,
     /// No such group.
@@ -378,12 +354,16 @@ pub enum RouteRejection {
     /// The previous membership change of the group is still in progress.
     MembershipChanging,
     /// The settings of the group contradict each other.
-    InvalidSettings,
+    InvalidSettings(SettingsConflict),
+    /// A host does not support this mode.
+    UnsupportedMode(ReplicationMode),
+    /// A node's session TTL is shorter than this lease TTL.
+    LeaseOutlastsSession(Duration),
     /// The group has a primary, or can elect one without losing data.
     HasPrimary,
     /// The replica is not in sync.
     NotInSync,
-    /// The group has no such replica, or a name in the command is missing, invalid or duplicated.
+    /// The group has no such replica.
     NoReplica,
     /// The node already has a replica of the group, or a group with this name exists with different
     /// replicas or settings.
@@ -393,12 +373,7 @@ pub enum RouteRejection {
     /// The group would have fewer than `min_in_sync` in-sync replicas.
     TooFewInSync,
     /// Too few nodes would remain to place the replicas of some groups.
-    TooFewNodes {
-        /// ID of the first such group.
-        group: u32,
-        /// Number of such groups.
-        count: u32,
-    },
+    TooFewNodes,
     /// Other nodes are being decommissioned.
     DecommissionInProgress,
     /// The group to delete has shards or a migration, or the shards for a new group already have an
@@ -442,14 +417,11 @@ pub enum RouteQuery {
     Page(Option<PageCursor>),
     /// Rows that have changed after this revision.
     Changes(u64),
-    /// Checks a `Decommission` command without executing it. Returns one human-readable message for
-    /// each group that would be left with too few nodes for its replicas.
-    Rejections(RouteCommand),
     /// An empty page, which carries the table's revision.
     Revision,
     /// The reported positions of the groups with these IDs, at most
     /// [`REPORTS_MAX`](super::REPORTS_MAX).
-    Progress(Vec<u32>),
+    Progress(Vec<GroupId>),
 }
 
 /// The reported positions of some groups.
@@ -457,10 +429,17 @@ pub enum RouteQuery {
 pub struct ProgressPage {
     /// Table revision at the time of the read.
     pub rev: u64,
-    /// Ledger time of the read, in ms.
-    pub clock_ms: u64,
+    /// Ledger time of the read.
+    pub clock: LedgerTime,
     /// One entry for each requested group that exists.
     pub groups: Vec<GroupProgress>,
+}
+
+impl ProgressPage {
+    /// Returns the positions of one group.
+    pub fn group(&self, id: GroupId) -> Option<&GroupProgress> {
+        self.groups.iter().find(|progress| progress.group == id)
+    }
 }
 
 /// A set of rows read from the routing table.
@@ -468,8 +447,8 @@ pub struct ProgressPage {
 pub struct RoutePage {
     /// Table revision at which the rows were read.
     pub rev: u64,
-    /// Ledger time of the read, in ms.
-    pub clock_ms: u64,
+    /// Ledger time of the read.
+    pub clock: LedgerTime,
     /// The rows.
     pub rows: Vec<RouteRow>,
     /// Cursor for the next page; `None` on the last page.
@@ -483,8 +462,6 @@ pub enum RouteQueryResult {
     Rows(RoutePage),
     /// The changes are too old or too large to return. The caller must read the whole table.
     Compacted,
-    /// Human-readable messages.
-    Messages(Vec<String>),
     /// Reported positions.
     Progress(ProgressPage),
 }

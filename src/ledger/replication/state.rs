@@ -1,10 +1,8 @@
 //! [`Routes`]: the routing table's state machine, a component of the ledger.
-//!
-//! A *group* is a primary and its replicas. A *forced recovery* restarts the cluster from a state
-//! that lacks later log entries. The table is then *frozen*: until an operator confirms that the
-//! table is correct, the ledger accepts only corrections to it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
 
 use super::super::component::{Component, ComponentContext, Eligibility, LockEffect, QueryContext};
 use super::super::history::HistoryEvent;
@@ -12,22 +10,16 @@ use super::super::issued_leases::RequiredLock;
 use super::super::parts::split;
 use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
-use super::group::placement::Placement;
-use super::group::progress::GroupProgress;
-use super::op::{
-    PrimaryOp, ProgressPage, RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteQuery,
-    RouteQueryResult, RouteRejection,
+use super::{
+    ElectionBasis, FinishedMigration, GroupId, GroupPhase, GroupProgress, GroupRow, Migration,
+    MigrationKind, MigrationOp, MigrationOutcome, MigrationStep, NodeRow, PageCursor, PrimaryOp,
+    ProcessIdentity, ProgressPage, REPORTS_MAX, ROUTES_WATCH_KEY, RouteCommand, RouteOp,
+    RouteOutcome, RoutePage, RouteQuery, RouteQueryResult, RouteRejection, RouteRow, RouteSettings,
+    RouteTable, ShardRange, group_lock_key, group_of, limits,
 };
-use super::row::{
-    ElectionBasis, FinishedMigration, GroupPhase, GroupRow, Migration, MigrationKind,
-    MigrationOutcome, MigrationStep, NodeRow, PageCursor, ProcessIdentity, RouteRow, RouteSettings,
-    ShardRange,
-};
-use super::table::RouteTable;
-use super::{REPORTS_MAX, ROUTES_WATCH_KEY, group_lock_key, group_of, limits};
 use crate::base::codec::{self, Decode, Encode};
 use crate::base::mutant::mutant;
-use crate::base::{Key, Result, SessionId};
+use crate::base::{FeatureLevel, Key, LedgerTime, Result, SessionId, Token};
 
 /// Maximum number of entries in the change log.
 const CHANGE_LOG_MAX: usize = 4_096;
@@ -41,7 +33,7 @@ const CHANGES_BYTES: usize = 512 << 10;
 enum RouteKey {
     Settings,
     Node(String),
-    Group(u32),
+    Group(GroupId),
     Migration(u64),
     Finished(u64),
     Shards(ShardRange),
@@ -52,9 +44,9 @@ enum RouteKey {
 pub struct Routes {
     pub(super) table: RouteTable,
     /// Reported positions, by group ID.
-    pub(super) progress: BTreeMap<u32, GroupProgress>,
-    /// Index of [`GroupProgress::timer_ms`], as (ledger time, group ID).
-    timers: BTreeSet<(u64, u32)>,
+    pub(super) progress: BTreeMap<GroupId, GroupProgress>,
+    /// Index of [`GroupProgress::timer`], as (ledger time, group ID).
+    timers: BTreeSet<(LedgerTime, GroupId)>,
     /// Change log for incremental reads: the revision and key of each changed row, oldest first.
     changes: VecDeque<(u64, RouteKey)>,
     /// `changes` contains every change after this revision.
@@ -91,8 +83,7 @@ impl RouteEffects {
 /// Context of one operation on the table. Tracks the rows that the operation changes.
 pub(super) struct RouteChange<'a> {
     pub(super) routes: &'a mut Routes,
-    /// Ledger time, in ms.
-    pub(super) now: u64,
+    pub(super) now: LedgerTime,
     /// The table's new revision if the operation changes anything.
     pub(super) rev: u64,
     changed: bool,
@@ -109,17 +100,17 @@ impl RouteChange<'_> {
     }
 
     /// Returns the reported positions of an existing group.
-    pub(super) fn progress(&mut self, group: u32) -> &mut GroupProgress {
+    pub(super) fn progress(&mut self, group: GroupId) -> &mut GroupProgress {
         let new = || GroupProgress { group, ..GroupProgress::default() };
         self.routes.progress.entry(group).or_insert_with(new)
     }
 
     /// Sets or clears the time at which [`RouteChange::on_timer`] is called for a group.
-    pub(super) fn set_timer(&mut self, group: u32, timer_ms: Option<u64>) {
-        if let Some(old_ms) = std::mem::replace(&mut self.progress(group).timer_ms, timer_ms) {
-            self.routes.timers.remove(&(old_ms, group));
+    pub(super) fn set_timer(&mut self, group: GroupId, timer: Option<LedgerTime>) {
+        if let Some(old) = std::mem::replace(&mut self.progress(group).timer, timer) {
+            self.routes.timers.remove(&(old, group));
         }
-        self.routes.timers.extend(timer_ms.map(|at_ms| (at_ms, group)));
+        self.routes.timers.extend(timer.map(|at| (at, group)));
     }
 
     fn log_change(&mut self, key: RouteKey) {
@@ -161,11 +152,11 @@ impl RouteChange<'_> {
     pub(super) fn put_group(&mut self, row: GroupRow) {
         let table = self.table();
         debug_assert!(
-            (1..=table.settings.last_group).contains(&row.number),
+            (1..=table.settings.groups_created).contains(&row.id.0),
             "the group ID must have been issued"
         );
         debug_assert!(
-            table.group(&row.name).is_none_or(|existing| existing.number == row.number),
+            table.group(&row.name).is_none_or(|existing| existing.id == row.id),
             "group names must be unique"
         );
         debug_assert!(!row.replicas.is_empty(), "a group must have a replica");
@@ -173,38 +164,38 @@ impl RouteChange<'_> {
             row.replicas.iter().all(|replica| table.nodes.contains_key(&replica.node)),
             "replicas must be on registered nodes"
         );
-        debug_assert!((1..=row.size).contains(&row.min_in_sync), "min_in_sync must be 1 to size");
-        self.log_change(RouteKey::Group(row.number));
+        debug_assert!(row.settings.check().is_ok(), "the settings must be consistent");
+        self.log_change(RouteKey::Group(row.id));
         if matches!(row.phase, GroupPhase::Elected(_)) {
             self.effects.group_locks.extend(group_lock_key(&row.name));
         }
-        self.progress(row.number).replicas.retain(|node, _| row.replica(node).is_some());
+        self.progress(row.id).replicas.retain(|node, _| row.replica(node).is_some());
         self.routes.table.put(RouteRow::Group(GroupRow { rev: self.rev, ..row }));
     }
 
     /// Records that a migration moves `ranges` into or out of a group. The row's revision does not
-    /// change, because the rebalancer (the node that plans migrations) bases several commands on
+    /// change, because the rebalancer bases several commands on
     /// one table revision. A newer row revision would make the ledger reject the remaining
     /// commands.
-    pub(super) fn record_migrated(&mut self, number: u32, ranges: &[ShardRange]) {
-        let Some(mut group) = self.table().groups.get(&number).cloned() else { return };
+    pub(super) fn record_migrated(&mut self, id: GroupId, ranges: &[ShardRange]) {
+        let Some(mut group) = self.table().groups.get(&id).cloned() else { return };
         let span = |a: ShardRange, b: ShardRange| ShardRange {
             first: a.first.min(b.first),
             last: a.last.max(b.last),
         };
         let migrated = ranges.iter().copied().chain(group.migrated).reduce(span);
         if std::mem::replace(&mut group.migrated, migrated) != migrated {
-            self.log_change(RouteKey::Group(group.number));
+            self.log_change(RouteKey::Group(group.id));
             self.routes.table.put(RouteRow::Group(group));
         }
     }
 
-    pub(super) fn remove_group(&mut self, number: u32) {
-        debug_assert!(self.table().owned(number) == 0, "a deleted group must own no shards");
-        self.log_change(RouteKey::Group(number));
-        self.set_timer(number, None);
-        self.routes.progress.remove(&number);
-        self.routes.table.put(RouteRow::GroupDeleted(number));
+    pub(super) fn remove_group(&mut self, id: GroupId) {
+        debug_assert!(self.table().owned(id) == 0, "a deleted group must own no shards");
+        self.log_change(RouteKey::Group(id));
+        self.set_timer(id, None);
+        self.routes.progress.remove(&id);
+        self.routes.table.put(RouteRow::GroupDeleted(id));
     }
 
     pub(super) fn put_migration(&mut self, row: Migration) {
@@ -235,10 +226,10 @@ impl RouteChange<'_> {
         self.log_change(RouteKey::Finished(row.id));
         self.routes.table.migrations.remove(&row.id);
         let row = Migration { rev: self.rev, ..row };
-        self.routes.table.add_to_history(FinishedMigration { row, end, ended_ms: self.now });
+        self.routes.table.add_to_history(FinishedMigration { row, end, ended_at: self.now });
     }
 
-    pub(super) fn set_owner(&mut self, range: ShardRange, group: u32) {
+    pub(super) fn set_owner(&mut self, range: ShardRange, group: GroupId) {
         debug_assert!(self.table().groups.contains_key(&group), "a shard's owner must exist");
         debug_assert!(range.last < self.table().settings.shards, "the shards must exist");
         self.log_change(RouteKey::Shards(range));
@@ -265,11 +256,14 @@ impl Routes {
         for node in self.table.nodes.values_mut() {
             // In the lost changes, the node may have deleted data or rejoined a former group. Its
             // pending deletions may thus be wrong, so discard them.
-            (node.spec.process, node.drops) = (ProcessIdentity::default(), Vec::new());
+            node.spec.process = ProcessIdentity::default();
+            node.drops = Vec::new();
         }
         for group in self.table.groups.values_mut() {
-            (group.phase, group.round, group.rev) = (GroupPhase::Electing, rev, rev);
-            group.successor.clear();
+            group.phase = GroupPhase::Electing;
+            group.round = rev;
+            group.rev = rev;
+            group.successor = None;
             // Discard an operator's choice of primary, because the chosen replica may no longer
             // have the same data.
             group.basis = match &group.basis {
@@ -280,11 +274,13 @@ impl Routes {
             // The in-sync set may be out of date, so the election needs a report from every
             // replica. Marking all replicas as in sync and unproven has that effect.
             for replica in &mut group.replicas {
-                (replica.in_sync, replica.unproven_rev) = (true, rev);
+                replica.in_sync = true;
+                replica.unproven_rev = Some(rev);
             }
         }
         for progress in self.progress.values_mut() {
-            let (group, floor) = (progress.group, progress.floor);
+            let group = progress.group;
+            let floor = progress.floor;
             // Any replica may have been promoted in the changes that were lost.
             let winners = self.table.groups.get(&group).into_iter().flat_map(GroupRow::members);
             *progress =
@@ -309,10 +305,11 @@ impl Routes {
     /// Runs an operation, and increments the revision if it changes a row.
     fn change<R>(
         &mut self,
-        now: u64,
+        now: LedgerTime,
         action: impl FnOnce(&mut RouteChange<'_>) -> R,
     ) -> (R, RouteEffects) {
-        let (rev, effects) = (self.table.rev + 1, RouteEffects::default());
+        let rev = self.table.rev + 1;
+        let effects = RouteEffects::default();
         let mut change = RouteChange { routes: self, now, rev, changed: false, effects };
         let result = action(&mut change);
         let RouteChange { changed, effects, .. } = change;
@@ -323,13 +320,14 @@ impl Routes {
     }
 
     /// Returns the current state of each row that changed after revision `since`.
-    fn changes_after(&self, since: u64, clock_ms: u64) -> RouteQueryResult {
+    fn changes_after(&self, since: u64, clock: LedgerTime) -> RouteQueryResult {
         if since < self.compacted_rev || since > self.table.rev {
             return RouteQueryResult::Compacted;
         }
         let later = self.changes.iter().rev().take_while(|(rev, _)| *rev > since);
         let keys: BTreeSet<&RouteKey> = later.map(|(_, key)| key).collect();
-        let (mut rows, mut length) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut length = 0;
         for row in keys.into_iter().flat_map(|key| self.rows_of(key)) {
             length += codec::length(&row);
             if length > CHANGES_BYTES {
@@ -337,7 +335,7 @@ impl Routes {
             }
             rows.push(row);
         }
-        RouteQueryResult::Rows(RoutePage { rev: self.table.rev, clock_ms, rows, next: None })
+        RouteQueryResult::Rows(RoutePage { rev: self.table.rev, clock, rows, next: None })
     }
 
     fn rows_of(&self, key: &RouteKey) -> Vec<RouteRow> {
@@ -348,10 +346,10 @@ impl Routes {
                 || RouteRow::NodeDeleted(name.clone()),
                 |row| RouteRow::Node(row.clone()),
             ),
-            RouteKey::Group(number) => table
+            RouteKey::Group(id) => table
                 .groups
-                .get(number)
-                .map_or(RouteRow::GroupDeleted(*number), |row| RouteRow::Group(row.clone())),
+                .get(id)
+                .map_or(RouteRow::GroupDeleted(*id), |row| RouteRow::Group(row.clone())),
             RouteKey::Migration(id) => table
                 .migrations
                 .get(id)
@@ -362,7 +360,9 @@ impl Routes {
             }
             RouteKey::Shards(range) => {
                 let parts = table.parts(std::slice::from_ref(range));
-                return parts.map(|(part, group)| RouteRow::Shards(part, group)).collect();
+                return parts
+                    .filter_map(|(part, group)| Some(RouteRow::Shards(part, group?)))
+                    .collect();
             }
         }]
     }
@@ -374,38 +374,37 @@ impl Routes {
     ) -> impl Iterator<Item = (RouteRow, PageCursor)> {
         let table = &self.table;
         let section = |cursor: &PageCursor| match cursor {
-            PageCursor::Node(_) => 1,
+            PageCursor::Settings | PageCursor::Node(_) => 1,
             PageCursor::Group(_) => 2,
             PageCursor::Migration(_) => 3,
             PageCursor::Finished(_) => 4,
             PageCursor::Shard(_) => 5,
         };
         let at = after.map_or(0, section);
-        let settings = (at == 0)
-            .then(|| (RouteRow::Settings(table.settings), PageCursor::Node(String::new())));
+        let settings =
+            (at == 0).then(|| (RouteRow::Settings(table.settings), PageCursor::Settings));
         let node = match after {
-            Some(PageCursor::Node(name)) => name.as_str(),
-            _ => "",
+            Some(PageCursor::Node(name)) => Excluded(name.as_str()),
+            _ => Unbounded,
         };
         let nodes = (at <= 1).then(|| {
-            use std::ops::Bound::{Excluded, Unbounded};
-            let rows = table.nodes.range::<str, _>((Excluded(node), Unbounded));
+            let rows = table.nodes.range::<str, _>((node, Unbounded));
             rows.map(|(name, row)| (RouteRow::Node(row.clone()), PageCursor::Node(name.clone())))
         });
         let group = match after {
-            Some(PageCursor::Group(number)) => number.saturating_add(1),
-            _ => 0,
+            Some(PageCursor::Group(id)) => Excluded(*id),
+            _ => Unbounded,
         };
         let groups = (at <= 2).then(|| {
-            let rows = table.groups.range(group..);
-            rows.map(|(number, row)| (RouteRow::Group(row.clone()), PageCursor::Group(*number)))
+            let rows = table.groups.range((group, Unbounded));
+            rows.map(|(id, row)| (RouteRow::Group(row.clone()), PageCursor::Group(*id)))
         });
         let first_migration = match after {
-            Some(PageCursor::Migration(id)) => id.saturating_add(1),
-            _ => 0,
+            Some(PageCursor::Migration(id)) => Excluded(*id),
+            _ => Unbounded,
         };
         let migrations = (at <= 3).then(|| {
-            let rows = table.migrations.range(first_migration..);
+            let rows = table.migrations.range((first_migration, Unbounded));
             rows.map(|(id, row)| (RouteRow::Migration(row.clone()), PageCursor::Migration(*id)))
         });
         // The history is ordered by finish time, not by ID.
@@ -423,7 +422,7 @@ impl Routes {
             Some(PageCursor::Shard(shard)) => shard.saturating_add(1),
             _ => 0,
         };
-        let shards = table.ranges(shard).filter(|(_, group)| *group != 0);
+        let shards = table.ranges(shard).filter_map(|(range, group)| Some((range, group?)));
         let shards = shards
             .map(|(range, group)| (RouteRow::Shards(range, group), PageCursor::Shard(range.last)));
         settings
@@ -435,8 +434,8 @@ impl Routes {
             .chain(shards)
     }
 
-    fn page(&self, after: Option<&PageCursor>, clock_ms: u64) -> RoutePage {
-        let mut page = RoutePage { rev: self.table.rev, clock_ms, ..RoutePage::default() };
+    fn page(&self, after: Option<&PageCursor>, clock: LedgerTime) -> RoutePage {
+        let mut page = RoutePage { rev: self.table.rev, clock, ..RoutePage::default() };
         let mut length = 0;
         for (row, cursor) in self.rows_after(after) {
             length += codec::length(&row);
@@ -447,17 +446,6 @@ impl Routes {
             }
         }
         page
-    }
-
-    /// Returns one message for each group that a `Decommission` command would leave with too few
-    /// nodes for its replicas. Does not execute the command.
-    fn rejections(&self, command: &RouteCommand) -> Vec<String> {
-        let RouteCommand::Decommission(nodes) = command else { return Vec::new() };
-        let mut placement = Placement::new(&self.table, nodes.iter().map(String::as_str));
-        let describe = |group: &GroupRow| {
-            format!("too few nodes remain for group {} ({} replicas)", group.name, group.size)
-        };
-        placement.plan_replacements().1.into_iter().map(describe).collect()
     }
 }
 
@@ -488,7 +476,7 @@ impl Component for Routes {
         match op {
             RouteOp::Command { command, .. } => !matches!(
                 command,
-                RouteCommand::AlterGroup(_)
+                RouteCommand::AlterGroup { .. }
                     | RouteCommand::DropGroup(_)
                     | RouteCommand::Switchover { .. }
                     | RouteCommand::Evacuate(_)
@@ -499,6 +487,18 @@ impl Component for Routes {
             ),
             RouteOp::Join { .. } | RouteOp::Rebalance { .. } => true,
             _ => false,
+        }
+    }
+
+    fn feature_level(op: &RouteOp) -> FeatureLevel {
+        match op {
+            RouteOp::Command { command: RouteCommand::CreateGroup(spec), .. } => {
+                spec.config.feature_level()
+            }
+            RouteOp::Command { command: RouteCommand::AlterGroup { config, .. }, .. } => {
+                config.feature_level()
+            }
+            _ => FeatureLevel::FIRST,
         }
     }
 
@@ -515,9 +515,10 @@ impl Component for Routes {
             | RouteOp::Rebalance { command: RouteCommand::Migrate { to, .. }, .. } => {
                 Some(to.as_str())
             }
-            RouteOp::Primary { step: PrimaryOp::Cutover { id, .. }, .. } => {
-                self.table.migrations.get(id).map(|row| self.table.group_name(row.target()))
-            }
+            RouteOp::Primary {
+                step: PrimaryOp::Migrate { id, step: MigrationOp::Cutover { .. } },
+                ..
+            } => self.table.migrations.get(id).map(|row| self.table.group_name(row.target())),
             RouteOp::OpenElection { group, .. } => Some(self.table.group_name(*group)),
             _ => None,
         };
@@ -532,20 +533,25 @@ impl Component for Routes {
         if self.is_frozen_for(op) {
             return Ok(RouteOutcome::Rejected(RouteRejection::Frozen));
         }
-        let (now, rev) = (cx.now, self.table.rev);
+        let now = cx.now;
+        let rev = self.table.rev;
         let requester = cx.requester.as_ref().map(|(session, name)| (*session, name.as_str()));
         let requester = requester.ok_or(Rejection::NoSession);
         // The holder of the lock in `locks_read`.
         let holder = cx.lock_holders.first().copied().flatten();
         let is_alive = |session: SessionId| cx.ledger.is_session_alive(session, now);
+        let lock_check = cx.lock_check.map_err(|token| RouteRejection::NotPrimary {
+            // The lock table reports a free lock as the default token.
+            current: (token != Token::default()).then_some(token),
+        });
         let next_id = || cx.ledger.next_token().0;
-        let (result, effects) = self.change(now, |change| {
+        let (result, effects) = self.change(LedgerTime::from_millis(now), |change| {
             Ok(match op {
                 RouteOp::Join { spec, exited } => change.join(requester?, spec, *exited, &is_alive),
                 RouteOp::Leave(process) => change.leave(requester?.1, *process),
                 RouteOp::Dropped(group) => change.record_drop(requester?.1, group),
                 RouteOp::Report { process, seq, seen_rev, reports } => {
-                    change.report(requester?, *process, (*seq, *seen_rev), reports)
+                    change.report(requester?, *process, *seq, *seen_rev, reports)
                 }
                 RouteOp::OpenElection { group, round } => {
                     change.open_election(*group, *round, holder.is_some())
@@ -553,16 +559,16 @@ impl Component for Routes {
                 RouteOp::Command { command, expected } => {
                     change.execute(command, *expected, holder.is_some(), &next_id)
                 }
-                RouteOp::Rebalance { command, expected, .. } => match cx.lock_check {
-                    Ok(()) => change.execute(command, Some(*expected), holder.is_some(), &next_id),
-                    Err(current) => Err(RouteRejection::NotPrimary { current }),
-                },
-                RouteOp::Primary { lock, step } => match (requester?, cx.lock_check) {
-                    (_, Err(current)) if !mutant!("stale-primary-accepted") => {
-                        Err(RouteRejection::NotPrimary { current })
+                RouteOp::Rebalance { command, expected, .. } => lock_check.and_then(|()| {
+                    change.execute(command, Some(*expected), holder.is_some(), &next_id)
+                }),
+                RouteOp::Primary { lock, step } => {
+                    let (session, _) = requester?;
+                    match lock_check {
+                        Err(rejection) if !mutant!("stale-primary-accepted") => Err(rejection),
+                        _ => change.apply_primary_op(lock, session, step, holder),
                     }
-                    ((session, _), _) => change.apply_primary_op(lock, session, step, holder),
-                },
+                }
             })
         });
         debug_assert!(
@@ -574,15 +580,16 @@ impl Component for Routes {
     }
 
     fn query(&self, query: &RouteQuery, cx: &QueryContext<'_>) -> RouteQueryResult {
+        let clock = LedgerTime::from_millis(cx.now);
         match query {
-            RouteQuery::Page(after) => RouteQueryResult::Rows(self.page(after.as_ref(), cx.now)),
-            RouteQuery::Changes(since) => self.changes_after(*since, cx.now),
-            RouteQuery::Rejections(command) => RouteQueryResult::Messages(self.rejections(command)),
-            RouteQuery::Revision => self.changes_after(self.table.rev, cx.now),
+            RouteQuery::Page(after) => RouteQueryResult::Rows(self.page(after.as_ref(), clock)),
+            RouteQuery::Changes(since) => self.changes_after(*since, clock),
+            RouteQuery::Revision => self.changes_after(self.table.rev, clock),
             RouteQuery::Progress(groups) => {
                 let groups = groups.iter().take(REPORTS_MAX).filter_map(|g| self.progress.get(g));
-                let (rev, groups) = (self.table.rev, groups.cloned().collect());
-                RouteQueryResult::Progress(ProgressPage { rev, clock_ms: cx.now, groups })
+                let rev = self.table.rev;
+                let groups = groups.cloned().collect();
+                RouteQueryResult::Progress(ProgressPage { rev, clock, groups })
             }
         }
     }
@@ -600,7 +607,7 @@ impl Component for Routes {
         })?;
         let mut after = None;
         loop {
-            let page = self.page(after.as_ref(), 0);
+            let page = self.page(after.as_ref(), LedgerTime::default());
             out(RoutesImage::Rows(page.rows))?;
             match page.next {
                 Some(cursor) => after = Some(cursor),
@@ -614,7 +621,7 @@ impl Component for Routes {
             RoutesImage::Rows(rows) => rows.into_iter().for_each(|row| self.table.put(row)),
             RoutesImage::Progress(groups) => {
                 for progress in groups {
-                    self.timers.extend(progress.timer_ms.map(|at_ms| (at_ms, progress.group)));
+                    self.timers.extend(progress.timer.map(|at| (at, progress.group)));
                     self.progress.insert(progress.group, progress);
                 }
             }
@@ -626,7 +633,7 @@ impl Component for Routes {
     fn eligibility(&self, lock: &Key, session: SessionId) -> Eligibility {
         let Some(name) = group_of(lock) else { return Eligibility::Unrestricted };
         match self.table.group(name).map(|group| &group.phase) {
-            Some(GroupPhase::Elected(elect)) if elect.session == session && session.0 != 0 => {
+            Some(GroupPhase::Elected(elect)) if elect.session == Some(session) => {
                 Eligibility::Chosen
             }
             _ => Eligibility::Excluded,
@@ -638,21 +645,22 @@ impl Component for Routes {
     }
 
     fn references_dead_session(&self, is_alive: &dyn Fn(SessionId) -> bool) -> bool {
-        self.table.nodes.values().any(|node| node.session.0 != 0 && !is_alive(node.session))
+        self.table.nodes.values().any(|node| node.session.is_some_and(|id| !is_alive(id)))
     }
 
     fn deadline(&self) -> Option<u64> {
-        self.timers.first().map(|(at_ms, _)| *at_ms)
+        self.timers.first().map(|(at, _)| at.as_millis())
     }
 
     fn expire(&mut self, limit: u32, cx: &mut ComponentContext<'_>) {
-        let (now, ledger) = (cx.now, cx.ledger);
-        let ((), effects) = self.change(now, |change| {
+        let now = cx.now;
+        let ledger = cx.ledger;
+        let ((), effects) = self.change(LedgerTime::from_millis(now), |change| {
             change.remove_dead_sessions(&|session| ledger.is_session_alive(session, now));
             // Read the timers only now, because the removal can end an election and set a new
             // timer.
-            let due = change.routes.timers.iter().take_while(|(at_ms, _)| *at_ms <= now);
-            let due: Vec<u32> = due.take(limit as usize).map(|(_, group)| *group).collect();
+            let due = change.routes.timers.iter().take_while(|(at, _)| *at <= change.now);
+            let due: Vec<GroupId> = due.take(limit as usize).map(|(_, group)| *group).collect();
             due.into_iter().for_each(|group| change.on_timer(group));
         });
         effects.apply(cx);
@@ -660,30 +668,25 @@ impl Component for Routes {
 
     fn remove_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
         let remove = |change: &mut RouteChange<'_>| change.remove_dead_sessions(&|s| s != session);
-        self.change(cx.now, remove).1.apply(cx);
+        self.change(LedgerTime::from_millis(cx.now), remove).1.apply(cx);
     }
 }
 
 impl RouteTable {
-    /// Dry run: returns the table that would result from a command, using the ledger's own rules.
-    /// `expected` is the revision on which the command is based, as in [`RouteOp::Command`].
-    /// `has_primary` is whether the target group of a shard migration has a primary.
+    /// Dry run: returns the table that would result from a command at time `now`, by the ledger's
+    /// own rules. The target group of a shard migration is assumed to have a primary.
     ///
     /// # Errors
     /// The reason for which the ledger would reject the command.
     pub fn dry_run(
         &self,
         command: &RouteCommand,
-        expected: Option<u64>,
-        has_primary: bool,
-        now_ms: u64,
+        now: LedgerTime,
     ) -> std::result::Result<RouteTable, RouteRejection> {
         let mut routes = Routes { table: self.clone(), ..Routes::default() };
-        let existing =
-            self.migrations.keys().chain(self.history.iter().map(|finished| &finished.row.id));
-        let next = existing.max().map_or(1, |latest| latest + 1);
-        let (outcome, _) = routes
-            .change(now_ms, |change| change.execute(command, expected, has_primary, &|| next));
+        let next_id = || self.last_migration_id().map_or(1, |last| last + 1);
+        let (outcome, _) =
+            routes.change(now, |change| change.execute(command, None, true, &next_id));
         outcome.map(|_| routes.table)
     }
 }

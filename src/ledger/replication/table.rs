@@ -1,16 +1,13 @@
 //! [`RouteTable`]: the routing rows and their indexes. The ledger owns the authoritative table.
 //! Each node keeps a copy and updates that copy by applying changed rows.
-//!
-//! A *group* is a primary and its replicas. A migration *cuts over* when the target group becomes
-//! the owner of the migrating shards.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
+use std::collections::VecDeque;
 
-use super::row::{
-    FinishedMigration, GroupReplica, GroupRow, Migration, MigrationKind, NodeRow, NodeState,
-    RouteRow, RouteSettings, ShardRange,
+use super::{
+    FinishedMigration, GroupId, GroupReplica, GroupRow, HISTORY_MAX, Migration, MigrationKind,
+    NodeRow, NodeState, RANGES_MAX, RouteRow, RouteSettings, SHARDS_MAX, ShardRange,
 };
-use super::{HISTORY_MAX, RANGES_MAX, SHARDS_MAX};
 
 /// The routing table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,28 +19,28 @@ pub struct RouteTable {
     /// The nodes, by name.
     pub nodes: BTreeMap<String, NodeRow>,
     /// The groups, by ID.
-    pub groups: BTreeMap<u32, GroupRow>,
+    pub groups: BTreeMap<GroupId, GroupRow>,
     /// Migrations in progress, by ID.
     pub migrations: BTreeMap<u64, Migration>,
     /// Recently finished migrations, oldest first.
     pub history: VecDeque<FinishedMigration>,
     /// Group IDs, by name.
-    names: BTreeMap<String, u32>,
-    /// Owning group ID of each shard; 0 if unassigned.
-    owners: Vec<u32>,
+    names: BTreeMap<String, GroupId>,
+    /// Owning group ID of each shard; `None` if unassigned.
+    owners: Vec<Option<GroupId>>,
     /// Shard count of each group that owns at least one shard.
-    owned: BTreeMap<u32, u32>,
+    owned: BTreeMap<GroupId, u32>,
 }
 
 impl RouteTable {
-    /// Returns the ID of the group that owns a shard: 0 if the shard is unassigned, `None` if it
-    /// does not exist.
-    pub fn owner(&self, shard: u32) -> Option<u32> {
-        self.owners.get(shard as usize).copied()
+    /// Returns the ID of the group that owns a shard; `None` if the shard is unassigned or does not
+    /// exist.
+    pub fn owner(&self, shard: u32) -> Option<GroupId> {
+        self.owners.get(shard as usize).copied().flatten()
     }
 
     /// Returns the number of shards that a group owns.
-    pub fn owned(&self, group: u32) -> u32 {
+    pub fn owned(&self, group: GroupId) -> u32 {
         self.owned.get(&group).copied().unwrap_or(0)
     }
 
@@ -53,17 +50,17 @@ impl RouteTable {
     }
 
     /// Returns the name of a group, or `-` if the group does not exist.
-    pub fn group_name(&self, number: u32) -> &str {
-        self.groups.get(&number).map_or("-", |group| &group.name)
+    pub fn group_name(&self, id: GroupId) -> &str {
+        self.groups.get(&id).map_or("-", |group| &group.name)
     }
 
     /// Returns the shards from `from` onward as (range, owner). Adjacent shards with the same owner
     /// form one range.
-    pub fn ranges(&self, from: u32) -> impl Iterator<Item = (ShardRange, u32)> {
+    pub fn ranges(&self, from: u32) -> impl Iterator<Item = (ShardRange, Option<GroupId>)> {
         self.parts_of(ShardRange { first: from, last: u32::MAX })
     }
 
-    fn parts_of(&self, range: ShardRange) -> impl Iterator<Item = (ShardRange, u32)> {
+    fn parts_of(&self, range: ShardRange) -> impl Iterator<Item = (ShardRange, Option<GroupId>)> {
         let owners = &self.owners[..self.owners.len().min(range.last as usize + 1)];
         let mut first = range.first as usize;
         std::iter::from_fn(move || {
@@ -76,21 +73,23 @@ impl RouteTable {
     }
 
     /// Splits `ranges` into single-owner ranges, as (range, owner). Skips shards that do not exist.
-    pub fn parts(&self, ranges: &[ShardRange]) -> impl Iterator<Item = (ShardRange, u32)> {
+    pub fn parts(
+        &self,
+        ranges: &[ShardRange],
+    ) -> impl Iterator<Item = (ShardRange, Option<GroupId>)> {
         ranges.iter().flat_map(|range| self.parts_of(*range))
     }
 
     /// Returns the shards that a group owns.
-    pub fn ranges_of(&self, group: u32) -> Vec<ShardRange> {
-        self.ranges(0).filter(|(_, owner)| *owner == group).map(|(range, _)| range).collect()
+    pub fn ranges_of(&self, group: GroupId) -> Vec<ShardRange> {
+        self.ranges(0).filter(|(_, owner)| *owner == Some(group)).map(|(range, _)| range).collect()
     }
 
-    /// Assigns shards to a group; 0 unassigns them.
-    pub fn set_owner(&mut self, range: ShardRange, group: u32) {
+    /// Assigns shards to a group.
+    pub fn set_owner(&mut self, range: ShardRange, group: GroupId) {
         for shard in range.shards() {
             let Some(owner) = self.owners.get_mut(shard as usize) else { return };
-            let before = std::mem::replace(owner, group);
-            if before != 0
+            if let Some(before) = owner.replace(group)
                 && let Some(count) = self.owned.get_mut(&before)
             {
                 *count -= 1;
@@ -98,9 +97,7 @@ impl RouteTable {
                     self.owned.remove(&before);
                 }
             }
-            if group != 0 {
-                *self.owned.entry(group).or_default() += 1;
-            }
+            *self.owned.entry(group).or_default() += 1;
         }
     }
 
@@ -113,17 +110,22 @@ impl RouteTable {
     }
 
     /// Returns the group's replica migration, if one is in progress.
-    pub fn replica_migration(&self, group: u32) -> Option<&Migration> {
+    pub fn replica_migration(&self, group: GroupId) -> Option<&Migration> {
         let is_for_group = |row: &&Migration| {
             matches!(row.kind, MigrationKind::Replica { .. }) && row.group() == group
         };
         self.migrations.values().find(is_for_group)
     }
 
-    /// Returns the highest migration ID in the table, including its history; 0 if none.
-    pub fn last_migration_id(&self) -> u64 {
+    /// Returns the highest migration ID in the table, including its history.
+    pub fn last_migration_id(&self) -> Option<u64> {
         let finished = self.history.iter().map(|finished| finished.row.id).max();
-        self.migrations.keys().next_back().copied().max(finished).unwrap_or(0)
+        self.migrations.keys().next_back().copied().max(finished)
+    }
+
+    /// Returns a migration from the history.
+    pub fn finished_migration(&self, id: u64) -> Option<&FinishedMigration> {
+        self.history.iter().find(|finished| finished.row.id == id)
     }
 
     /// Returns the groups that have a replica on `node`.
@@ -141,7 +143,7 @@ impl RouteTable {
     /// Returns whether a replica can be the target of a switchover: it is in sync, has a session
     /// and is on an available node.
     pub fn is_primary_candidate(&self, replica: &GroupReplica) -> bool {
-        replica.in_sync && replica.session.0 != 0 && self.is_available(&replica.node)
+        replica.in_sync && replica.session.is_some() && self.is_available(&replica.node)
     }
 
     /// Returns the address at which the host's clients reach a node; empty if it is unknown.
@@ -149,7 +151,7 @@ impl RouteTable {
         self.nodes.get(node).map_or("", |node| &node.spec.address)
     }
 
-    fn nodes_of<'a>(&'a self, group: &'a GroupRow) -> impl Iterator<Item = &'a NodeRow> {
+    pub(super) fn nodes_of<'a>(&'a self, group: &'a GroupRow) -> impl Iterator<Item = &'a NodeRow> {
         group.replicas.iter().filter_map(|replica| self.nodes.get(&replica.node))
     }
 
@@ -160,12 +162,12 @@ impl RouteTable {
 
     /// Returns the maximum number of shard ranges in a migration from or to a group.
     pub fn max_ranges(&self, group: &GroupRow) -> usize {
-        let limits = self.nodes_of(group).map(|node| node.spec.max_ranges as usize);
-        limits.filter(|limit| *limit != 0).fold(RANGES_MAX, usize::min)
+        let limits = self.nodes_of(group).filter_map(|node| node.spec.max_ranges);
+        limits.map(|limit| limit as usize).fold(RANGES_MAX, usize::min)
     }
 
     /// Returns the shard migrations into a group that have not cut over.
-    pub fn imports(&self, group: u32) -> impl Iterator<Item = &Migration> {
+    pub fn imports(&self, group: GroupId) -> impl Iterator<Item = &Migration> {
         let is_import = move |row: &&Migration| {
             row.target() == group && row.is_abortable() && !row.ranges().is_empty()
         };
@@ -184,8 +186,9 @@ impl RouteTable {
                     ));
                 }
                 // After cutover the target owns the shards, and they may have migrated again.
-                let foreign =
-                    self.parts(ranges).find(|(_, owner)| row.is_abortable() && owner != from);
+                let foreign = self
+                    .parts(ranges)
+                    .find(|(_, owner)| row.is_abortable() && *owner != Some(*from));
                 let unknown = ranges.iter().find(|range| range.last >= self.settings.shards);
                 let wrong = foreign.map(|(part, _)| part.first).or(unknown.map(|range| range.last));
                 wrong.map(|shard| {
@@ -204,20 +207,22 @@ impl RouteTable {
         match row {
             RouteRow::Settings(settings) => {
                 self.settings = settings;
-                self.owners.resize(settings.shards.min(SHARDS_MAX) as usize, 0);
+                self.owners.resize(settings.shards.min(SHARDS_MAX) as usize, None);
             }
             RouteRow::Node(node) => drop(self.nodes.insert(node.name.clone(), node)),
             RouteRow::Group(group) => {
-                self.names.insert(group.name.clone(), group.number);
-                self.groups.insert(group.number, group);
+                self.names.insert(group.name.clone(), group.id);
+                self.groups.insert(group.id, group);
             }
             RouteRow::Migration(row) => drop(self.migrations.insert(row.id, row)),
             RouteRow::Finished(record) => self.add_to_history(record),
             RouteRow::Shards(range, group) => self.set_owner(range, group),
             RouteRow::NodeDeleted(name) => drop(self.nodes.remove(&name)),
-            RouteRow::GroupDeleted(number) => {
-                if let Some(group) = self.groups.remove(&number) {
-                    self.names.remove(&group.name);
+            RouteRow::GroupDeleted(id) => {
+                if let Some(group) = self.groups.remove(&id) {
+                    if self.names.get(&group.name) == Some(&id) {
+                        self.names.remove(&group.name);
+                    }
                 }
             }
             RouteRow::MigrationDeleted(id) => drop(self.migrations.remove(&id)),

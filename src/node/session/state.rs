@@ -284,7 +284,7 @@ impl SessionState {
         id.0 != 0 && self.id() == id && self.grants.is_session_alive(renewed, at)
     }
 
-    pub(in crate::node) fn ttl(&self) -> Duration {
+    pub(crate) fn ttl(&self) -> Duration {
         Duration::from_millis(u64::from(self.ttl_ms))
     }
 

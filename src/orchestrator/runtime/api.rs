@@ -317,7 +317,7 @@ impl Orchestrator {
     ///
     /// # Errors
     /// As [`Orchestrator::pause`].
-    pub fn unpause(&self, id: Option<&str>) -> Result<()> {
+    pub fn resume(&self, id: Option<&str>) -> Result<()> {
         self.execute_simple(OrchOp::Unpause { schedule: id.map(str::to_owned) }, id)
     }
 

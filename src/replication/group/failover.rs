@@ -11,9 +11,7 @@
 //!   the log ends in the new epoch, records the promotion and opens the gate.
 //!
 //! A winner or primary whose host fails *steps down*: it releases the lease and abstains from
-//! elections for `ABSTAIN_US`, so that another replica can win.
-//!
-//! A group's *round* is the routing table revision at which its current phase started.
+//! elections for `ABSTENTION`, so that another replica can win.
 //!
 //! # Why it is safe
 //! - For each group, this module runs the `follow`, `promote` and `position` callbacks one at a
@@ -28,22 +26,25 @@
 //!   acknowledge a write. The ledger rejects a deposed primary's proposals, because they carry an
 //!   old epoch.
 
+use std::time::Duration;
+
 use super::primary::PrimaryMachine;
 use super::sampler::{PositionSample, PositionSampler, SentReport};
 use crate::base::mutant::mutant;
-use crate::base::{Status, Token};
+use crate::base::{LocalTime, Status, Token};
 use crate::ledger::replication::{
     GroupPhase, GroupRow, PrimaryElect, PrimaryOp, ReplicaPosition, ReplicationMode, RouteOp,
     RouteOutcome,
 };
-use crate::replication::calls::{CallCompletion, CallPacer, RETRY_US};
+use crate::replication::calls::{CallCompletion, CallPacer, RETRY_DELAY};
 use crate::replication::command::{CallId, CallResult, DriverCommand, HostCall, Upstream};
 use crate::replication::context::PollContext;
+use crate::replication::status::ReplicaRole;
 
 /// How long a replica abstains from elections after it has failed as winner or primary.
-const ABSTAIN_US: u64 = 1_000_000;
+const ABSTENTION: Duration = Duration::from_secs(1);
 /// How long the replicas wait for the winner of an election to acquire the lease.
-const ACQUIRE_TIMEOUT_US: u64 = 500_000;
+const ACQUIRE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The host's current replication role.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,9 +65,26 @@ enum LeaseRole {
     /// This node holds the lease, and is promoting the host. The gate is closed.
     Winner {
         epoch: Token,
-        since_us: u64,
+        ttl: Duration,
+        since: LocalTime,
     },
     Primary(Box<PrimaryMachine>),
+}
+
+/// A group's round (see [`GroupRow::round`]), as this node has seen it.
+#[derive(Clone, Copy, Debug)]
+struct SeenRound {
+    round: u64,
+    first_seen: LocalTime,
+}
+
+/// How the `position` callback is failing.
+#[derive(Clone, Copy, Debug)]
+enum PositionFailure {
+    /// Every call since this time has returned an error.
+    Since(LocalTime),
+    /// A call has timed out, so the failure has already lasted too long.
+    TimedOut,
 }
 
 #[derive(Debug)]
@@ -74,7 +92,7 @@ enum ReplicaCall {
     /// Changes the host's role to this one.
     Role(HostRole),
     /// Reads the position. Holds the time at which the call was issued.
-    Position(u64),
+    Position(LocalTime),
     /// Records the promotion under this epoch in the ledger.
     Promoted(Token),
     Open(Token),
@@ -89,23 +107,21 @@ pub(crate) struct ReplicaMachine {
     election_pacer: CallPacer<()>,
     host: HostRole,
     /// Earliest time of the next `follow` call. This backoff does not delay `position` calls.
-    next_follow_us: u64,
+    next_follow: LocalTime,
     lease: LeaseRole,
     /// Why this node must step down; `None` if nothing has failed.
     failure: Option<String>,
-    /// Time since which the `position` callback has been failing; 0 after a timeout, so that the
-    /// failure counts as long-lasting at once.
-    failing_since_us: Option<u64>,
+    position_failure: Option<PositionFailure>,
     /// Time of the first `position` call since the last successful one.
-    reading_since_us: Option<u64>,
-    is_campaigning: bool,
-    /// The group's last seen round (`GroupRow::round`), and the time at which it was first seen.
-    round: (u64, u64),
+    reading_since: Option<LocalTime>,
+    /// The lease TTL that the campaign requests; `None` if this node is not campaigning.
+    campaign: Option<Duration>,
+    round: Option<SeenRound>,
     /// The round in which this node was elected. Cleared when the round ends.
     won_round: Option<u64>,
     /// The round in which this node last stepped down.
     failed_round: Option<u64>,
-    abstains_until_us: u64,
+    abstains_until: LocalTime,
     pub(crate) sampler: PositionSampler,
     /// True once the host has deleted the data of the removed replica.
     is_dropped: bool,
@@ -119,16 +135,16 @@ impl ReplicaMachine {
             pacer: CallPacer::default(),
             election_pacer: CallPacer::default(),
             host: HostRole::Initial,
-            next_follow_us: 0,
+            next_follow: LocalTime::default(),
             lease: LeaseRole::None,
             failure: None,
-            failing_since_us: None,
-            reading_since_us: None,
-            is_campaigning: false,
-            round: (0, 0),
+            position_failure: None,
+            reading_since: None,
+            campaign: None,
+            round: None,
             won_round: None,
             failed_round: None,
-            abstains_until_us: 0,
+            abstains_until: LocalTime::default(),
             sampler: PositionSampler::default(),
             is_dropped: false,
             is_done: false,
@@ -136,11 +152,12 @@ impl ReplicaMachine {
     }
 
     /// Records a newly acquired lease.
-    pub(crate) fn on_elected(&mut self, epoch: Token, now_us: u64) {
+    pub(crate) fn on_elected(&mut self, epoch: Token, now: LocalTime) {
         // Ignore a grant that arrives after the campaign was withdrawn: the withdrawal has already
         // released that lease.
-        if self.is_campaigning {
-            (self.lease, self.failure) = (LeaseRole::Winner { epoch, since_us: now_us }, None);
+        if let Some(ttl) = self.campaign {
+            self.lease = LeaseRole::Winner { epoch, ttl, since: now };
+            self.failure = None;
         }
     }
 
@@ -166,43 +183,54 @@ impl ReplicaMachine {
         }
     }
 
+    pub(crate) fn role(&self) -> ReplicaRole {
+        match self.host {
+            _ if self.primary_epoch().is_some() => ReplicaRole::Primary,
+            HostRole::Following(..) => ReplicaRole::Replica,
+            _ => ReplicaRole::Detached,
+        }
+    }
+
     /// Returns the epoch if this node is primary and has opened its gate.
     pub(crate) fn primary_epoch(&self) -> Option<Token> {
         self.primary().filter(|primary| primary.is_open).map(|primary| primary.epoch)
     }
 
-    pub(crate) fn on_result(&mut self, call: CallId, completion: CallCompletion, now_us: u64) {
+    pub(crate) fn on_result(&mut self, call: CallId, completion: CallCompletion, now: LocalTime) {
         if self.election_pacer.awaits(call) {
-            self.election_pacer.complete(call, completion, now_us);
+            self.election_pacer.complete(call, completion, now);
         } else if self.pacer.awaits(call) {
-            if let Some((kind, result)) = self.pacer.complete(call, completion, now_us) {
-                self.on_own_result((call, kind), result, now_us);
+            if let Some((kind, result)) = self.pacer.complete(call, completion, now) {
+                self.on_own_result(call, kind, result, now);
             }
         } else if let LeaseRole::Primary(primary) = &mut self.lease {
-            primary.on_result(call, completion, now_us);
+            primary.on_result(call, completion, now);
         }
     }
 
     fn on_own_result(
         &mut self,
-        (call, kind): (CallId, ReplicaCall),
+        call: CallId,
+        kind: ReplicaCall,
         result: CallResult,
-        now_us: u64,
+        now: LocalTime,
     ) {
         match (kind, result) {
             (ReplicaCall::Role(HostRole::Promoted(epoch)), CallResult::Failed(error)) => {
                 self.fail(epoch, format!("promote failed: {}", error.message()));
             }
             (ReplicaCall::Role(_), CallResult::Failed(_)) => {
-                (self.next_follow_us, self.pacer.retry_us) = (now_us + RETRY_US, now_us);
+                self.next_follow = now + RETRY_DELAY;
+                self.pacer.retry_at = now;
             }
             (ReplicaCall::Role(role), _) => {
                 self.host = role;
                 self.sampler.invalidate();
             }
-            (ReplicaCall::Position(issued_us), CallResult::Position(position)) => {
-                (self.failing_since_us, self.reading_since_us) = (None, None);
-                if self.sampler.on_read(Some(position), issued_us)
+            (ReplicaCall::Position(issued_at), CallResult::Position(position)) => {
+                self.position_failure = None;
+                self.reading_since = None;
+                if self.sampler.on_read(Some(position), issued_at)
                     && let Some(epoch) = self.lease_epoch()
                     && !mutant!("regressed-primary-keeps-lease")
                 {
@@ -211,15 +239,16 @@ impl ReplicaMachine {
                     self.fail(epoch, format!("the log has gone back to \"{position}\""));
                 }
                 if let LeaseRole::Primary(primary) = &mut self.lease {
-                    primary.sample = Some(PositionSample { position, call, issued_us });
+                    primary.sample = Some(PositionSample { position, call, issued_at });
                 }
             }
-            (ReplicaCall::Position(issued_us), result) => {
-                self.sampler.on_read(None, issued_us);
-                let has_timed_out =
-                    matches!(result, CallResult::Failed(e) if e.status() == Status::Timeout);
-                let since_us = self.failing_since_us.unwrap_or(issued_us);
-                self.failing_since_us = Some(if has_timed_out { 0 } else { since_us });
+            (ReplicaCall::Position(issued_at), result) => {
+                self.sampler.on_read(None, issued_at);
+                if matches!(result, CallResult::Failed(e) if e.status() == Status::Timeout) {
+                    self.position_failure = Some(PositionFailure::TimedOut);
+                } else {
+                    self.position_failure.get_or_insert(PositionFailure::Since(issued_at));
+                }
             }
             (ReplicaCall::Promoted(epoch), CallResult::Submitted(RouteOutcome::Rejected(_))) => {
                 self.fail(epoch, "the election is no longer valid".to_owned());
@@ -249,9 +278,10 @@ impl ReplicaMachine {
     pub(crate) fn step(&mut self, context: &mut PollContext<'_>) {
         let table = context.table;
         let group = table.group(&self.name).filter(|group| group.replica(context.name).is_some());
-        let Some(group) = group.filter(|_| context.session.0 != 0) else {
-            return self.retire(group.is_none(), context);
-        };
+        let Some(group) = group else { return self.retire(true, context) };
+        if context.session.is_none() {
+            return self.retire(false, context);
+        }
         self.is_dropped = false;
         self.track_round(group, context);
         self.update_lease(group, context);
@@ -259,13 +289,17 @@ impl ReplicaMachine {
             Some(_) => self.primary().is_some(),
             None => self.failed_round != Some(group.round),
         };
-        self.set_campaign(wants_lease, context);
+        if wants_lease {
+            self.campaign(group, context);
+        } else {
+            self.withdraw(context);
+        }
         if let LeaseRole::Primary(primary) = &mut self.lease
             && primary.is_open
         {
             primary.step(group, context);
             if primary.switchover.is_closed {
-                self.set_campaign(false, context);
+                self.withdraw(context);
             }
         }
         if context.closing.is_some() && self.primary().is_none() {
@@ -288,14 +322,14 @@ impl ReplicaMachine {
     }
 
     fn track_round(&mut self, group: &GroupRow, context: &PollContext<'_>) {
-        if self.round.0 == group.round {
+        if self.round.is_some_and(|seen| seen.round == group.round) {
             return;
         }
-        self.round = (group.round, context.now_us);
+        self.round = Some(SeenRound { round: group.round, first_seen: context.now });
         if self.won_round.is_some() && group.phase == GroupPhase::Electing {
             // This node won the previous election, but was not promoted. It must abstain, because a
             // winner that cannot acquire the lease would otherwise win every election.
-            self.abstains_until_us = context.now_us + ABSTAIN_US;
+            self.abstains_until = context.now + ABSTENTION;
         }
         self.won_round = ReplicaMachine::own_election(group, context).map(|_| group.round);
         if self.won_round.is_some() {
@@ -309,20 +343,22 @@ impl ReplicaMachine {
     /// switchover or a failure, or when this node is no longer the group's primary.
     fn update_lease(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
         let Some(epoch) = self.lease_epoch() else { return };
-        let is_serving = group.phase == GroupPhase::Serving && group.epoch == epoch;
+        let is_serving = group.is_serving_in(epoch);
         match &self.lease {
             LeaseRole::Winner { .. } if is_serving => {
-                self.lease =
-                    LeaseRole::Primary(Box::new(PrimaryMachine::new(group, context.now_us)));
+                self.lease = LeaseRole::Primary(Box::new(PrimaryMachine::new(epoch, context.now)));
             }
-            LeaseRole::Winner { since_us, .. } => {
-                let timeout_ms = context.options.callback_timeout_ms;
-                if context.is_due(since_us + 1_000 * timeout_ms) {
-                    self.fail(epoch, format!("the promotion took longer than {timeout_ms} ms"));
+            LeaseRole::Winner { since, .. } => {
+                let timeout = context.options.callback_timeout;
+                if context.is_due(*since + timeout) {
+                    self.fail(
+                        epoch,
+                        format!("the promotion took longer than {} ms", timeout.as_millis()),
+                    );
                 }
                 if let Some(elect) = ReplicaMachine::own_election(group, context) {
                     self.check_winner(epoch, elect);
-                } else if matches!(&group.phase, GroupPhase::Elected(e) if e.session.0 == 0)
+                } else if matches!(&group.phase, GroupPhase::Elected(e) if e.session.is_none())
                     && self.won_round == Some(group.round)
                 {
                     self.fail(epoch, "the election is no longer valid".to_owned());
@@ -332,7 +368,7 @@ impl ReplicaMachine {
                 self.lease = LeaseRole::None;
                 return context.commands.push(DriverCommand::Release { group: self.name.clone() });
             }
-            LeaseRole::Primary(_) if !is_serving => return self.set_campaign(false, context),
+            LeaseRole::Primary(_) if !is_serving => return self.withdraw(context),
             _ => {}
         }
         if self.host == HostRole::Promoted(epoch) && !mutant!("failing-primary-keeps-lease") {
@@ -341,8 +377,8 @@ impl ReplicaMachine {
         if let Some(reason) = self.failure.take() {
             tracing::warn!(group = self.name, epoch = epoch.0, reason, "stepping down as primary");
             self.failed_round = Some(group.round);
-            self.abstains_until_us = context.now_us + ABSTAIN_US;
-            self.set_campaign(false, context);
+            self.abstains_until = context.now + ABSTENTION;
+            self.withdraw(context);
         }
     }
 
@@ -356,7 +392,7 @@ impl ReplicaMachine {
                     format!("the log is at \"{position}\", expected at least {}", elect.position),
                 );
             }
-            None if self.failing_since_us.is_some() => {
+            None if self.position_failure.is_some() => {
                 self.fail(epoch, "the position callback has failed".to_owned());
             }
             _ => {}
@@ -366,20 +402,24 @@ impl ReplicaMachine {
     /// Steps down if the promoted host cannot return its position, or if the last record of the
     /// host's log is not in `epoch`.
     fn check_host(&mut self, group: &GroupRow, epoch: Token, context: &mut PollContext<'_>) {
-        let tolerance_us = 1_000 * context.options.lease_ttl_ms;
-        if self.failing_since_us.is_some_and(|since_us| context.is_due(since_us + tolerance_us)) {
+        let keeps_failing = match self.position_failure {
+            None => false,
+            Some(PositionFailure::Since(since)) => context.is_due(since + group.settings.lease_ttl),
+            Some(PositionFailure::TimedOut) => true,
+        };
+        if keeps_failing {
             self.fail(epoch, "the position callback keeps failing".to_owned());
         }
         // An `async` primary measures lag against its own position. Without that position, every
         // replica appears to lag, and is excluded from the in-sync set at the lag limit. No replica
         // could then be elected, so step down after three quarters of the lag limit.
-        let limit_us = context.options.lag_us(group.mode) / 4 * 3;
-        if group.mode == ReplicationMode::Async
+        let limit = group.settings.lag_limit / 4 * 3;
+        if group.settings.mode == ReplicationMode::Async
             && group.in_sync() > 1
-            && self.reading_since_us.is_some_and(|since_us| context.is_due(since_us + limit_us))
+            && self.reading_since.is_some_and(|since| context.is_due(since + limit))
         {
-            let reason = format!("no position within {} ms", limit_us / 1_000);
-            context.calls.record_error("position", &self.name, &reason);
+            let reason = format!("no position within {} ms", limit.as_millis());
+            context.calls.record_error("position", Some(&self.name), &reason);
             self.fail(epoch, reason);
         }
         let in_epoch =
@@ -389,22 +429,29 @@ impl ReplicaMachine {
                 "after promote, the log must end in epoch {epoch}, but the position is \
                  \"{position}\""
             );
-            context.calls.record_error("promote", &self.name, &reason);
+            context.calls.record_error("promote", Some(&self.name), &reason);
             self.fail(epoch, reason);
         }
     }
 
-    /// Starts or stops the campaign for the lease. Stopping also gives up the lease.
-    fn set_campaign(&mut self, is_wanted: bool, context: &mut PollContext<'_>) {
-        if std::mem::replace(&mut self.is_campaigning, is_wanted) == is_wanted {
+    /// Campaigns for the lease. A lease keeps the TTL with which it was granted, so only a campaign
+    /// that is still waiting adopts a new TTL.
+    fn campaign(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
+        // A server may have restarted with a shorter session, which no lease can outlast.
+        let ttl = group.settings.lease_ttl.min(context.session_ttl);
+        if self.campaign == Some(ttl) || self.lease_epoch().is_some() {
             return;
         }
-        let group = self.name.clone();
-        if is_wanted {
-            context.commands.push(DriverCommand::Campaign { group });
-        } else {
+        self.withdraw(context);
+        self.campaign = Some(ttl);
+        context.commands.push(DriverCommand::Campaign { group: self.name.clone(), ttl });
+    }
+
+    /// Stops the campaign, and gives up the lease.
+    fn withdraw(&mut self, context: &mut PollContext<'_>) {
+        if self.campaign.take().is_some() {
             self.lease = LeaseRole::None;
-            context.commands.push(DriverCommand::Withdraw { group });
+            context.commands.push(DriverCommand::Withdraw { group: self.name.clone() });
         }
     }
 
@@ -418,13 +465,15 @@ impl ReplicaMachine {
             GroupPhase::Electing => false,
             GroupPhase::Serving => true,
             GroupPhase::Elected(elect) => {
-                elect.session.0 == 0
+                elect.session.is_none()
                     || self.failed_round == Some(group.round)
-                    || context.is_due(self.round.1 + ACQUIRE_TIMEOUT_US)
+                    || self
+                        .round
+                        .is_some_and(|seen| context.is_due(seen.first_seen + ACQUIRE_TIMEOUT))
             }
         };
         if is_abandoned && context.can_call(&self.election_pacer) {
-            let op = RouteOp::OpenElection { group: group.number, round: group.round };
+            let op = RouteOp::OpenElection { group: group.id, round: group.round };
             context.submit(&mut self.election_pacer, (), op);
         }
     }
@@ -434,13 +483,14 @@ impl ReplicaMachine {
         let follow = |node: &str, epoch: Token| {
             let address = context.table.address(node).to_owned();
             let upstream =
-                Upstream { node: node.to_owned(), address, replica_id: context.session.0 };
+                Upstream { node: node.to_owned(), address, replica_id: context.session?.0 };
             Some(HostRole::Following(upstream, epoch))
         };
         let is_settled = !matches!(self.host, HostRole::Initial | HostRole::Changing);
         match (&group.phase, context.holders.get(&self.name)) {
-            (GroupPhase::Serving, _) if group.primary != context.name => {
-                follow(&group.primary, group.epoch)
+            (GroupPhase::Serving, _) if !group.is_last_primary(context.name) => {
+                let promotion = group.serving()?;
+                follow(&promotion.node, promotion.epoch)
             }
             (GroupPhase::Serving, _) => Some(HostRole::Detached),
             (GroupPhase::Elected(elect), Some(holder))
@@ -465,34 +515,31 @@ impl ReplicaMachine {
         match &mut self.lease {
             LeaseRole::None => {
                 if let Some(role) = self.replica_role(group, context).filter(|r| *r != self.host)
-                    && context.is_due(self.next_follow_us)
+                    && context.is_due(self.next_follow)
                 {
-                    return self.change_role(role, group.epoch, context);
+                    return self.change_role(role, context);
                 }
             }
             // The grant can arrive before the local table shows that this node has won.
             LeaseRole::Winner { .. } if ReplicaMachine::own_election(group, context).is_none() => {
                 return;
             }
-            LeaseRole::Winner { epoch, .. } => {
+            LeaseRole::Winner { epoch, ttl, .. } => {
                 let epoch = *epoch;
                 if self.host != HostRole::Promoted(epoch) {
                     if self.sampler.position().is_some() {
-                        return self.change_role(HostRole::Promoted(epoch), epoch, context);
+                        return self.change_role(HostRole::Promoted(epoch), context);
                     }
                 } else if self.sampler.position().is_some() {
-                    let max_loss_ms = context.options.max_loss_ms(group.mode);
-                    let (kind, op) =
-                        (ReplicaCall::Promoted(epoch), PrimaryOp::Promoted { max_loss_ms });
+                    let kind = ReplicaCall::Promoted(epoch);
+                    let op = PrimaryOp::Promoted { lease_ttl: *ttl };
                     return context.propose(&mut self.pacer, kind, &name, epoch, op);
                 }
             }
             LeaseRole::Primary(primary) if !primary.is_open => {
                 let epoch = primary.epoch;
                 debug_assert!(
-                    group.phase == GroupPhase::Serving
-                        && group.epoch == epoch
-                        && group.primary == context.name,
+                    group.is_serving_in(epoch) && group.is_last_primary(context.name),
                     "the gate opens only once the table shows this node's promotion"
                 );
                 debug_assert!(
@@ -505,15 +552,15 @@ impl ReplicaMachine {
             LeaseRole::Primary(primary) => needs_sample = primary.needs_sample(),
         }
         if self.sampler.is_due(group, context) || needs_sample {
-            self.reading_since_us.get_or_insert(context.now_us);
-            let kind = ReplicaCall::Position(context.now_us);
-            context.call_host(&mut self.pacer, kind, HostCall::Position { group: name });
+            self.reading_since.get_or_insert(context.now);
+            let kind = ReplicaCall::Position(context.now);
+            context.call_host(&mut self.pacer, kind, HostCall::Position { group: Some(name) });
         }
     }
 
-    fn change_role(&mut self, role: HostRole, epoch: Token, context: &mut PollContext<'_>) {
+    fn change_role(&mut self, role: HostRole, context: &mut PollContext<'_>) {
         debug_assert!(
-            role == HostRole::Detached || context.session.0 != 0,
+            role == HostRole::Detached || context.session.is_some(),
             "an unregistered process must detach"
         );
         debug_assert!(
@@ -526,9 +573,12 @@ impl ReplicaMachine {
             HostRole::Following(primary, epoch) => {
                 let node = primary.node.clone();
                 context.commands.push(DriverCommand::Observe { group: group.clone(), epoch, node });
-                HostCall::Follow { group, primary: Some(primary), epoch }
+                HostCall::Follow { group, primary: Some(primary), epoch: Some(epoch) }
             }
-            _ => HostCall::Follow { group, primary: None, epoch },
+            _ => {
+                let epoch = context.table.group(&group).and_then(GroupRow::epoch);
+                HostCall::Follow { group, primary: None, epoch }
+            }
         };
         self.host = HostRole::Changing;
         context.call_host(&mut self.pacer, ReplicaCall::Role(role), call);
@@ -538,8 +588,11 @@ impl ReplicaMachine {
     pub(crate) fn next_report(&mut self, context: &mut PollContext<'_>) -> Option<SentReport> {
         let group = context.table.group(&self.name)?;
         group.replica(context.name)?;
-        let is_detached = self.host == HostRole::Detached || mutant!("report-without-detaching");
-        let can_vote = is_detached && context.is_due(self.abstains_until_us);
+        let mut is_detached = self.host == HostRole::Detached;
+        if mutant!("report-without-detaching") {
+            is_detached = true;
+        }
+        let can_vote = is_detached && context.is_due(self.abstains_until);
         debug_assert!(
             self.host != HostRole::Detached || !context.calls.is_changing_role(&self.name),
             "a replica reports in an election only after it has finished detaching"
@@ -551,24 +604,25 @@ impl ReplicaMachine {
     /// removed (`is_removed`). For a removed replica, also deletes the data if the routing table
     /// lists that data for deletion.
     fn retire(&mut self, is_removed: bool, context: &mut PollContext<'_>) {
-        self.set_campaign(false, context);
+        self.withdraw(context);
         if context.closing.is_some() || !context.can_call(&self.pacer) {
             return;
         }
-        let node = context.table.nodes.get(context.name).filter(|_| context.session.0 != 0);
-        let must_drop = is_removed && node.is_some_and(|node| node.is_dropping(&self.name));
+        let node = context.table.nodes.get(context.name);
+        let must_drop = is_removed
+            && context.session.is_some()
+            && node.is_some_and(|node| node.is_dropping(&self.name));
         let group = self.name.clone();
         if !matches!(self.host, HostRole::Initial | HostRole::Detached) {
-            if context.is_due(self.next_follow_us) {
-                let epoch = context.table.group(&group).map_or(Token(0), |row| row.epoch);
-                self.change_role(HostRole::Detached, epoch, context);
+            if context.is_due(self.next_follow) {
+                self.change_role(HostRole::Detached, context);
             }
         } else if !must_drop {
-            self.is_done =
-                is_removed && !context.calls.running().any(|c| c.name_and_group().1 == group);
+            self.is_done = is_removed
+                && !context.calls.running().any(|c| c.name_and_group().1 == Some(&group));
         } else if self.is_dropped {
             context.submit(&mut self.pacer, ReplicaCall::Dropped, RouteOp::Dropped(group));
-        } else if !context.calls.running().any(|call| call.name_and_group().1 == group) {
+        } else if !context.calls.running().any(|call| call.name_and_group().1 == Some(&group)) {
             self.sampler = PositionSampler::default();
             context.call_host(
                 &mut self.pacer,

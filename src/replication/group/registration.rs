@@ -1,6 +1,8 @@
 //! [`NodeRegistration`]: keeps a node's row in the routing table up to date.
 
-use crate::base::SessionId;
+use std::time::Duration;
+
+use crate::base::{LocalTime, SessionId};
 use crate::ledger::replication::{
     NodeSpec, ReplicaPosition, RouteOp, RouteOutcome, RouteRejection, RouteTable,
 };
@@ -9,21 +11,36 @@ use crate::replication::command::{CallId, CallResult, HostCall};
 use crate::replication::context::PollContext;
 
 /// Interval at which a node without a group checks whether its host has data.
-const PROBE_INTERVAL_US: u64 = 2_000_000;
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Minimum interval between updates of the host callback errors that the node's row lists.
-const ERRORS_INTERVAL_US: u64 = 1_000_000;
+const ERRORS_INTERVAL: Duration = Duration::from_secs(1);
 /// Backoff after the ledger has rejected a registration. A change in `circumstances` ends the
 /// backoff early.
-const REJECTED_RETRY_US: u64 = 10_000_000;
+const REJECTED_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// The inputs that determine whether the ledger accepts a registration.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct JoinCircumstances {
+    /// Revision of the node's row.
+    rev: Option<u64>,
+    exited: Option<u64>,
+    session: Option<SessionId>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum RegistrationCall {
+    Join,
+    Leave,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct NodeRegistration {
     /// The properties with which the node registers. `step` fills in `has_data` and `errors`.
     pub(crate) spec: NodeSpec,
-    /// The node's session; 0 while none is open.
-    pub(crate) session: SessionId,
+    /// The node's session; `None` while none is open.
+    pub(crate) session: Option<SessionId>,
     /// ID of an earlier process that is known to have exited.
-    pub(crate) exited: u64,
+    pub(crate) exited: Option<u64>,
     /// Why the ledger rejected the last registration.
     pub(crate) rejection: Option<RouteRejection>,
     /// True once a closing node has unregistered, has failed to do so, or was not registered.
@@ -32,13 +49,10 @@ pub(crate) struct NodeRegistration {
     has_data: Option<bool>,
     /// True if the node belonged to a group at the last call of `step`.
     was_member: bool,
-    /// The inputs that determine whether the ledger accepts a registration: the revision of the
-    /// node's row, `exited` and `session`.
-    circumstances: (u64, u64, SessionId),
+    circumstances: JoinCircumstances,
     probe_pacer: CallPacer<()>,
-    /// Allows one `Join` or `Leave` operation in flight at a time. The `bool` is true for `Leave`.
-    pacer: CallPacer<bool>,
-    next_errors_us: u64,
+    pacer: CallPacer<RegistrationCall>,
+    next_errors: LocalTime,
 }
 
 impl NodeRegistration {
@@ -46,26 +60,26 @@ impl NodeRegistration {
         NodeRegistration { spec, ..NodeRegistration::default() }
     }
 
-    /// Returns the session under which this process is registered; 0 if it is not.
-    pub(crate) fn registered_session(&self, name: &str, table: &RouteTable) -> SessionId {
+    /// Returns the session under which this process is registered.
+    pub(crate) fn registered_session(&self, name: &str, table: &RouteTable) -> Option<SessionId> {
         let row = table.nodes.get(name).filter(|row| row.spec.process.id == self.spec.process.id);
-        row.map(|row| row.session).filter(|session| *session == self.session).unwrap_or_default()
+        row.filter(|row| row.session == self.session)?.session
     }
 
-    pub(crate) fn on_result(&mut self, call: CallId, completion: CallCompletion, now_us: u64) {
+    pub(crate) fn on_result(&mut self, call: CallId, completion: CallCompletion, now: LocalTime) {
         if self.probe_pacer.awaits(call) {
-            if let Some((_, result)) = self.probe_pacer.complete(call, completion, now_us) {
+            if let Some((_, result)) = self.probe_pacer.complete(call, completion, now) {
                 // Unless the host reports `Empty`, assume that it has data.
                 self.has_data =
                     Some(!matches!(result, CallResult::Position(ReplicaPosition::Empty)));
-                self.probe_pacer.retry_us = now_us + PROBE_INTERVAL_US;
+                self.probe_pacer.retry_at = now + PROBE_INTERVAL;
             }
-        } else if let Some((is_leave, result)) = self.pacer.complete(call, completion, now_us) {
-            self.has_left |= is_leave;
+        } else if let Some((kind, result)) = self.pacer.complete(call, completion, now) {
+            self.has_left |= kind == RegistrationCall::Leave;
             match result {
                 CallResult::Submitted(RouteOutcome::Rejected(reason)) => {
                     self.rejection = Some(reason);
-                    self.pacer.retry_us = now_us + REJECTED_RETRY_US;
+                    self.pacer.retry_at = now + REJECTED_RETRY_DELAY;
                 }
                 CallResult::Submitted(_) => self.rejection = None,
                 _ => {}
@@ -76,23 +90,29 @@ impl NodeRegistration {
     /// Registers the node or updates its row. If the node is closing and `is_idle` is true,
     /// unregisters the node instead.
     pub(crate) fn step(&mut self, is_idle: bool, context: &mut PollContext<'_>) {
-        let (table, is_closing) = (context.table, context.closing.is_some());
-        if is_closing && context.session.0 == 0 {
+        let table = context.table;
+        let is_closing = context.closing.is_some();
+        if is_closing && context.session.is_none() {
             self.has_left = true;
         }
         if self.has_left {
             return;
         }
         let row = table.nodes.get(context.name);
-        let circumstances = (row.map_or(0, |row| row.rev), self.exited, self.session);
+        let circumstances = JoinCircumstances {
+            rev: row.map(|row| row.rev),
+            exited: self.exited,
+            session: self.session,
+        };
         if self.pacer.call.is_none()
             && std::mem::replace(&mut self.circumstances, circumstances) != circumstances
         {
-            self.pacer.retry_us = 0;
+            self.pacer.retry_at = context.now;
         }
         let is_member = table.groups_of(context.name).next().is_some();
         if std::mem::replace(&mut self.was_member, is_member) && !is_member {
-            (self.has_data, self.probe_pacer.retry_us) = (None, 0);
+            self.has_data = None;
+            self.probe_pacer.retry_at = context.now;
         }
         if is_member {
             self.has_data = Some(false);
@@ -103,24 +123,33 @@ impl NodeRegistration {
             let call = HostCall::Position { group: self.spec.only_group.clone() };
             context.call_host(&mut self.probe_pacer, (), call);
         }
-        if self.session.0 == 0 || !context.can_call(&self.pacer) {
+        if self.session.is_none() || !context.can_call(&self.pacer) {
             return;
         }
         if is_closing && is_idle {
-            return context.submit(&mut self.pacer, true, RouteOp::Leave(self.spec.process.id));
+            return context.submit(
+                &mut self.pacer,
+                RegistrationCall::Leave,
+                RouteOp::Leave(self.spec.process.id),
+            );
         }
         let Some(has_data) = self.has_data else { return };
         let is_draining = self.spec.is_draining || is_closing;
         let errors = context.calls.errors();
         let spec = NodeSpec { has_data, is_draining, errors, ..self.spec.clone() };
-        if let Some(row) = row.filter(|_| context.session.0 != 0)
+        if context.session.is_some()
+            && let Some(row) = row
             && (NodeSpec { errors: spec.errors.clone(), ..row.spec.clone() }) == spec
         {
-            if row.spec.errors == spec.errors || !context.is_due(self.next_errors_us) {
+            if row.spec.errors == spec.errors || !context.is_due(self.next_errors) {
                 return;
             }
-            self.next_errors_us = context.now_us + ERRORS_INTERVAL_US;
+            self.next_errors = context.now + ERRORS_INTERVAL;
         }
-        context.submit(&mut self.pacer, false, RouteOp::Join { spec, exited: self.exited });
+        context.submit(
+            &mut self.pacer,
+            RegistrationCall::Join,
+            RouteOp::Join { spec, exited: self.exited },
+        );
     }
 }

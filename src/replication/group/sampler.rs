@@ -3,6 +3,10 @@
 //! A *read* calls the host's `position` callback. A *report* sends the resulting position to the
 //! ledger.
 
+use std::time::Duration;
+
+use crate::base::LocalTime;
+use crate::base::time::micros;
 use crate::ledger::replication::{
     GroupPhase, GroupRow, LogPosition, MigrationStep, PositionReport, ReplicaPosition,
     ReplicationMode,
@@ -12,17 +16,17 @@ use crate::replication::context::PollContext;
 
 /// Interval between reads while a switchover or a migration is waiting for this replica's position,
 /// possibly with writes paused.
-pub(crate) const URGENT_INTERVAL_US: u64 = 1_000;
+pub(crate) const URGENT_INTERVAL: Duration = Duration::from_millis(1);
 /// Interval between reads while an `async` group is the target of a shard migration. Each copied
 /// batch waits until the group's floor reaches the batch's position, and the floor rises only when
 /// the replicas report.
-const IMPORT_INTERVAL_US: u64 = 10_000;
+const IMPORT_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum interval between reads while a replica of the group is catching up.
-const CATCH_UP_INTERVAL_US: u64 = 250_000;
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval between reads just after the group's row in the routing table has changed. The interval
 /// doubles after each read, up to the regular reporting interval
-/// (`ShardOptions::report_interval_us`).
-const FIRST_INTERVAL_US: u64 = 4_000;
+/// (`GroupSettings::report_interval`).
+const FIRST_INTERVAL: Duration = Duration::from_millis(4);
 
 /// One result of the `position` callback.
 #[derive(Clone, Copy, Debug)]
@@ -31,7 +35,7 @@ pub(crate) struct PositionSample {
     /// ID of the call, which orders the sample relative to other events.
     pub(crate) call: CallId,
     /// Time at which the call was issued.
-    pub(crate) issued_us: u64,
+    pub(crate) issued_at: LocalTime,
 }
 
 /// The first position that the primary reads after an event, such as a drain. That position covers
@@ -82,19 +86,21 @@ pub(crate) struct PositionSampler {
     /// The last report that the ledger has recorded.
     recorded: Option<PositionReport>,
     recorded_regressions: u64,
-    recorded_rev: u64,
+    recorded_rev: Option<u64>,
     /// Revision of the group's row when the interval was last reset.
-    group_rev: u64,
-    interval_us: u64,
+    group_rev: Option<u64>,
+    interval: Duration,
     /// Time at which the last read was issued; `None` if a read is due now.
-    issued_us: Option<u64>,
+    issued_at: Option<LocalTime>,
 }
 
 impl PositionSampler {
     /// Invalidates the last position, because the host's role has changed or this replica has been
     /// elected.
     pub(crate) fn invalidate(&mut self) {
-        (self.is_current, self.issued_us, self.interval_us) = (false, None, FIRST_INTERVAL_US);
+        self.is_current = false;
+        self.issued_at = None;
+        self.interval = FIRST_INTERVAL;
     }
 
     /// Returns the current position.
@@ -104,25 +110,30 @@ impl PositionSampler {
 
     /// Returns whether a read is due. If not, requests a wake-up for the time of the next read.
     pub(crate) fn is_due(&mut self, group: &GroupRow, context: &mut PollContext<'_>) -> bool {
-        if std::mem::replace(&mut self.group_rev, group.rev) != group.rev {
-            self.interval_us = FIRST_INTERVAL_US;
-            let unproven_rev = group.replica(context.name).map_or(0, |local| local.unproven_rev);
+        if self.group_rev.replace(group.rev) != Some(group.rev) {
+            self.interval = FIRST_INTERVAL;
+            let unproven_rev = group.replica(context.name).and_then(|local| local.unproven_rev);
             if unproven_rev > self.recorded_rev {
                 // The ledger may have discarded this replica's position.
                 self.recorded = None;
             }
         }
-        let interval_us = self.interval_us.min(max_interval_us(group, context)).max(1);
+        let Some(issued_at) = self.issued_at else { return true };
+        let interval = micros(self.interval.min(max_interval(group, context))).max(1);
         // Align the reads to multiples of the interval. Many groups then read at the same time, and
         // one ledger operation carries all their reports.
-        let next_us = self.issued_us.map_or(0, |at_us| (at_us / interval_us + 1) * interval_us);
-        context.is_due(next_us)
+        context.is_due(LocalTime::from_micros((issued_at.as_micros() / interval + 1) * interval))
     }
 
     /// Records the result of a read; `None` if it failed. Returns whether the log has regressed.
-    pub(crate) fn on_read(&mut self, position: Option<ReplicaPosition>, issued_us: u64) -> bool {
-        (self.issued_us, self.is_current) = (Some(issued_us), position.is_some());
-        self.interval_us = self.interval_us.saturating_mul(2);
+    pub(crate) fn on_read(
+        &mut self,
+        position: Option<ReplicaPosition>,
+        issued_at: LocalTime,
+    ) -> bool {
+        self.issued_at = Some(issued_at);
+        self.is_current = position.is_some();
+        self.interval = self.interval.saturating_mul(2);
         let Some(position) = position else { return false };
         let Some(last) = self.last.replace(position) else { return false };
         let has_regressed = position < last || position != last && !position.is_exact();
@@ -141,16 +152,16 @@ impl PositionSampler {
     ) -> Option<SentReport> {
         let is_voting = can_vote && self.is_current && group.phase == GroupPhase::Electing;
         let report = PositionReport {
-            group: group.number,
+            group: group.id,
             position: self.last?,
             detached_in: is_voting.then_some(group.round),
             has_regressed: self.regressions != self.recorded_regressions,
         };
-        // Report after a migration's cutover (the transfer of ownership) even if the position is
+        // Report after a migration's cutover even if the position is
         // unchanged: the primary deletes migrated shards only after the replicas have seen the
         // cutover.
         let has_news = context.table.migrations.values().any(|row| {
-            !row.is_abortable() && row.group() == group.number && row.rev > self.recorded_rev
+            !row.is_abortable() && row.group() == group.id && Some(row.rev) > self.recorded_rev
         });
         let is_recorded = self.recorded.is_some_and(|recorded| {
             recorded.group == report.group
@@ -168,25 +179,26 @@ impl PositionSampler {
 
     pub(crate) fn on_recorded(&mut self, sent: SentReport) {
         self.recorded = Some(sent.report);
-        (self.recorded_regressions, self.recorded_rev) = (sent.regressions, sent.seen_rev);
+        self.recorded_regressions = sent.regressions;
+        self.recorded_rev = Some(sent.seen_rev);
     }
 }
 
 /// Returns the longest interval between reads that the group's state allows.
-fn max_interval_us(group: &GroupRow, context: &PollContext<'_>) -> u64 {
-    let mut interval_us = context.options.report_interval_us(group.mode);
-    if group.replicas.iter().any(|r| r.session.0 != 0 && !(r.in_sync && r.is_proven())) {
-        interval_us = interval_us.min(CATCH_UP_INTERVAL_US);
+fn max_interval(group: &GroupRow, context: &PollContext<'_>) -> Duration {
+    let mut interval = group.settings.report_interval();
+    if group.replicas.iter().any(|r| r.session.is_some() && !(r.in_sync && r.is_proven())) {
+        interval = interval.min(CATCH_UP_INTERVAL);
     }
-    if group.mode == ReplicationMode::Async && group.phase == GroupPhase::Serving {
-        for row in context.table.imports(group.number) {
+    if group.settings.mode == ReplicationMode::Async && group.phase == GroupPhase::Serving {
+        for row in context.table.imports(group.id) {
             let is_paused = row.step == MigrationStep::Fence;
-            let max_us = if is_paused { URGENT_INTERVAL_US } else { IMPORT_INTERVAL_US };
-            interval_us = interval_us.min(max_us);
+            let max = if is_paused { URGENT_INTERVAL } else { IMPORT_INTERVAL };
+            interval = interval.min(max);
         }
-        if group.successor == context.name {
-            interval_us = URGENT_INTERVAL_US;
+        if group.successor.as_deref() == Some(context.name) {
+            interval = URGENT_INTERVAL;
         }
     }
-    interval_us
+    interval
 }

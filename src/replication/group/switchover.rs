@@ -20,10 +20,10 @@
 //!    lease.
 //!
 //! On a timeout, the primary cancels the switchover, reopens its gate and keeps the lease. A
-//! primary that is closing cannot keep the lease. Instead, it raises the group's *floor* (the
-//! lowest position at which a replica can be elected) to its final position, so that no replica is
-//! elected without this primary's last writes. In `sync` mode, the primary leaves the floor
-//! unchanged if another replica is in sync, because that replica has every acknowledged write.
+//! primary that is closing cannot keep the lease. Instead, it raises the group's floor to its final
+//! position, so that no replica is elected without this primary's last writes. In `sync` mode, the
+//! primary leaves the floor unchanged if another replica is in sync, because that replica has every
+//! acknowledged write.
 //!
 //! # Why it is safe
 //! - The final position is read after the drain, so it covers every acknowledged write.
@@ -34,22 +34,23 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use super::in_sync::{others, reached};
-use super::sampler::{PositionMark, PositionSample, URGENT_INTERVAL_US};
-use crate::base::Token;
+use super::in_sync::reached;
+use super::sampler::{PositionMark, PositionSample, URGENT_INTERVAL};
 use crate::base::mutant::mutant;
+use crate::base::{LocalTime, Token};
 use crate::ledger::replication::{
-    GroupReplica, GroupRow, MigrationKind, MigrationStep, PrimaryOp, ReplicationMode,
+    GroupReplica, GroupRow, Migration, MigrationStep, PrimaryOp, ReplicationMode,
 };
-use crate::replication::calls::{CallCompletion, CallPacer, RETRY_US};
+use crate::replication::calls::{CallCompletion, CallPacer, RETRY_DELAY};
 use crate::replication::command::{CallId, DriverCommand};
 use crate::replication::context::{PollContext, truncate_note};
 
 /// Maximum number of concurrent switchovers that a node starts by itself.
 const MAX_SWITCHOVERS: usize = 16;
 /// How long the primary skips a replica as successor after a switchover to it has timed out.
-const SUCCESSOR_BACKOFF_US: u64 = 10_000_000;
+const SUCCESSOR_BACKOFF: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) enum SwitchoverCall {
@@ -61,7 +62,7 @@ pub(crate) enum SwitchoverCall {
 #[derive(Debug)]
 struct SwitchoverAttempt {
     successor: String,
-    started_us: u64,
+    started_at: LocalTime,
     /// The primary's position at the start of the switchover.
     initial: PositionMark,
 }
@@ -69,7 +70,7 @@ struct SwitchoverAttempt {
 /// The state of a gate that does not admit writes.
 #[derive(Debug)]
 struct WritePause {
-    started_us: u64,
+    started_at: LocalTime,
     /// True once the writes in flight have finished.
     is_drained: bool,
     /// The final position; `None` until the drain is complete.
@@ -84,9 +85,9 @@ pub(crate) struct SwitchoverMachine {
     pause: Option<WritePause>,
     /// For each replica to which a switchover has timed out, the time until which it is not chosen
     /// as successor.
-    skipped_until_us: BTreeMap<String, u64>,
+    skipped_until: BTreeMap<String, LocalTime>,
     /// Earliest time of the next read of the successor's position.
-    next_read_us: u64,
+    next_read: LocalTime,
     /// True once a closing primary has nothing left to do but release its lease.
     pub(crate) is_closed: bool,
 }
@@ -98,8 +99,8 @@ impl SwitchoverMachine {
             pacer: CallPacer::default(),
             attempt: None,
             pause: None,
-            skipped_until_us: BTreeMap::new(),
-            next_read_us: 0,
+            skipped_until: BTreeMap::new(),
+            next_read: LocalTime::default(),
             is_closed: false,
         }
     }
@@ -128,13 +129,13 @@ impl SwitchoverMachine {
         self.marks().for_each(|mark| mark.observe(sample));
     }
 
-    pub(crate) fn on_result(&mut self, call: CallId, completion: CallCompletion, now_us: u64) {
-        let Some((kind, result)) = self.pacer.complete(call, completion, now_us) else { return };
+    pub(crate) fn on_result(&mut self, call: CallId, completion: CallCompletion, now: LocalTime) {
+        let Some((kind, result)) = self.pacer.complete(call, completion, now) else { return };
         match (kind, &mut self.pause) {
             (SwitchoverCall::Drain, Some(pause)) => {
                 pause.is_drained = result.is_success();
                 // Writes are paused, so shorten the backoff.
-                self.pacer.retry_us = self.pacer.retry_us.min(now_us + URGENT_INTERVAL_US);
+                self.pacer.retry_at = self.pacer.retry_at.min(now + URGENT_INTERVAL);
             }
             (SwitchoverCall::RaiseFloor, _) => self.is_closed = result.is_success(),
             _ => {}
@@ -150,8 +151,8 @@ impl SwitchoverMachine {
         if !context.can_call(&self.pacer) {
             return;
         }
-        if !group.successor.is_empty() {
-            return self.switch_over(group, context);
+        if let Some(successor) = &group.successor {
+            return self.switch_over(group, successor, context);
         }
         self.attempt = None;
         if context.closing.is_none() && self.pause.take().is_some() {
@@ -160,13 +161,13 @@ impl SwitchoverMachine {
         let successor = self.choose_successor(group, context);
         match (successor, context.closing) {
             (Some(_), _) if context.switchovers >= MAX_SWITCHOVERS => {
-                context.wake_at(context.now_us + RETRY_US);
+                context.wake_at(context.now + RETRY_DELAY);
             }
             (Some(successor), _) => {
                 context.switchovers += 1;
                 self.propose(group, PrimaryOp::RequestSwitchover(successor), context);
             }
-            (None, Some(deadlines)) => self.close(group, deadlines.drain_us, context),
+            (None, Some(deadlines)) => self.close(group, deadlines.drain, context),
             (None, None) => {}
         }
     }
@@ -175,63 +176,61 @@ impl SwitchoverMachine {
     /// should stay primary or no replica qualifies.
     fn choose_successor(&self, group: &GroupRow, context: &mut PollContext<'_>) -> Option<String> {
         let table = context.table;
-        let change = table.replica_migration(group.number).map(|row| (&row.kind, row.step));
-        let (removed, preferred) = match change {
-            Some((MigrationKind::Replica { node, replaces, .. }, MigrationStep::Replace)) => {
-                (replaces.as_str(), node.as_str())
-            }
-            Some((MigrationKind::Replica { node, replaces, .. }, MigrationStep::Rollback)) => {
-                (node.as_str(), replaces.as_str())
-            }
-            _ => ("", ""),
-        };
+        let migration = table.replica_migration(group.id);
+        let removed = migration.and_then(Migration::departing);
+        let preferred = migration.and_then(|row| match row.step {
+            MigrationStep::Replace => row.replica_change()?.added(),
+            MigrationStep::Rollback => row.replica_change()?.removed(),
+            _ => None,
+        });
         let must_leave = match context.closing {
-            Some(deadlines) => !context.is_due(deadlines.switchover_us),
-            None => removed == context.name || !table.is_available(context.name),
+            Some(deadlines) => !context.is_due(deadlines.switchover),
+            None => removed == Some(context.name) || !table.is_available(context.name),
         };
         if !must_leave {
             return None;
         }
         let is_skipped = |replica: &GroupReplica| {
-            self.skipped_until_us.get(&replica.node).is_some_and(|at_us| *at_us > context.now_us)
+            self.skipped_until.get(&replica.node).is_some_and(|at| *at > context.now)
         };
-        let candidates = others(group).filter(|r| table.is_primary_candidate(r) && !is_skipped(r));
+        let candidates = group.others().filter(|r| table.is_primary_candidate(r) && !is_skipped(r));
         let best = candidates.min_by_key(|replica| {
             let node = replica.node.as_str();
             let roles = context.primary_count(node);
             let position = Reverse(reached(group, replica, context));
-            (node == removed, node != preferred, !replica.is_proven(), roles, position)
+            (Some(node) == removed, Some(node) != preferred, !replica.is_proven(), roles, position)
         });
         best.map(|replica| replica.node.clone())
     }
 
     /// Advances the switchover to the successor that the group's row names.
-    fn switch_over(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
-        let now_us = context.now_us;
-        let existing = self.attempt.take().filter(|attempt| attempt.successor == group.successor);
+    fn switch_over(&mut self, group: &GroupRow, name: &str, context: &mut PollContext<'_>) {
+        let now = context.now;
+        let existing = self.attempt.take().filter(|attempt| attempt.successor == name);
         let attempt = self.attempt.insert(existing.unwrap_or_else(|| SwitchoverAttempt {
-            successor: group.successor.clone(),
-            started_us: now_us,
+            successor: name.to_owned(),
+            started_at: now,
             initial: PositionMark::now(context),
         }));
-        let (started_us, initial) = (attempt.started_us, attempt.initial);
-        let deadline_us = started_us + 1_000 * context.options.switchover_timeout_ms;
-        let deadline_us = deadline_us.min(context.closing.map_or(u64::MAX, |c| c.switchover_us));
-        let name = &group.successor;
+        let started_at = attempt.started_at;
+        let initial = attempt.initial;
+        let deadline = started_at + group.settings.switchover_timeout;
+        let deadline = context.closing.map_or(deadline, |closing| deadline.min(closing.switchover));
         let candidate = group.replica(name).filter(|r| context.table.is_primary_candidate(r));
         let Some(successor) = candidate else {
             let reason = format!("{name} is down, draining or no longer in sync");
             return self.propose(group, PrimaryOp::CancelSwitchover(reason), context);
         };
-        let position = reached(group, successor, context).filter(|_| successor.is_proven());
-        if context.is_due(deadline_us) {
-            self.skipped_until_us.insert(name.clone(), now_us + SUCCESSOR_BACKOFF_US);
-            let waited_ms = (now_us - started_us) / 1_000;
+        let position =
+            if successor.is_proven() { reached(group, successor, context) } else { None };
+        if context.is_due(deadline) {
+            self.skipped_until.insert(name.to_owned(), now + SUCCESSOR_BACKOFF);
+            let waited = (now - started_at).as_millis();
             let reason = match &self.pause {
                 Some(pause) if !pause.is_drained => {
-                    format!("the writes in flight did not finish within {waited_ms} ms")
+                    format!("the writes in flight did not finish within {waited} ms")
                 }
-                _ => format!("{name} did not catch up within {waited_ms} ms"),
+                _ => format!("{name} did not catch up within {waited} ms"),
             };
             return self.propose(
                 group,
@@ -240,29 +239,31 @@ impl SwitchoverMachine {
             );
         }
         let is_reached = |mark: &PositionMark| {
-            mark.is_reached_by(position) || mutant!("switchover-without-catch-up")
+            if mutant!("switchover-without-catch-up") {
+                return true;
+            }
+            mark.is_reached_by(position)
         };
         if self.pause.is_some() || is_reached(&initial) {
-            let Some((paused_us, last)) = self.drain(group, deadline_us, context) else { return };
-            if let Some(position) = last.position.filter(|_| is_reached(&last)) {
+            let Some((paused_at, last)) = self.drain(group, deadline, context) else { return };
+            if is_reached(&last)
+                && let Some(position) = last.position
+            {
                 debug_assert!(self.is_drained(), "the final position is read after the drain");
                 debug_assert!(
                     successor.in_sync && successor.is_proven(),
                     "the successor must have every acknowledged write"
                 );
-                let (pause_us, rev) = (now_us - paused_us, group.rev);
-                return self.propose(
-                    group,
-                    PrimaryOp::HandOver { position, pause_us, rev },
-                    context,
-                );
+                let pause = now - paused_at;
+                let rev = group.rev;
+                return self.propose(group, PrimaryOp::HandOver { position, pause, rev }, context);
             }
         }
         // This node is not notified when the successor confirms or reports a new position, so poll.
-        if context.is_due(self.next_read_us) {
-            self.next_read_us = now_us + URGENT_INTERVAL_US;
-            context.wake_at(self.next_read_us);
-            if group.mode == ReplicationMode::Async {
+        if context.is_due(self.next_read) {
+            self.next_read = now + URGENT_INTERVAL;
+            context.wake_at(self.next_read);
+            if group.settings.mode == ReplicationMode::Async {
                 context.request_progress(group);
             }
         }
@@ -273,28 +274,28 @@ impl SwitchoverMachine {
     fn drain(
         &mut self,
         group: &GroupRow,
-        deadline_us: u64,
+        deadline: LocalTime,
         context: &mut PollContext<'_>,
-    ) -> Option<(u64, PositionMark)> {
-        let started_us = context.now_us;
+    ) -> Option<(LocalTime, PositionMark)> {
+        let started_at = context.now;
         let pause =
-            self.pause.get_or_insert(WritePause { started_us, is_drained: false, last: None });
+            self.pause.get_or_insert(WritePause { started_at, is_drained: false, last: None });
         if pause.is_drained || mutant!("switchover-without-drain") {
-            return Some((pause.started_us, *pause.last.get_or_insert(PositionMark::now(context))));
+            return Some((pause.started_at, *pause.last.get_or_insert(PositionMark::now(context))));
         }
-        let timeout_ms = deadline_us.saturating_sub(context.now_us).div_ceil(1_000);
+        let timeout = deadline - context.now;
         let group = group.name.clone();
-        let command = |call| DriverCommand::Drain { call, group, timeout_ms };
+        let command = |call| DriverCommand::Drain { call, group, timeout };
         context.call(&mut self.pacer, SwitchoverCall::Drain, command);
         None
     }
 
     /// Gives up the primary role without a successor.
-    fn close(&mut self, group: &GroupRow, deadline_us: u64, context: &mut PollContext<'_>) {
+    fn close(&mut self, group: &GroupRow, deadline: LocalTime, context: &mut PollContext<'_>) {
         // In `sync` mode the other in-sync replicas have every acknowledged write. This primary's
         // log may end with unacknowledged writes that those replicas lack. Raising the floor to the
         // end of this log would needlessly prevent their election.
-        let is_replicated = group.mode == ReplicationMode::Sync && group.in_sync() > 1;
+        let is_replicated = group.settings.mode == ReplicationMode::Sync && group.in_sync() > 1;
         if is_replicated || mutant!("close-keeps-floor") {
             self.is_closed = true;
             return;
@@ -302,10 +303,10 @@ impl SwitchoverMachine {
         let last = match &mut self.pause {
             // The drain has timed out. Raise the floor anyway. Otherwise one slow write would allow
             // the election of a replica that lacks the finished writes.
-            Some(pause) if context.is_due(deadline_us) => {
+            Some(pause) if context.is_due(deadline) => {
                 Some(*pause.last.get_or_insert(PositionMark::now(context)))
             }
-            _ => self.drain(group, deadline_us, context).map(|(_, last)| last),
+            _ => self.drain(group, deadline, context).map(|(_, last)| last),
         };
         if let Some(position) = last.and_then(|last| last.position) {
             let op = PrimaryOp::RaiseFloor { position, is_final: self.is_drained() };

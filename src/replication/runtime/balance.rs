@@ -1,8 +1,5 @@
 //! Runs the rebalancer on a node. `replication::shard::balance` describes the algorithm.
 //!
-//! The *rebalancer* replaces lost replicas and evens out load, by moving shards, replicas and
-//! primary roles. A *group* is a set of replicas that store the same shards.
-//!
 //! Every node publishes its load as the metadata of a lock that it holds. The nodes also compete
 //! for the rebalancer lock. Its holder reads the loads, makes a plan, and submits the plan's
 //! commands to the ledger. Each command carries the token of the rebalancer lock, and the revision
@@ -16,16 +13,16 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
+use super::admin::submit;
 use super::core::ShardsCore;
 use crate::base::interrupt::{receive, uninterruptible};
 use crate::base::sync::lock;
-use crate::base::{Key, Result, SessionId, Token};
+use crate::base::{Key, LedgerTime, LocalTime, Result, Token};
 use crate::engine::LedgerReader;
 use crate::ledger::replication::{
-    self, FinishedMigration, MigrationKind, RouteCommand, RouteOp, RouteOutcome, RouteSettings,
-    RouteTable, ShardRange,
+    FinishedMigration, MigrationKind, RouteOp, RouteOutcome, RouteSettings, RouteTable, ShardRange,
 };
-use crate::ledger::{Outcome, RequiredLock};
+use crate::ledger::{Outcome, RequiredLock, replication};
 use crate::node::options::LockOptions;
 use crate::node::planner_election::{ElectedPlanner, PlannerElection, Proposal};
 use crate::node::session::Session;
@@ -34,9 +31,9 @@ use crate::replication::{BalancePlan, Balancer, GroupPrimary, LoadReport, NodeLo
 
 /// Debounce delay: the next plan is made this long after a change to the nodes, groups or settings.
 /// The other nodes also try to become the rebalancer at this interval.
-const DEBOUNCE_US: u64 = 2_000_000;
+const DEBOUNCE: Duration = Duration::from_secs(2);
 /// Minimum delay between the end of a task and the next plan.
-const MIN_PLAN_INTERVAL_US: u64 = 200_000;
+const MIN_PLAN_INTERVAL: Duration = Duration::from_millis(200);
 /// Page size for reading load reports.
 const REPORT_PAGE_SIZE: usize = 1_000;
 
@@ -45,7 +42,7 @@ pub(super) struct ShardsSnapshot {
     pub(super) table: RouteTable,
     pub(super) primaries: BTreeMap<String, GroupPrimary>,
     /// Local estimate of the ledger clock.
-    pub(super) clock_ms: u64,
+    pub(super) clock: LedgerTime,
 }
 
 /// Publishes a node's load, and campaigns for the rebalancer lock.
@@ -67,7 +64,7 @@ struct BalanceSchedule {
     /// True if this node was the rebalancer in its last task.
     is_elected: bool,
     /// Time of the next plan or election attempt.
-    next_plan_us: u64,
+    next_plan: LocalTime,
     planned: PlannedState,
 }
 
@@ -107,8 +104,7 @@ impl Drop for BalanceTask {
             let mut schedule = lock(&runner.schedule);
             schedule.is_running = false;
             // Back off, so that a failed plan is not retried immediately.
-            schedule.next_plan_us =
-                schedule.next_plan_us.max(self.0.now_us() + MIN_PLAN_INTERVAL_US);
+            schedule.next_plan = schedule.next_plan.max(self.0.now() + MIN_PLAN_INTERVAL);
             schedule.is_closed
         };
         if is_closed {
@@ -145,28 +141,27 @@ impl BalanceRunner {
         *lock(&self.load) = load;
     }
 
-    /// Returns a task if one is due, and the monotonic time at which to call again, in
-    /// microseconds.
+    /// Returns a task if one is due, and the monotonic time at which to call again.
     pub(super) fn next_task(
         core: &Arc<ShardsCore>,
         table: &RouteTable,
-        now_us: u64,
-    ) -> (Option<BalanceTask>, u64) {
+        now: LocalTime,
+    ) -> (Option<BalanceTask>, Option<LocalTime>) {
         let mut schedule = lock(&core.balance.schedule);
         if schedule.is_running || schedule.is_closed {
-            return (None, u64::MAX);
+            return (None, None);
         }
         if schedule.is_elected
-            && schedule.next_plan_us > now_us + DEBOUNCE_US
+            && schedule.next_plan > now + DEBOUNCE
             && schedule.planned.is_outdated(table)
         {
-            schedule.next_plan_us = now_us + DEBOUNCE_US;
+            schedule.next_plan = now + DEBOUNCE;
         }
-        if schedule.next_plan_us > now_us && lock(&core.balance.load).is_none() {
-            return (None, schedule.next_plan_us);
+        if schedule.next_plan > now && lock(&core.balance.load).is_none() {
+            return (None, Some(schedule.next_plan));
         }
         schedule.is_running = true;
-        (Some(BalanceTask(core.clone())), u64::MAX)
+        (Some(BalanceTask(core.clone())), None)
     }
 
     /// Releases the rebalancer and load locks, now or when the running task finishes.
@@ -190,9 +185,9 @@ impl BalanceRunner {
 
     /// Reports the load and runs the rebalancer, each only if due.
     fn run_due(&self, core: &ShardsCore) {
-        let round_us = core.options.balance_ms.saturating_mul(1_000);
-        let now_us = core.now_us();
-        let plan_due = lock(&self.schedule).next_plan_us <= now_us;
+        let round = core.options.balance_interval;
+        let now = core.now();
+        let plan_due = lock(&self.schedule).next_plan <= now;
         if let Err(error) = self.report(core) {
             tracing::debug!(node = core.session.name(), %error, "cannot publish the load report");
         }
@@ -200,21 +195,22 @@ impl BalanceRunner {
             return;
         }
         let mut election = lock(&self.election);
-        let is_elected = election.elect(now_us * 1_000).is_some();
+        let is_elected = election.elect(now.0.as_nanos() as u64).is_some();
         if is_elected {
             election.run(core);
         }
         let mut schedule = lock(&self.schedule);
         schedule.is_elected = is_elected;
         if !is_elected {
-            schedule.next_plan_us = core.now_us() + DEBOUNCE_US.min(round_us);
+            schedule.next_plan = core.now() + DEBOUNCE.min(round);
         }
     }
 
     /// Publishes this node's load for the rebalancer.
     fn report(&self, core: &ShardsCore) -> Result<()> {
         let Some(load) = lock(&self.load).take() else { return Ok(()) };
-        let (session, key) = (&core.session, report_key(&core.session)?);
+        let session = &core.session;
+        let key = report_key(&core.session)?;
         let (primary_shards, replica_shards) = core.with_state(|state| {
             let view = state.view();
             let is_primary = |group: &str| {
@@ -223,7 +219,7 @@ impl BalanceRunner {
             let (mut primary_shards, mut replica_shards): (Vec<ShardRange>, Vec<ShardRange>) =
                 Default::default();
             for (range, owner) in view.table.ranges(0) {
-                match view.table.groups.get(&owner) {
+                match owner.and_then(|owner| view.table.groups.get(&owner)) {
                     Some(group) if is_primary(&group.name) => primary_shards.push(range),
                     Some(group) if group.replica(session.name()).is_some() => {
                         replica_shards.push(range)
@@ -270,7 +266,8 @@ fn report_key(session: &Session) -> Result<Key> {
 
 /// Reads all nodes' load reports.
 fn read_loads(core: &ShardsCore) -> Result<BTreeMap<String, LoadReport>> {
-    let (mut loads, mut after) = (BTreeMap::new(), None);
+    let mut loads = BTreeMap::new();
+    let mut after = None;
     loop {
         let locks =
             core.engine().locks(replication::LOAD_LOCK_PREFIX, after.as_ref(), REPORT_PAGE_SIZE)?;
@@ -314,19 +311,20 @@ impl ElectedPlanner for ElectedBalancer {
     }
 
     fn plan(&mut self, core: &ShardsCore) -> Result<(Vec<RouteOp>, Option<u64>)> {
-        let now_us = core.now_us();
-        if lock(&core.balance.schedule).next_plan_us > now_us {
+        let now = core.now();
+        if lock(&core.balance.schedule).next_plan > now {
             return Ok((Vec::new(), None));
         }
-        let (loads, state) = (read_loads(core)?, core.snapshot()?);
+        let loads = read_loads(core)?;
+        let state = core.snapshot()?;
         let balancer = self.balancer.get_or_insert_with(|| Balancer::new(core.options.clone()));
-        let plan = balancer.plan(&state.table, &state.primaries, &loads, state.clock_ms);
+        let plan = balancer.plan(&state.table, &state.primaries, &loads, state.clock);
         if !plan.commands.is_empty() || !plan.notes.is_empty() {
             let (commands, notes) = (plan.commands.len(), plan.notes.join("; "));
             tracing::info!(node = core.session.name(), commands, notes, "rebalancing plan");
         }
         let mut schedule = lock(&core.balance.schedule);
-        schedule.next_plan_us = now_us + core.options.balance_ms.saturating_mul(1_000);
+        schedule.next_plan = now + core.options.balance_interval;
         let RouteTable { settings, rev, .. } = state.table;
         schedule.planned = PlannedState { settings, rev, has_repairs: plan.has_repairs };
         let rebalancer_lock =
@@ -341,7 +339,7 @@ impl ElectedPlanner for ElectedBalancer {
         _core: &ShardsCore,
         ops: &[RouteOp],
         responses: Vec<Result<RouteOutcome>>,
-        _latency_ms: u64,
+        _latency: u64,
     ) -> Vec<RouteOp> {
         ops.iter().zip(responses).for_each(|(op, response)| log_rejection(op, &response));
         Vec::new()
@@ -350,7 +348,7 @@ impl ElectedPlanner for ElectedBalancer {
 
 /// Logs a command that failed or was rejected. The command is not retried here, because the next
 /// plan proposes it again if it is still needed.
-fn log_rejection(op: &RouteOp, response: &Result<RouteOutcome>) {
+fn log_rejection(op: &impl std::fmt::Debug, response: &Result<RouteOutcome>) {
     match response {
         Ok(RouteOutcome::Done { .. } | RouteOutcome::Migrating { .. }) => {}
         Ok(RouteOutcome::Rejected(reason)) => {
@@ -361,32 +359,10 @@ fn log_rejection(op: &RouteOp, response: &Result<RouteOutcome>) {
 }
 
 impl ShardsCore {
-    /// Returns the plan that the rebalancer would make, and the table revision that the plan is
-    /// based on. If `command` is given, the plan assumes that the command has been executed.
-    /// `expected` is the table revision on which the command is based.
-    ///
-    /// # Errors
-    /// The inner error is the reason for rejecting `command`. The outer error is one of the common
-    /// errors.
-    pub(super) fn dry_run(
-        &self,
-        command: Option<&RouteCommand>,
-        expected: Option<u64>,
-    ) -> Result<std::result::Result<(BalancePlan, u64), replication::RouteRejection>> {
-        let (loads, mut state) = (read_loads(self)?, self.snapshot()?);
-        let rev = state.table.rev;
-        if let Some(command) = command {
-            let has_primary = match command {
-                RouteCommand::Migrate { to, .. } => state.primaries.contains_key(to),
-                _ => true,
-            };
-            match state.table.dry_run(command, expected, has_primary, state.clock_ms) {
-                Ok(table) => state.table = table,
-                Err(reason) => return Ok(Err(reason)),
-            }
-        }
-        let mut balancer = self.balance.balancer(self);
-        Ok(Ok((balancer.plan(&state.table, &state.primaries, &loads, state.clock_ms), rev)))
+    /// Returns the plan that the rebalancer would make in `state`.
+    pub(super) fn plan(&self, state: &ShardsSnapshot) -> Result<BalancePlan> {
+        let loads = read_loads(self)?;
+        Ok(self.balance.balancer(self).plan(&state.table, &state.primaries, &loads, state.clock))
     }
 
     /// Runs the rebalancer once, even if automatic balancing is disabled.
@@ -394,13 +370,11 @@ impl ShardsCore {
     /// # Errors
     /// The common errors.
     pub(super) fn balance_now(&self) -> Result<()> {
-        let Ok((plan, rev)) = self.dry_run(Some(&RouteCommand::Balance(true)), None)? else {
-            return Ok(());
-        };
-        for command in plan.commands {
-            let op = RouteOp::Command { command, expected: Some(rev) };
-            let response = self.execute(SessionId(0), op.clone());
-            log_rejection(&op, &response);
+        let mut state = self.snapshot()?;
+        state.table.settings.balance = true;
+        for command in self.plan(&state)?.commands {
+            let response = submit(self.engine(), &command, Some(state.table.rev));
+            log_rejection(&command, &response);
             response?;
         }
         Ok(())

@@ -2,15 +2,9 @@
 //! the driver, and publishes the routing entries (each shard's gate and state) that the host's
 //! writers read.
 //!
-//! The *driver* is a state machine without I/O that decides what this node does for failover and
-//! migration. One thread, `tenure-shards`, calls [`ShardsCore::round`] in a loop; each call is a
+//! One thread, `tenure-shards`, calls [`ShardsCore::round`] in a loop; each call is a
 //! *round*. The `execute` module runs the driver's commands. Commands that may block run on the
 //! `tenure-replica` worker pool.
-//!
-//! A *group lock* is the lock that a replica group's primary holds as its lease. A *feed* is a
-//! ledger watch that is reopened when it fails. *Hints* are gossip reports of unreachable primaries
-//! and of newer table revisions. A node *registers* by adding its row to the routing table. The
-//! "common errors" are listed on `Node`.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -23,37 +17,39 @@ use super::execute::PositionQueue;
 use super::gates::GroupGates;
 use super::hints::PrimaryHints;
 use super::host::HostKind;
-use super::views::TableView;
+use super::snapshot::LOCK_PAGE_SIZE;
 use super::writes::PendingWrites;
 use crate::base::change_feed::FeedReadyCallback;
 use crate::base::sync::{Condvar, lock};
 use crate::base::worker_pool::WorkerPool;
-use crate::base::{Error, Key, Result, SessionId, Status, Token, interrupt, platform, process};
+use crate::base::{
+    Error, Key, LedgerTime, LocalTime, Result, SessionId, Status, Token, interrupt, platform,
+    process,
+};
 use crate::engine::{Engine, LedgerReader};
 use crate::ledger::replication::{
-    self, ProcessIdentity, RouteOp, RouteOutcome, RouteQuery, RouteQueryResult, RouteRejection,
+    GroupId, NodeSpec, ProcessIdentity, ReplicationMode, RouteOp, RouteOutcome, RouteRejection,
     RouteRow, RouteTable,
 };
-use crate::ledger::{ComponentOutcome, KeyPattern, Outcome};
+use crate::ledger::{ComponentOutcome, KeyPattern, Outcome, replication};
 use crate::node::convert::unexpected;
+use crate::node::delivery::check_may_block;
 use crate::node::event::Event;
 use crate::node::gate::{Gate, GateRegistry};
 use crate::node::peers::NodePeers;
 use crate::node::session::Session;
-use crate::node::table_feed::{LockFeed, TableUpdate, query_table, read_table};
+use crate::node::table_feed::{LockFeed, TableUpdate, read_revision, read_table};
 use crate::node::wake::{Deadline, WakeSignal};
 use crate::replication::{
-    CallId, CallResult, DriverCommand, GroupPrimary, ShardDriver, ShardOptions,
+    CallId, CallResult, DriverCommand, GroupPrimary, ShardDriver, ShardOptions, TableView,
 };
 
 /// Maximum sleep between rounds.
-pub(super) const MAX_SLEEP_US: u64 = 1_000_000;
+pub(super) const MAX_SLEEP: Duration = Duration::from_secs(1);
 /// Fallback poll interval: the table is read this often even without a notification.
-const TABLE_POLL_INTERVAL_US: u64 = 30_000_000;
-/// Page size for reading the group locks.
-const LOCK_PAGE_SIZE: usize = 1_000;
+const TABLE_POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// Backoff after a failed read of the table.
-const RETRY_US: u64 = 200_000;
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Input for the shard driver, queued by other threads.
 pub(super) enum DriverInput {
@@ -64,7 +60,7 @@ pub(super) enum DriverInput {
 /// State written by the `tenure-shards` thread and read by callers.
 pub(super) struct ShardsState {
     pub(super) driver: ShardDriver,
-    hints: PrimaryHints,
+    pub(super) hints: PrimaryHints,
     pub(super) gates: GroupGates,
     /// Increases whenever `routing_digest` changes.
     pub(super) routing_version: u64,
@@ -80,11 +76,11 @@ pub(super) struct ShardsState {
     /// election.
     stale_holders: bool,
     /// Time of the last read of the table.
-    last_read_us: u64,
+    last_read: LocalTime,
     /// Time at which this node last saw each group gain shards, by group ID.
-    gained_us: BTreeMap<u32, u64>,
+    gained_at: BTreeMap<GroupId, LocalTime>,
     /// Time of the last full read of the table.
-    last_full_read_us: u64,
+    last_full_read: LocalTime,
     /// The last logged reason why the ledger rejected this node's registration.
     logged_rejection: Option<RouteRejection>,
     /// Error from the last read of the table, if it failed.
@@ -93,14 +89,13 @@ pub(super) struct ShardsState {
 
 impl ShardsState {
     pub(super) fn view(&self) -> TableView<'_> {
-        let (table, primaries) = (self.driver.table(), self.driver.primaries());
-        TableView { table, primaries, hints: &self.hints }
+        TableView { table: self.driver.table(), primaries: self.driver.primaries() }
     }
 
     /// Returns when this node last saw a group gain shards. A full read of the table counts as a
     /// gain for every group, because a full read does not show what changed.
-    pub(super) fn gained_us(&self, group: u32) -> u64 {
-        self.gained_us.get(&group).copied().unwrap_or(0).max(self.last_full_read_us)
+    pub(super) fn gained_at(&self, group: GroupId) -> LocalTime {
+        self.gained_at.get(&group).copied().unwrap_or_default().max(self.last_full_read)
     }
 }
 
@@ -132,10 +127,11 @@ pub(super) struct ShardsCore {
 
 /// Returns the identity under which this process registers.
 fn identify(session: &Session) -> ProcessIdentity {
-    let (boot, namespace) = (session.context.clock.origin_id(), platform::pid_namespace());
+    let boot = session.context.clock.origin_id();
+    let namespace = platform::pid_namespace();
     ProcessIdentity {
         id: session.context.with_rng(|rng| rng.next_u64()).max(1),
-        namespace: if boot == 0 || namespace == 0 { 0 } else { boot ^ namespace },
+        namespace: if boot == 0 || namespace == 0 { None } else { Some(boot ^ namespace) },
         pid: process::id(),
     }
 }
@@ -154,9 +150,16 @@ impl ShardsCore {
             let ready: FeedReadyCallback = Arc::new(move || wake.raise());
             Mutex::new(LockFeed::new(pattern, ready))
         };
-        let (process, only_group) = (identify(session), host.as_ref().map(HostKind::only_group));
-        let spec = options.node_spec(only_group.unwrap_or_default(), process);
-        spec.check()?;
+        let process = identify(session);
+        // A node without a host never registers.
+        let mut spec = NodeSpec::default();
+        if let Some(host) = &host {
+            let declared = host.replica().modes();
+            let modes = ReplicationMode::ALL.iter().copied().filter(|mode| declared.contains(mode));
+            spec = options.node_spec(process, modes.collect(), session.state.ttl());
+            spec.only_group = host.only_group().map(str::to_owned);
+            spec.check()?;
+        }
         Ok(ShardsCore {
             table_feed: feed(KeyPattern::Key(Key::new(replication::ROUTES_WATCH_KEY)?)),
             lease_feed: feed(KeyPattern::Prefix(replication::GROUP_LOCK_PREFIX.to_vec())),
@@ -166,20 +169,16 @@ impl ShardsCore {
             balance: BalanceRunner::new(session, &wake),
             state: Mutex::new(ShardsState {
                 driver: ShardDriver::new(session.name(), options.clone(), spec),
-                hints: PrimaryHints::new(
-                    peers,
-                    options.lease_ttl_ms,
-                    session.state.ttl_ms().into(),
-                ),
+                hints: PrimaryHints::new(peers),
                 gates: GroupGates::new(matches!(host, Some(HostKind::Shards(_))))?,
                 routing_version: 0,
                 routing_digest: 0,
                 synced: false,
                 stale: true,
                 stale_holders: true,
-                last_read_us: 0,
-                gained_us: BTreeMap::new(),
-                last_full_read_us: 0,
+                last_read: LocalTime::default(),
+                gained_at: BTreeMap::new(),
+                last_full_read: LocalTime::default(),
                 logged_rejection: None,
                 read_error: None,
             }),
@@ -207,8 +206,8 @@ impl ShardsCore {
         &self.session.context.engine
     }
 
-    pub(super) fn now_us(&self) -> u64 {
-        self.session.context.clock.monotonic_ns() / 1_000
+    pub(super) fn now(&self) -> LocalTime {
+        LocalTime::now(&*self.session.context.clock)
     }
 
     /// Waits for the first read of the table, then calls `read` with the state.
@@ -242,7 +241,7 @@ impl ShardsCore {
         self.with_state(|state| ShardsSnapshot {
             table: state.driver.table().clone(),
             primaries: state.driver.primaries().clone(),
-            clock_ms: state.driver.clock_ms(self.now_us()),
+            clock: state.driver.clock(self.now()),
         })
     }
 
@@ -292,6 +291,39 @@ impl ShardsCore {
         }
     }
 
+    /// Waits until the local table has reached revision `rev`, so that a caller reads its own
+    /// writes.
+    pub(super) fn wait_for_revision(&self, rev: u64) -> Result<()> {
+        {
+            let state = &mut *lock(&self.state);
+            if state.driver.table().rev < rev {
+                state.stale = true;
+                self.wake.raise();
+            }
+        }
+        let is_visible = |state: &ShardsState| (state.view().table.rev >= rev).then_some(());
+        self.wait_for(self.session.request_timeout(), is_visible).map(drop)
+    }
+
+    /// Waits until the local table includes every change so far. Returns the ledger time.
+    pub(super) fn catch_up(&self) -> Result<LedgerTime> {
+        check_may_block()?;
+        self.session.context.check()?;
+        let page = read_revision(self.engine())?;
+        self.wait_for_revision(page.rev)?;
+        Ok(page.clock)
+    }
+
+    pub(super) fn check_open(&self) -> Result<()> {
+        self.session.context.check()?;
+        if self.closed.load(SeqCst) { Err(Status::Closed.into()) } else { Ok(()) }
+    }
+
+    /// Returns the node's session, if one is open.
+    pub(super) fn session_id(&self) -> Option<SessionId> {
+        Some(self.session.id()).filter(|id| *id != SessionId::default())
+    }
+
     /// Returns the host.
     ///
     /// # Errors
@@ -314,46 +346,40 @@ impl ShardsCore {
         outcome(self.engine().execute_op(session, op))
     }
 
-    /// Queries the routing table.
-    ///
-    /// # Errors
-    /// Any engine error.
-    pub(super) fn query(&self, query: RouteQuery) -> Result<RouteQueryResult> {
-        query_table(self.engine(), query)
-    }
-
     /// Runs one round: updates the copy of the table, polls the driver and executes its commands.
     /// Returns the time until the next round is due.
     pub(super) fn round(self: &Arc<Self>) -> Duration {
-        let mut sleep_us = if self.poll_feeds().is_ok() { MAX_SLEEP_US } else { RETRY_US };
+        let mut sleep = if self.poll_feeds().is_ok() { MAX_SLEEP } else { RETRY_DELAY };
         if self.started.load(SeqCst) {
             self.retry_campaigns();
-            let now_us = self.now_us();
-            let (commands, wake_us) = self.poll(now_us);
+            let now = self.now();
+            let (commands, wake) = self.poll(now);
             self.execute_commands(commands);
-            let wake_us = wake_us.min(self.balance(now_us)).min(self.run_position_calls());
-            sleep_us = sleep_us.min(wake_us.saturating_sub(self.now_us()));
+            let wakes = [wake, self.balance(now), self.run_position_calls()];
+            if let Some(wake) = wakes.into_iter().flatten().min() {
+                sleep = sleep.min(wake - self.now());
+            }
         }
         self.announce_routing();
         self.round_done.notify_all();
-        if lock(&self.inputs).is_empty() { Duration::from_micros(sleep_us) } else { Duration::ZERO }
+        if lock(&self.inputs).is_empty() { sleep } else { Duration::ZERO }
     }
 
     /// Starts a rebalancer task if one is due. Returns the time at which to call again.
-    fn balance(self: &Arc<Self>, now_us: u64) -> u64 {
-        let (task, next_us) = {
+    fn balance(self: &Arc<Self>, now: LocalTime) -> Option<LocalTime> {
+        let (task, next) = {
             let state = lock(&self.state);
             if !state.driver.is_registered() {
-                return u64::MAX;
+                return None;
             }
-            BalanceRunner::next_task(self, state.driver.table(), now_us)
+            BalanceRunner::next_task(self, state.driver.table(), now)
         };
         if let Some(task) = task
             && let Err(error) = self.pool.submit(Box::new(|| task.run()))
         {
             tracing::warn!(node = self.session.name(), %error, "cannot start the rebalancer task");
         }
-        next_us
+        next
     }
 
     /// Emits [`Event::RoutingChanged`] if the routing has changed, so that the host can retry the
@@ -363,7 +389,8 @@ impl ShardsCore {
         let mut hasher = DefaultHasher::new();
         (state.synced, state.driver.table().rev).hash(&mut hasher);
         for primary in state.driver.primaries().values() {
-            (primary.epoch.0, state.hints.masks(&primary.node)).hash(&mut hasher);
+            (primary.epoch.0, state.hints.masks(state.driver.table(), &primary.node))
+                .hash(&mut hasher);
         }
         state.gates.iter().for_each(|gate| gate.cell().check().ok().hash(&mut hasher));
         let digest = hasher.finish();
@@ -377,9 +404,10 @@ impl ShardsCore {
 
     /// Updates the local copies of the table and of the groups' primaries.
     fn poll_feeds(&self) -> Result<()> {
-        let now_us = self.now_us();
-        let take = |feed: &Mutex<LockFeed>| lock(feed).take(self.engine(), now_us);
-        let (changes, leases) = (take(&self.table_feed), take(&self.lease_feed));
+        let now = self.now();
+        let take = |feed: &Mutex<LockFeed>| lock(feed).take(self.engine(), now.as_micros());
+        let changes = take(&self.table_feed);
+        let leases = take(&self.lease_feed);
         let missed_lease_events = leases.is_none();
         let (is_stale, has_stale_holders) = {
             let mut state = lock(&self.state);
@@ -394,7 +422,7 @@ impl ShardsCore {
             // polling.
             state.stale |= changes.is_none_or(|changes| !changes.is_empty())
                 || state.hints.has_newer_table(rev)
-                || now_us.saturating_sub(state.last_read_us) > TABLE_POLL_INTERVAL_US;
+                || now - state.last_read > TABLE_POLL_INTERVAL;
             // If this node has changed the table itself, reread the table without waiting for a
             // notification.
             state.stale |= lock(&self.inputs).iter().any(|input| {
@@ -408,7 +436,7 @@ impl ShardsCore {
         }
         let state = &mut *lock(&self.state);
         state.stale_holders = missed_lease_events;
-        state.hints.update(state.driver.primaries());
+        state.hints.update(state.driver.table(), state.driver.primaries());
         Ok(())
     }
 
@@ -419,8 +447,10 @@ impl ShardsCore {
         let mut state = lock(&self.state);
         match read {
             Ok(()) => {
-                (state.stale, state.last_read_us) = (false, self.now_us());
-                (state.synced, state.read_error) = (true, None);
+                state.stale = false;
+                state.last_read = self.now();
+                state.synced = true;
+                state.read_error = None;
             }
             Err(ref error) => state.read_error = Some(error.clone()),
         }
@@ -430,21 +460,21 @@ impl ShardsCore {
     fn read_changes(&self) -> Result<()> {
         let rev = lock(&self.state).driver.table().rev;
         let update = read_table(self.engine(), rev, RouteTable::put)?;
-        let now_us = self.now_us();
+        let now = self.now();
         let state = &mut *lock(&self.state);
         match update {
             TableUpdate::Changes(page) => {
                 for row in &page.rows {
                     if let RouteRow::Shards(_, group) = row {
-                        state.gained_us.insert(*group, now_us);
+                        state.gained_at.insert(*group, now);
                     }
                 }
-                state.driver.update(page, now_us);
+                state.driver.update(page, now);
             }
             TableUpdate::Copy(mut table, page) => {
                 table.rev = page.rev;
-                state.last_full_read_us = now_us;
-                state.driver.replace(table, page.clock_ms, now_us);
+                state.last_full_read = now;
+                state.driver.replace(table, page.clock, now);
             }
         }
         Ok(())
@@ -453,7 +483,8 @@ impl ShardsCore {
     /// Reads the holders of all group locks. Subsequent changes arrive through the watch, which may
     /// lag.
     fn read_primaries(&self) -> Result<()> {
-        let (mut primaries, mut after) = (BTreeMap::new(), None);
+        let mut primaries = BTreeMap::new();
+        let mut after = None;
         loop {
             let locks = self.engine().locks(
                 replication::GROUP_LOCK_PREFIX,
@@ -477,7 +508,7 @@ impl ShardsCore {
     /// Publishes the routing entries and polls the driver. Then publishes each group's
     /// acknowledgement set: the replicas that must confirm a write. Returns the driver's commands
     /// and its next wake-up time.
-    fn poll(&self, now_us: u64) -> (Vec<DriverCommand>, u64) {
+    fn poll(&self, now: LocalTime) -> (Vec<DriverCommand>, Option<LocalTime>) {
         let inputs = std::mem::take(&mut *lock(&self.inputs));
         let mut guard = lock(&self.state);
         let state = &mut *guard;
@@ -485,26 +516,24 @@ impl ShardsCore {
             match input {
                 DriverInput::Elected(group, epoch) => {
                     state.gates.record_grant(&group, epoch);
-                    state.driver.on_elected(&group, epoch, now_us);
+                    state.driver.on_elected(&group, epoch, now);
                 }
-                DriverInput::Completed(call, result) => {
-                    state.driver.on_result(call, result, now_us)
-                }
+                DriverInput::Completed(call, result) => state.driver.on_result(call, result, now),
             }
         }
         for (group, epoch) in state.gates.take_lost_leases() {
             state.driver.on_lease_lost(&group, epoch);
         }
         if !state.synced {
-            return (Vec::new(), now_us + RETRY_US);
+            return (Vec::new(), Some(now + RETRY_DELAY));
         }
         self.update_registration(state);
-        let only_group = self.host.as_ref().map_or("", HostKind::only_group);
+        let only_group = self.host.as_ref().and_then(HostKind::only_group);
         state.gates.publish(state.driver.table(), self.session.name(), only_group);
-        let polled = state.driver.poll(now_us, &|group, id| self.writes.confirmed(group, id));
+        let polled = state.driver.poll(now, &|group, id| self.writes.confirmed(group, id));
         // Publish the acknowledgement sets before any command runs. A command may read the
         // primary's log position, and every write beyond that position must wait for the new set.
-        let completed = self.writes.update(&state.gates, &state.driver, now_us);
+        let completed = self.writes.update(&state.gates, &state.driver, now);
         drop(guard);
         if !completed.is_empty()
             && let Err(error) = self.pool.submit(Box::new(|| drop(completed)))
@@ -516,23 +545,26 @@ impl ShardsCore {
 
     /// Passes the node's state to the driver, and logs a rejected registration.
     fn update_registration(&self, state: &mut ShardsState) {
-        let (context, driver) = (&self.session.context, &mut state.driver);
-        driver.set_session(self.session.id());
+        let context = &self.session.context;
+        let driver = &mut state.driver;
+        driver.set_session(self.session_id());
         driver.set_draining(context.draining.load(SeqCst));
         let row = driver.table().nodes.get(self.session.name());
         *lock(&context.shard_node_state) = row.map(|row| row.state);
         let is_neighbor = |other: &ProcessIdentity| {
             other.id != self.process.id
                 && other.namespace == self.process.namespace
-                && other.namespace != 0
+                && other.namespace.is_some()
         };
         let predecessor = row.map(|row| row.spec.process).filter(is_neighbor);
         if let Some(exited) = predecessor.filter(|other| process::has_exited(other.pid)) {
             driver.set_exited(exited.id);
         }
         let rejection = driver.registration_rejection();
-        if let Some(reason) = rejection.filter(|_| state.logged_rejection != rejection) {
-            let error = super::errors::rejection_error(reason, None, driver.table(), &[]);
+        if state.logged_rejection != rejection
+            && let Some(reason) = rejection
+        {
+            let error = super::admin::errors::rejection_error(reason, None, driver.table());
             tracing::error!(node = self.session.name(), %error, "cannot register the node");
         }
         state.logged_rejection = rejection;
@@ -544,8 +576,8 @@ impl ShardsCore {
         if !self.started.load(SeqCst) || timeout.is_zero() {
             return;
         }
-        let timeout_us = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
-        lock(&self.state).driver.close(self.now_us(), timeout_us);
+
+        lock(&self.state).driver.close(self.now(), timeout);
         self.wake.raise();
         let left = self.wait_until(timeout, |state| state.driver.is_closed().then_some(()));
         if !matches!(left, Ok(Some(()))) {

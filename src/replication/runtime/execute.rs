@@ -1,5 +1,4 @@
-//! Executes the commands of the shard driver, the state machine that decides what this node does
-//! for failover and migration.
+//! Executes the commands of the driver.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -7,11 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use super::core::{DriverInput, MAX_SLEEP_US, ShardsCore, outcome};
+use super::admin::errors::abort_reason_name;
+use super::core::{DriverInput, MAX_SLEEP, ShardsCore, outcome};
 use crate::base::sync::lock;
-use crate::base::{Error, Result, Status, Token};
-use crate::ledger::replication::{self, RouteOp};
-use crate::ledger::{ComponentOp, Op, Request};
+use crate::base::{Error, LocalTime, Result, Status, Token};
+use crate::ledger::replication::RouteOp;
+use crate::ledger::{ComponentOp, Op, Request, replication};
 use crate::node::event::Event;
 use crate::node::gate::{Gate, GateRegistry};
 use crate::node::table_feed::read_progress;
@@ -23,7 +23,7 @@ use crate::replication::{
 /// `position` callback.
 const POSITION_THREADS: usize = 4;
 /// More threads are started if the queue has not moved for this long.
-const POSITION_STALL_US: u64 = 5_000;
+const POSITION_STALL: Duration = Duration::from_millis(5);
 
 /// The `position` calls that are waiting for a thread. A node with a thousand groups issues a
 /// thousand calls at once. The calls are normally quick, so a few threads work through the queue.
@@ -33,8 +33,8 @@ pub(super) struct PositionQueue {
     /// Number of calls added since threads were last started.
     added: usize,
     /// The call that was at the head of the queue at the last check, and the time at which the call
-    /// was first seen there, in monotonic microseconds.
-    head: Option<(CallId, u64)>,
+    /// was first seen there.
+    head: Option<(CallId, LocalTime)>,
 }
 
 impl ShardsCore {
@@ -45,10 +45,11 @@ impl ShardsCore {
     }
 
     pub(super) fn execute_commands(self: &Arc<Self>, commands: Vec<DriverCommand>) {
-        let (mut opens, mut observed) = (Vec::new(), Vec::new());
+        let mut opens = Vec::new();
+        let mut observed = Vec::new();
         for command in commands {
             match command {
-                DriverCommand::Campaign { group } => self.campaign(&group),
+                DriverCommand::Campaign { group, ttl } => self.campaign(&group, ttl),
                 DriverCommand::Withdraw { group } => {
                     lock(&self.state).gates.campaign_retries.remove(&group);
                     self.gate(&group).iter().for_each(Gate::withdraw);
@@ -60,19 +61,18 @@ impl ShardsCore {
                     Ok(gate) => opens.push((call, gate, epoch)),
                     Err(error) => self.complete(call, Err(error)),
                 },
-                DriverCommand::Drain { call, group, timeout_ms } => {
+                DriverCommand::Drain { call, group, timeout } => {
                     // Start the drain on this thread, so that the drain is ordered with the other
                     // changes to the gate.
                     let gate =
                         self.open_gate(&group).and_then(|gate| gate.begin_drain().map(|()| gate));
-                    let timeout = Duration::from_millis(timeout_ms);
+
                     self.spawn(call, move |_| gate?.wait_idle(timeout).map(|()| CallResult::Done));
                 }
                 DriverCommand::Resume { group } => self.change_gate(&group, Gate::cancel_drain),
                 DriverCommand::Release { group } => self.change_gate(&group, Gate::release_drained),
-                DriverCommand::WaitGracePeriod { call, group, timeout_ms } => {
-                    let (gate, timeout) =
-                        (self.open_gate(&group), Duration::from_millis(timeout_ms));
+                DriverCommand::WaitGracePeriod { call, group, timeout } => {
+                    let gate = self.open_gate(&group);
                     self.spawn(call, move |_| gate?.grace(timeout).map(|()| CallResult::Done));
                 }
                 DriverCommand::Host(call, request @ HostCall::Position { .. }) => {
@@ -118,39 +118,38 @@ impl ShardsCore {
     }
 
     /// Campaigns for a group's lock. Schedules a retry on failure.
-    fn campaign(self: &Arc<Self>, group: &str) {
-        if let Err(error) = self.try_campaign(group) {
+    fn campaign(self: &Arc<Self>, group: &str, ttl: Duration) {
+        if let Err(error) = self.try_campaign(group, ttl) {
             tracing::error!(group, %error, "cannot campaign for the group's lease; retrying");
-            let retry_us = self.now_us() + MAX_SLEEP_US;
-            lock(&self.state).gates.campaign_retries.insert(group.to_owned(), retry_us);
+            let retry_at = self.now() + MAX_SLEEP;
+            lock(&self.state).gates.campaign_retries.insert(group.to_owned(), (retry_at, ttl));
         }
     }
 
     /// Retries the campaigns that failed to start.
     pub(super) fn retry_campaigns(self: &Arc<Self>) {
-        let (now_us, mut due) = (self.now_us(), Vec::new());
-        lock(&self.state).gates.campaign_retries.retain(|group, retry_us| {
-            due.extend((*retry_us <= now_us).then(|| group.clone()));
-            *retry_us > now_us
+        let now = self.now();
+        let mut due = Vec::new();
+        lock(&self.state).gates.campaign_retries.retain(|group, (retry_at, ttl)| {
+            if *retry_at <= now {
+                due.push((group.clone(), *ttl));
+            }
+            *retry_at > now
         });
-        due.iter().for_each(|group| self.campaign(group));
+        due.iter().for_each(|(group, ttl)| self.campaign(group, *ttl));
     }
 
-    fn try_campaign(self: &Arc<Self>, group: &str) -> Result<()> {
+    fn try_campaign(self: &Arc<Self>, group: &str, ttl: Duration) -> Result<()> {
         let key = replication::group_lock_key(group)
             .ok_or_else(|| Error::invalid("group", "the name is not valid in a lease key"))?;
-        let (core, name) = (Arc::downgrade(self), group.to_owned());
+        let core = Arc::downgrade(self);
+        let name = group.to_owned();
         let elected = move |epoch| {
             let Some(core) = core.upgrade() else { return };
             lock(&core.inputs).push(DriverInput::Elected(name.clone(), epoch));
             core.wake.raise();
         };
-        self.open_gate(group)?.campaign_for_group(
-            key,
-            self.options.lease_ttl(),
-            b"",
-            Arc::new(elected),
-        )
+        self.open_gate(group)?.campaign_for_group(key, ttl, b"", Arc::new(elected))
     }
 
     /// Notifies gates of epochs held by other nodes. Persists all the epochs in one commit.
@@ -189,14 +188,15 @@ impl ShardsCore {
     }
 
     /// Starts threads for the queued `position` calls. Returns the time at which to call again.
-    pub(super) fn run_position_calls(self: &Arc<Self>) -> u64 {
-        let (now_us, mut queue) = (self.now_us(), lock(&self.positions));
+    pub(super) fn run_position_calls(self: &Arc<Self>) -> Option<LocalTime> {
+        let now = self.now();
+        let mut queue = lock(&self.positions);
         let added = std::mem::take(&mut queue.added);
-        let Some(&(first, _)) = queue.calls.front() else { return u64::MAX };
-        let since_us = queue.head.filter(|(head, _)| *head == first).map_or(now_us, |(_, at)| at);
-        let is_stalled = now_us >= since_us + POSITION_STALL_US;
-        let since_us = if is_stalled { now_us } else { since_us };
-        queue.head = Some((first, since_us));
+        let &(first, _) = queue.calls.front()?;
+        let since = queue.head.filter(|(head, _)| *head == first).map_or(now, |(_, at)| at);
+        let is_stalled = now >= since + POSITION_STALL;
+        let since = if is_stalled { now } else { since };
+        queue.head = Some((first, since));
         let wanted = if is_stalled { queue.calls.len() } else { added };
         let is_covered = queue.calls.len() <= wanted.min(POSITION_THREADS);
         drop(queue);
@@ -211,7 +211,7 @@ impl ShardsCore {
             };
             is_started &= self.pool.submit(Box::new(job)).is_ok();
         }
-        if is_covered && is_started { u64::MAX } else { since_us + POSITION_STALL_US }
+        if is_covered && is_started { None } else { Some(since + POSITION_STALL) }
     }
 
     fn call_host(&self, request: HostCall) -> Result<CallResult> {
@@ -226,10 +226,13 @@ impl ShardsCore {
         let host = self.host()?;
         match request {
             HostCall::Position { group } => {
-                return host.replica().position(&group).map(CallResult::Position);
+                return host
+                    .replica()
+                    .position(&group.unwrap_or_default())
+                    .map(CallResult::Position);
             }
             HostCall::Follow { group, primary, epoch } => {
-                host.replica().follow(&group, primary.as_ref(), epoch.0)?;
+                host.replica().follow(&group, primary.as_ref(), epoch.unwrap_or_default().0)?;
             }
             HostCall::Promote { group, epoch } => host.replica().promote(&group, epoch.0)?,
             HostCall::CopyBegin(copy) => host.shards()?.copy_begin(&copy)?,
@@ -249,7 +252,8 @@ impl ShardsCore {
 
     /// Submits a table operation under this node's session, and queues the result for the driver.
     fn submit(self: &Arc<Self>, call: CallId, op: RouteOp) {
-        let (core, session) = (Arc::downgrade(self), self.session.id());
+        let core = Arc::downgrade(self);
+        let session = self.session.id();
         let request = Request { session, seq: 0, op: Op::Component(ComponentOp::Routes(op)) };
         let done = move |result| {
             if let Some(core) = core.upgrade() {
@@ -261,15 +265,13 @@ impl ShardsCore {
 
     fn report(&self, notice: MigrationNotice) {
         let (event, detail) = match notice.event {
-            MigrationEvent::Resumed(step) => ("resumed", step.as_str().to_owned()),
-            MigrationEvent::CleanedUp => ("cleaned_up", String::new()),
-            MigrationEvent::Aborted(reason) => {
-                ("aborted", super::errors::abort_reason_name(reason))
-            }
+            MigrationEvent::Resumed(step) => ("resumed", Some(step.as_str().to_owned())),
+            MigrationEvent::CleanedUp => ("cleaned_up", None),
+            MigrationEvent::Aborted(reason) => ("aborted", Some(abort_reason_name(reason))),
         };
-        let parts = [detail, notice.note];
-        let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
-        let (id, note) = (notice.id, parts.join(": "));
+        let parts: Vec<String> = detail.into_iter().chain(notice.note).collect();
+        let id = notice.id;
+        let note = parts.join(": ");
         tracing::info!(migration_id = id, event, note, "shard migration event");
         self.session.context.emit(Event::ShardMigration { id, event, note });
     }

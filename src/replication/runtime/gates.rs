@@ -2,14 +2,14 @@
 //! writers to those gates.
 //!
 //! A *routing entry* is one atomic word per shard, which holds the shard's state and the index of
-//! its gate. The *publisher* writes these entries. The *driver* is the state machine that decides
-//! what this node does for failover and migration.
+//! its gate. The *publisher* writes these entries.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use crate::base::{Result, Token};
+use crate::base::{LocalTime, Result, Token};
 use crate::gate::{RoutePublisher, RouteRef, RouteState};
-use crate::ledger::replication::{GroupRow, MigrationStep, RouteTable, SHARDS_MAX};
+use crate::ledger::replication::{GroupId, GroupRow, MigrationStep, RouteTable, SHARDS_MAX};
 use crate::node::gate::Gate;
 
 struct GroupGate {
@@ -30,8 +30,8 @@ pub(super) struct GroupGates {
     /// Table revision at which the routing entries were last published; `None` if a gate has been
     /// added since.
     published_rev: Option<u64>,
-    /// Groups whose campaign failed to start, each with its retry time in microseconds.
-    pub(super) campaign_retries: BTreeMap<String, u64>,
+    /// Groups whose campaign failed to start, each with its retry time and lease TTL.
+    pub(super) campaign_retries: BTreeMap<String, (LocalTime, Duration)>,
 }
 
 impl GroupGates {
@@ -96,19 +96,20 @@ impl GroupGates {
     /// Publishes every shard's routing entry. Then shuts down the gates of groups that no longer
     /// have a replica on the node `name`. A gate that still holds a lease is kept. So is the gate
     /// of `only_group`, because a single-group host holds a direct reference to that gate.
-    pub(super) fn publish(&mut self, table: &RouteTable, name: &str, only_group: &str) {
+    pub(super) fn publish(&mut self, table: &RouteTable, name: &str, only_group: Option<&str>) {
         if self.published_rev.replace(table.rev) == Some(table.rev) {
             return;
         }
         let has_replica = |group: &&GroupRow| group.replica(name).is_some();
-        let gate_of = |owner: u32| {
+        let gate_of = |owner: GroupId| {
             let group = table.groups.get(&owner).filter(has_replica);
             group.and_then(|group| self.gates.get(&group.name)).map(|entry| entry.index)
         };
         let fenced = table.migrations.values().filter(|row| row.step == MigrationStep::Fence);
         let fenced: Vec<_> = fenced.flat_map(|row| row.ranges()).copied().collect();
         let entries = table.ranges(0).flat_map(|(range, owner)| {
-            let (gate, fenced) = (gate_of(owner), &fenced);
+            let gate = owner.and_then(gate_of);
+            let fenced = &fenced;
             range.shards().map(move |shard| match gate {
                 None => (RouteState::Away, 0),
                 Some(gate) if fenced.iter().any(|f| f.shards().contains(&shard)) => {
@@ -121,7 +122,7 @@ impl GroupGates {
             publisher.publish(entries);
         }
         self.gates.retain(|group, entry| {
-            let is_needed = group == only_group
+            let is_needed = only_group == Some(group)
                 || table.group(group).filter(has_replica).is_some()
                 || entry.gate.lease_token().is_some();
             if !is_needed {

@@ -1,66 +1,96 @@
 //! Uses gossip to *mask* (hide) unreachable primaries from routing lookups until failover
 //! completes. This is only a hint: the ledger alone decides which node is primary.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-use crate::base::Token;
+use crate::base::{LocalTime, Token};
+use crate::ledger::replication::{NodeRow, Promotion, RouteTable};
 use crate::node::peers::NodePeers;
 use crate::replication::GroupPrimary;
 
 /// The highest epoch that a node is known to hold in any group.
 struct LatestEpoch {
     epoch: Token,
-    /// When this process learned of the epoch. The value is 0 if the election may have happened
-    /// long before that, as for the epochs that this process reads at startup. An old election does
-    /// not show that the node is still alive.
-    since_ms: u64,
+    /// When this process learned of the epoch; `None` if the election may have happened long before
+    /// that, as for the epochs that this process reads at startup. An old election does not show
+    /// that the node is still alive.
+    since: Option<LocalTime>,
+    lease_ttl: Duration,
+}
+
+/// A period in which gossip has been unable to reach a node, up to now.
+#[derive(Clone, Copy)]
+struct GossipOutage {
+    start: LocalTime,
+    length: Duration,
+}
+
+impl GossipOutage {
+    fn of(peers: &NodePeers, node: &str) -> Option<GossipOutage> {
+        let start = LocalTime(Duration::from_millis(peers.unreachable_since_ms(node)?));
+        Some(GossipOutage { start, length: now(peers) - start })
+    }
+
+    /// Returns whether the outage is still evidence against a node that holds a lease or a session
+    /// with this TTL. After two TTLs, the node must have renewed it. It is therefore alive, and
+    /// only its gossip datagrams are being lost.
+    fn is_credible(self, ttl: Duration) -> bool {
+        self.length < ttl.saturating_mul(2)
+    }
+}
+
+fn now(peers: &NodePeers) -> LocalTime {
+    LocalTime(Duration::from_millis(peers.now_ms()))
+}
+
+fn is_unreachable(peers: &NodePeers, node: &NodeRow) -> bool {
+    GossipOutage::of(peers, &node.name).is_some_and(|o| o.is_credible(node.spec.session_ttl))
+}
+
+/// Returns the servers that gossip reports as unreachable, for the status.
+pub(super) fn unreachable_servers(
+    peers: Option<&Arc<NodePeers>>,
+    table: &RouteTable,
+) -> BTreeSet<String> {
+    let Some(peers) = peers else { return BTreeSet::new() };
+    let unreachable = table.nodes.values().filter(|node| is_unreachable(peers, node));
+    unreachable.map(|node| node.name.clone()).collect()
 }
 
 /// Masks the nodes that gossip reports as unreachable. Without gossip, nothing is masked.
 pub(super) struct PrimaryHints {
     peers: Option<Arc<NodePeers>>,
-    /// Maximum time for which a primary is masked: twice the lease TTL. A node that is still
-    /// primary after this time must have renewed its lease. It is therefore alive, and only its
-    /// gossip datagrams are being lost.
-    primary_limit_ms: u64,
-    /// Maximum time for which any other node is masked: twice the session TTL, because such a node
-    /// renews only its session. The local session TTL is used as an estimate. The lease TTL is a
-    /// lower bound for it, in case this process is a client with a short session TTL.
-    replica_limit_ms: u64,
     epochs: BTreeMap<String, LatestEpoch>,
 }
 
 impl PrimaryHints {
-    /// Creates the hints for nodes whose lease TTL is `lease_ms` and session TTL is `session_ms`.
-    pub(super) fn new(
-        peers: Option<Arc<NodePeers>>,
-        lease_ms: u64,
-        session_ms: u64,
-    ) -> PrimaryHints {
-        PrimaryHints {
-            peers,
-            primary_limit_ms: lease_ms.saturating_mul(2),
-            replica_limit_ms: session_ms.max(lease_ms).saturating_mul(2),
-            epochs: BTreeMap::new(),
-        }
+    pub(super) fn new(peers: Option<Arc<NodePeers>>) -> PrimaryHints {
+        PrimaryHints { peers, epochs: BTreeMap::new() }
     }
 
     /// Records the current primaries. The keys of `primaries` are group names.
-    pub(super) fn update(&mut self, primaries: &BTreeMap<String, GroupPrimary>) {
+    pub(super) fn update(
+        &mut self,
+        table: &RouteTable,
+        primaries: &BTreeMap<String, GroupPrimary>,
+    ) {
         let Some(peers) = &self.peers else { return };
         let newest = self.epochs.values().map(|latest| latest.epoch).max();
-        let now_ms = peers.now_ms();
         let mut epochs: BTreeMap<String, LatestEpoch> = BTreeMap::new();
-        for GroupPrimary { node, epoch } in primaries.values() {
-            if epochs.get(node).is_some_and(|latest| latest.epoch >= *epoch) {
+        for promotion in primaries.keys().filter_map(|group| table.group(group)?.serving()) {
+            let Promotion { ref node, epoch, lease_ttl, .. } = *promotion;
+            if epochs.get(node).is_some_and(|latest| latest.epoch >= epoch) {
                 continue;
             }
-            let previous = self.epochs.get(node).filter(|latest| latest.epoch == *epoch);
-            let is_new = newest.is_some_and(|newest| *epoch > newest);
-            let since_ms =
-                previous.map_or(if is_new { now_ms } else { 0 }, |previous| previous.since_ms);
-            epochs.insert(node.clone(), LatestEpoch { epoch: *epoch, since_ms });
+            let since = match self.epochs.get(node) {
+                Some(previous) if previous.epoch == epoch => previous.since,
+                _ if newest.is_some_and(|newest| epoch > newest) => Some(now(peers)),
+                _ => None,
+            };
+            epochs.insert(node.clone(), LatestEpoch { epoch, since, lease_ttl });
         }
         if !epochs.keys().eq(self.epochs.keys()) {
             peers.set_primaries(epochs.keys().cloned().collect::<HashSet<_>>());
@@ -69,20 +99,26 @@ impl PrimaryHints {
     }
 
     /// Returns whether a node is masked as unreachable.
-    pub(super) fn masks(&self, node: &str) -> bool {
-        let Some(peers) = &self.peers else { return false };
-        let since_ms = peers.unreachable_since_ms(node);
-        since_ms.is_some_and(|since_ms| self.masks_outage(node, since_ms, peers.now_ms()))
+    pub(super) fn masks(&self, table: &RouteTable, node: &str) -> bool {
+        let outage = self.peers.as_ref().and_then(|peers| GossipOutage::of(peers, node));
+        outage
+            .zip(table.nodes.get(node))
+            .is_some_and(|(outage, node)| self.masks_outage(node, outage))
     }
 
-    /// Returns whether an outage that started at `since_ms` still masks the node at `now_ms`.
-    fn masks_outage(&self, node: &str, since_ms: u64, now_ms: u64) -> bool {
-        let outage_ms = now_ms.saturating_sub(since_ms);
-        match self.epochs.get(node) {
+    fn masks_outage(&self, node: &NodeRow, outage: GossipOutage) -> bool {
+        match self.epochs.get(&node.name) {
             // Winning an election after the outage started proved that the node was alive.
-            Some(latest) => since_ms >= latest.since_ms && outage_ms < self.primary_limit_ms,
-            None => outage_ms < self.replica_limit_ms,
+            Some(latest) => {
+                Some(outage.start) >= latest.since && outage.is_credible(latest.lease_ttl)
+            }
+            None => outage.is_credible(node.spec.session_ttl),
         }
+    }
+
+    /// See [`unreachable_servers`].
+    pub(super) fn unreachable(&self, table: &RouteTable) -> BTreeSet<String> {
+        unreachable_servers(self.peers.as_ref(), table)
     }
 
     /// Returns whether gossip reports a table revision above `rev`.
@@ -97,12 +133,17 @@ mod tests {
 
     #[test]
     fn node_is_masked_until_its_lease_or_session_must_have_been_renewed() {
-        let mut hints = PrimaryHints::new(None, 2_000, 10_000);
-        hints.epochs.insert("primary".into(), LatestEpoch { epoch: Token(1), since_ms: 0 });
-        for (node, limit_ms) in [("primary", 4_000), ("replica", 20_000)] {
-            assert!(hints.masks_outage(node, 0, limit_ms - 1), "{node}");
-            assert!(!hints.masks_outage(node, 0, limit_ms), "{node}");
+        let mut hints = PrimaryHints::new(None);
+        let latest =
+            LatestEpoch { epoch: Token(1), since: None, lease_ttl: Duration::from_secs(2) };
+        hints.epochs.insert("primary".into(), latest);
+        let outage =
+            |ms| GossipOutage { start: LocalTime::default(), length: Duration::from_millis(ms) };
+        for (name, limit_ms) in [("primary", 4_000), ("replica", 20_000)] {
+            let mut node = NodeRow { name: name.into(), ..NodeRow::default() };
+            node.spec.session_ttl = Duration::from_secs(10);
+            assert!(hints.masks_outage(&node, outage(limit_ms - 1)), "{name}");
+            assert!(!hints.masks_outage(&node, outage(limit_ms)), "{name}");
         }
-        assert!(PrimaryHints::new(None, 2_000, 1_000).masks_outage("replica", 0, 3_999));
     }
 }

@@ -1,16 +1,12 @@
 //! The callbacks that a host database implements, and validation of `ShardOptions`.
-//!
-//! A *group* is a primary and its replicas. A *migration* copies shards from a source group to a
-//! target group, and its *cutover* makes the target the owner of the shards.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::base::{Error, Result, Status, json};
-use crate::ledger::replication::{ReplicaPosition, ShardRange};
-use crate::node::options::ttl_ms;
+use crate::ledger::replication::{ReplicaPosition, ReplicationMode, ShardRange};
 use crate::replication::{
-    CopyOutcome, CopyProgress, LoadWeights, NodeLoad, ShardCopy, ShardOptions, Upstream,
+    CopyOutcome, CopyProgress, LoadWeights, NodeLoad, ReplicaOptions, ShardCopy, ShardOptions,
+    Upstream,
 };
 
 /// A database that replicates its own log. These three callbacks are all that automatic failover
@@ -26,14 +22,19 @@ use crate::replication::{
 ///
 /// Any callback may return [`Status::Again`] to mean "not ready yet". The callback is then called
 /// again after 0.5 to 50 ms. The call fails if the host is still not ready after
-/// `callback_timeout_ms`. Any error other than `Again` is logged and shown in the status. A failed
+/// `callback_timeout`. Any error other than `Again` is logged and shown in the status. A failed
 /// call is retried after a backoff, unless the callback's documentation says otherwise.
 ///
-/// A callback that has not returned within `callback_timeout_ms` is also logged and shown as an
+/// A callback that has not returned within `callback_timeout` is also logged and shown as an
 /// error, but is not retried until it returns. A late result of `position`, `promote`,
 /// `copy_begin`, `copy_poll` or `copy_finish` is discarded, and the call counts as failed. A late
 /// result of any other callback is accepted.
 pub trait ReplicaHost: Send + Sync {
+    /// Returns the replication modes that the host supports. `sync` mode requires a primary that
+    /// passes its replicas' confirmations to [`super::Replica::confirmed`]. The host cannot join a
+    /// group of another mode. Called once, on the thread that opens the replica.
+    fn modes(&self) -> Vec<ReplicationMode>;
+
     /// Returns the end of the local log: the epoch of its last record, and an offset that increases
     /// with every record. Offsets must be comparable between the replicas. Store the epoch where
     /// clients cannot delete it, and replicate it with the log.
@@ -126,7 +127,7 @@ pub trait ShardHost: ReplicaHost {
     fn drop_group(&self, group: &str) -> Result<()>;
 
     /// Returns this node's load for the rebalancer; `None` if unknown. Called every
-    /// [`ShardOptions::balance_ms`], concurrently with other calls.
+    /// [`ShardOptions::balance_interval`], concurrently with other calls.
     ///
     /// # Errors
     /// After any error, the previous load report remains in effect.
@@ -164,12 +165,22 @@ impl HostKind {
         }
     }
 
-    /// Returns the only group that the host can join; empty if it can join any.
-    pub(super) fn only_group(&self) -> &str {
+    /// Returns the only group that the host can join; `None` if it can join any.
+    pub(super) fn only_group(&self) -> Option<&str> {
         match self {
-            HostKind::Replica { group, .. } => group,
-            HostKind::Shards(_) => "",
+            HostKind::Replica { group, .. } => Some(group),
+            HostKind::Shards(_) => None,
         }
+    }
+}
+
+impl ReplicaOptions {
+    /// Parses options like [`ShardOptions::from_json`].
+    ///
+    /// # Errors
+    /// [`crate::base::Status::InvalidArgument`], naming the invalid field.
+    pub fn from_json(text: &str) -> Result<ReplicaOptions> {
+        json::parse_options("options", text)
     }
 }
 
@@ -190,29 +201,29 @@ impl ShardOptions {
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`], naming the invalid field.
     pub(super) fn check(&self) -> Result<()> {
-        ttl_ms(self.lease_ttl()).map_err(|e| Error::invalid("lease_ttl_ms", e.message()))?;
         let zero = [
-            ("copies", self.copies as u64),
-            ("pause_ms", self.pause_ms),
-            ("callback_timeout_ms", self.callback_timeout_ms),
-            ("switchover_timeout_ms", self.switchover_timeout_ms),
-            ("balance_ms", self.balance_ms),
-            ("balance_max_migrations", u64::from(self.balance_max_migrations)),
+            ("copies", self.copies == 0),
+            ("max_groups", self.max_groups == Some(0)),
+            ("max_ranges", self.max_ranges == Some(0)),
+            ("pause_ms", self.pause.is_zero()),
+            ("callback_timeout_ms", self.callback_timeout.is_zero()),
+            ("balance_ms", self.balance_interval.is_zero()),
+            ("balance_max_migrations", self.balance_max_migrations == 0),
         ];
-        if let Some((name, _)) = zero.into_iter().find(|(_, value)| *value == 0) {
+        if let Some((name, _)) = zero.into_iter().find(|(_, is_zero)| *is_zero) {
             return Err(Error::invalid(name, "must be greater than 0"));
         }
-        // The shard driver converts these to microseconds and adds them to timestamps.
+        // The driver multiplies these and adds them to timestamps.
         let durations = [
-            ("pause_ms", self.pause_ms),
-            ("pause_max_ms", self.pause_max_ms),
-            ("unreachable_ms", self.unreachable_ms),
-            ("lag_ms", self.lag_ms),
-            ("callback_timeout_ms", self.callback_timeout_ms),
-            ("switchover_timeout_ms", self.switchover_timeout_ms),
-            ("balance_ms", self.balance_ms),
+            ("pause_ms", self.pause),
+            ("pause_max_ms", self.pause_max),
+            ("unreachable_ms", self.unreachable),
+            ("callback_timeout_ms", self.callback_timeout),
+            ("balance_ms", self.balance_interval),
         ];
-        if let Some((name, _)) = durations.into_iter().find(|(_, ms)| *ms > u64::from(u32::MAX)) {
+        if let Some((name, _)) =
+            durations.into_iter().find(|(_, time)| time.as_millis() > u32::MAX.into())
+        {
             return Err(Error::invalid(name, format_args!("must be at most {}", u32::MAX)));
         }
         if !(0.0 < self.balance_stop && self.balance_stop <= self.balance_start) {
@@ -228,10 +239,6 @@ impl ShardOptions {
         }
         Ok(())
     }
-
-    pub(super) fn lease_ttl(&self) -> Duration {
-        Duration::from_millis(self.lease_ttl_ms)
-    }
 }
 
 #[cfg(test)]
@@ -241,15 +248,9 @@ mod tests {
 
     #[test]
     fn durations_that_could_overflow_are_rejected() {
-        for name in [
-            "pause_ms",
-            "pause_max_ms",
-            "unreachable_ms",
-            "lag_ms",
-            "callback_timeout_ms",
-            "switchover_timeout_ms",
-            "balance_ms",
-        ] {
+        for name in
+            ["pause_ms", "pause_max_ms", "unreachable_ms", "callback_timeout_ms", "balance_ms"]
+        {
             let parse = |ms: u64| ShardOptions::from_json(&format!(r#"{{"{name}": {ms}}}"#));
             parse(u32::MAX.into()).unwrap();
             let error = parse(u64::from(u32::MAX) + 1).unwrap_err();

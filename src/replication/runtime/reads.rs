@@ -1,22 +1,20 @@
 //! The API for reads on replicas. `replication::shard::reads` describes the protocol. The host
 //! carries the read-index requests and responses over its own replication connections.
 //!
-//! A *read index* is the position in the primary's replication log (not a Raft index) that a
-//! replica must apply before it serves a read. A *closed timestamp* is a time T such that all
-//! writes that started before T have finished. A *group* is a set of replicas that store the same
-//! shards.
+//! A *closed timestamp* is a time T such that all
+//! writes that started before T have finished.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Shards;
-use super::errors::unknown_group_error;
+use super::admin::errors::unknown_group_error;
 use crate::base::clock::NS_PER_MS;
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::sync::lock;
-use crate::base::{Error, Result};
-use crate::ledger::replication::{GroupReplica, LogPosition, MigrationStep};
-use crate::replication::{ReadDecision, ReadIndexCache, ReadLevel};
+use crate::base::{Error, LocalTime, Result};
+use crate::ledger::replication::{GroupId, GroupReplica, LogPosition, MigrationStep};
+use crate::replication::{ReadDecision, ReadIndexCache, ReadLevel, ReadTicket};
 
 /// Maximum size of a request or response, in bytes.
 const MESSAGE_MAX: usize = 4 << 20;
@@ -28,25 +26,25 @@ const CLOSED_TIMESTAMP_TIMEOUT: Duration = Duration::from_millis(100);
 #[derive(Debug, Encode, Decode)]
 struct ReadIndexRequest {
     /// Send time on the replica's monotonic clock.
-    sent_us: u64,
+    sent_at: LocalTime,
     /// Group IDs.
-    groups: Vec<u32>,
+    groups: Vec<GroupId>,
 }
 
 /// The primary's log position and closed timestamp for one group.
 #[derive(Debug, Encode, Decode)]
 struct GroupReadIndex {
-    group: u32,
+    group: GroupId,
     position: LogPosition,
-    /// The closed timestamp, in Unix ms; 0 if there is none.
-    closed_ms: u64,
+    /// The closed timestamp, in Unix ms.
+    closed_ms: Option<u64>,
 }
 
 /// Read-index response from a primary.
 #[derive(Debug, Encode, Decode)]
 struct ReadIndexResponse {
     /// Echoed from the request.
-    sent_us: u64,
+    sent_at: LocalTime,
     /// Revision of the primary's copy of the routing table.
     rev: u64,
     groups: Vec<GroupReadIndex>,
@@ -57,30 +55,17 @@ struct ReadIndexResponse {
 pub(super) struct ReplicaReads {
     indexes: ReadIndexCache,
     /// Closed timestamps by group ID, in Unix ms.
-    closed_ms: BTreeMap<u32, u64>,
-}
-
-/// A read in progress.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReadTicket {
-    /// Start time on this node's monotonic clock, in microseconds.
-    pub started_us: u64,
-    /// Consistency level.
-    pub level: ReadLevel,
+    closed_ms: BTreeMap<GroupId, u64>,
 }
 
 impl Shards {
-    fn now_us(&self) -> u64 {
-        self.0.core.session.context.clock.monotonic_ns() / 1_000
-    }
-
     /// Starts a read at the consistency level `strong`, `bounded_staleness:<seconds>` or
     /// `eventual`.
     ///
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`] for any other level.
     pub fn begin_read(&self, level: &str) -> Result<ReadTicket> {
-        Ok(ReadTicket { level: ReadLevel::parse(level)?, started_us: self.now_us() })
+        Ok(ReadTicket { level: ReadLevel::parse(level)?, started: self.0.core.now() })
     }
 
     /// Decides whether this replica may serve a read of a shard. `applied` is the position up to
@@ -98,27 +83,28 @@ impl Shards {
         shard: u32,
         applied: LogPosition,
     ) -> Result<ReadDecision> {
-        let (name, session) = (self.0.core.session.name(), self.0.core.session.id());
+        let name = self.0.core.session.name();
+        let session = self.0.core.session_id();
         let owner = self.0.core.with_state(|state| {
             let table = state.view().table;
             let group = table.owner(shard).and_then(|owner| table.groups.get(&owner))?;
             let range = crate::ledger::replication::ShardRange { first: shard, last: shard };
             let is_fenced =
                 table.shard_migration(&[range]).is_some_and(|row| row.step == MigrationStep::Fence);
-            let number = group.number;
+
             let is_current = |replica: &GroupReplica| {
                 replica.session == session
-                    && session.0 != 0
+                    && session.is_some()
                     && replica.in_sync
                     && replica.is_proven()
             };
-            let group =
-                (group.replica(name).is_some_and(is_current) && !is_fenced).then_some(number)?;
-            Some(((group, state.gained_us(group)), table.rev))
+            if is_fenced || !group.replica(name).is_some_and(is_current) {
+                return None;
+            }
+            Some(((group.id, state.gained_at(group.id)), table.rev))
         })?;
         let Some((group, rev)) = owner else { return Ok(ReadDecision::Forward) };
-        let (reads, times) = (lock(&self.0.reads), (ticket.started_us, self.now_us()));
-        Ok(reads.indexes.decide(group, ticket.level, times, applied, rev))
+        Ok(lock(&self.0.reads).indexes.decide(group, *ticket, self.0.core.now(), applied, rev))
     }
 
     /// Builds a read-index request for all groups that this node replicates from the primary
@@ -130,19 +116,19 @@ impl Shards {
     /// # Errors
     /// The common errors.
     pub fn read_index_request(&self, peer: &str) -> Result<Vec<u8>> {
-        let sent_us = self.now_us();
+        let sent_at = self.0.core.now();
         let name = self.0.core.session.name();
-        let groups: Vec<u32> = self.0.core.with_state(|state| {
+        let groups: Vec<GroupId> = self.0.core.with_state(|state| {
             let view = state.view();
             let is_led_by_peer = |group: &&crate::ledger::replication::GroupRow| {
                 view.primaries.get(&group.name).is_some_and(|primary| primary.node == peer)
             };
-            view.table.groups_of(name).filter(is_led_by_peer).map(|group| group.number).collect()
+            view.table.groups_of(name).filter(is_led_by_peer).map(|group| group.id).collect()
         })?;
         if groups.is_empty() {
             return Ok(Vec::new());
         }
-        codec::encode(EnvelopeKind::ShardReads, &ReadIndexRequest { sent_us, groups })
+        codec::encode(EnvelopeKind::ShardReads, &ReadIndexRequest { sent_at, groups })
     }
 
     /// On the primary, builds the response to a request from [`Shards::read_index_request`]. Calls
@@ -152,19 +138,19 @@ impl Shards {
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`] for a malformed request; any error from the host.
     pub fn read_index_respond(&self, request: &[u8]) -> Result<Vec<u8>> {
-        let ReadIndexRequest { sent_us, groups } = decode_message(request)?;
+        let ReadIndexRequest { sent_at, groups } = decode_message(request)?;
         let core = &self.0.core;
         let host = core.host()?.replica();
-        let names: Vec<(u32, String)> = core.with_state(|state| {
+        let names: Vec<(GroupId, String)> = core.with_state(|state| {
             let table = state.view().table;
-            let name = |n: &u32| table.groups.get(n).map(|group| (*n, group.name.clone()));
+            let name = |n: &GroupId| table.groups.get(n).map(|group| (*n, group.name.clone()));
             groups.iter().filter_map(name).collect()
         })?;
         let mut states = Vec::new();
         for (group, name) in names {
             let Some(gate) = core.gate(&name).filter(|gate| gate.check().is_ok()) else { continue };
             let now_ms = core.session.context.clock.realtime_ns() / NS_PER_MS;
-            let closed_ms = gate.grace(CLOSED_TIMESTAMP_TIMEOUT).map_or(0, |()| now_ms);
+            let closed_ms = gate.grace(CLOSED_TIMESTAMP_TIMEOUT).ok().map(|()| now_ms);
             let Some(position) = host.position(&name)?.log() else { continue };
             // Check the gate again. If it is still open, this node held the lease while it read the
             // position, so no other primary has acknowledged a write.
@@ -178,7 +164,7 @@ impl Shards {
         // only once its own table has reached that revision. By then the replica knows of the
         // fence, and forwards reads of the shard instead of serving stale data.
         let rev = core.with_state(|state| state.view().table.rev)?;
-        codec::encode(EnvelopeKind::ShardReads, &ReadIndexResponse { sent_us, rev, groups: states })
+        codec::encode(EnvelopeKind::ShardReads, &ReadIndexResponse { sent_at, rev, groups: states })
     }
 
     /// Records a primary's read-index response.
@@ -187,31 +173,30 @@ impl Shards {
     /// [`crate::base::Status::InvalidArgument`] for a malformed response; the common errors.
     pub fn read_index_receive(&self, response: &[u8]) -> Result<()> {
         self.0.core.session.context.check()?;
-        let ReadIndexResponse { sent_us, rev, groups } = decode_message(response)?;
+        let ReadIndexResponse { sent_at, rev, groups } = decode_message(response)?;
         let mut reads = lock(&self.0.reads);
         for state in groups {
-            reads.indexes.record(state.group, sent_us, state.position, rev);
-            let closed_ms = reads.closed_ms.entry(state.group).or_default();
-            *closed_ms = (*closed_ms).max(state.closed_ms);
+            reads.indexes.record(state.group, sent_at, state.position, rev);
+            if let Some(closed_ms) = state.closed_ms {
+                let latest = reads.closed_ms.entry(state.group).or_default();
+                *latest = closed_ms.max(*latest);
+            }
         }
         Ok(())
     }
 
     /// Returns a group's closed timestamp, for hosts with multi-version storage: all writes that
     /// started before that time have finished. The timestamp is in Unix ms on the primary's clock,
-    /// or 0 if it is unknown.
+    /// or `None` if it is unknown.
     ///
     /// # Errors
     /// [`crate::base::Status::InvalidArgument`] if the group does not exist.
-    pub fn closed_time(&self, group: &str) -> Result<u64> {
+    pub fn closed_time(&self, group: &str) -> Result<Option<u64>> {
         let number = self.0.core.with_state(|state| {
             let table = state.view().table;
-            table
-                .group(group)
-                .map(|row| row.number)
-                .ok_or_else(|| unknown_group_error(group, table))
+            table.group(group).map(|row| row.id).ok_or_else(|| unknown_group_error(group, table))
         })??;
-        Ok(lock(&self.0.reads).closed_ms.get(&number).copied().unwrap_or(0))
+        Ok(lock(&self.0.reads).closed_ms.get(&number).copied())
     }
 }
 

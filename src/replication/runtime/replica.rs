@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::host::{HostKind, ReplicaHost};
-use super::{GroupStatus, ShardLocation, Shards, WriteCallback};
+use super::{RouteReplica, ShardLocation, Shards, WriteCallback};
 use crate::base::sync::lock;
 use crate::base::{Error, NodeId, Result, Status};
 use crate::gate::{GateRef, Permit, Verdict};
 use crate::ledger::replication::LogPosition;
 use crate::node::Node;
-use crate::replication::ShardOptions;
+use crate::replication::{GroupStatus, ReplicaOptions, ReplicaRole};
 
 /// This node's replica of one group. Clones share the same state and may be used from any thread.
 /// Dropping the last clone closes the replica without a switchover. The group then behaves as if
@@ -34,11 +34,11 @@ impl Node {
         &self,
         group: &str,
         host: Arc<dyn ReplicaHost>,
-        options: &ShardOptions,
+        options: &ReplicaOptions,
     ) -> Result<Replica> {
         NodeId::from_argument("group", group)?;
         let host = HostKind::Replica { group: group.to_owned(), host };
-        let shards = self.open_shards(Some(host), options)?;
+        let shards = self.open_shards(Some(host), &options.clone().into())?;
         let gate = shards.0.core.open_gate(group)?.cell();
         Ok(Replica { shards, group: group.into(), gate })
     }
@@ -91,30 +91,49 @@ impl Replica {
     pub fn primary(&self) -> Option<ShardLocation> {
         let core = &self.shards.0.core;
         core.session.context.check().ok()?;
-        lock(&core.state).view().locate_group(&self.group).ok()
+        lock(&core.state).locate_group(&self.group).ok()
     }
 
-    /// Returns the group's status, with each replica's position and lag.
+    /// Returns the role that the host currently has. Never blocks.
+    ///
+    /// # Errors
+    /// The common errors; see [`Node`].
+    pub fn role(&self) -> Result<ReplicaRole> {
+        self.shards.0.core.role(&self.group)
+    }
+
+    /// Returns the group's replicas on other nodes, from the local copy of the routing table. Never
+    /// blocks.
+    ///
+    /// # Errors
+    /// The common errors; see [`Node`].
+    pub fn peers(&self) -> Result<Vec<RouteReplica>> {
+        self.shards.0.core.peers(&self.group)
+    }
+
+    /// Returns the group's status. Unlike [`super::Groups::status`], this also works while the
+    /// ledger is unavailable; the positions are then unreported.
     ///
     /// # Errors
     /// [`Status::NotFound`] if the group has not been created; the common errors (see [`Node`]).
     pub fn status(&self) -> Result<GroupStatus> {
         let missing =
             || Error::new(Status::NotFound, format!("group {} does not exist", self.group));
-        self.shards.0.core.groups(|row| row.name == *self.group)?.pop().ok_or_else(missing)
+        self.shards.0.core.status(&self.group)?.ok_or_else(missing)
     }
 
-    /// Switches over to `to`, or to any in-sync replica. Returns the name of the new primary.
+    /// Like [`super::Groups::switchover`], but must be called on the primary itself, and needs no
+    /// `admin` permission.
     ///
     /// # Errors
-    /// See [`Shards::resign`].
+    /// [`Status::NotHolder`] if this node is not the primary; the errors of the switchover.
     pub fn resign(&self, to: Option<&str>, timeout: Duration) -> Result<String> {
         self.shards.resign(&self.group, to, timeout)
     }
 
-    /// Returns the handle for administrative commands, such as creating the group.
-    pub fn shards(&self) -> &Shards {
-        &self.shards
+    /// Calls [`Node::poison`] on the node that owns this replica.
+    pub fn poison_node(&self, reason: &str) {
+        self.shards.poison_node(reason);
     }
 
     /// See [`Shards::close`].

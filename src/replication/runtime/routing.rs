@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use super::Shards;
-use super::views::TableView;
+use super::core::ShardsState;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
-use crate::ledger::replication::{GroupReplica, GroupRow, MigrationStep, ShardRange};
+use crate::ledger::replication::{GroupId, GroupReplica, GroupRow, MigrationStep, ShardRange};
 
 /// The primary that serves a group or a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,8 +54,8 @@ pub struct RouteReplica {
 pub struct RouteGroup {
     /// Name of the group.
     pub name: String,
-    /// Epoch of the last promoted primary; 0 if there was none.
-    pub epoch: u64,
+    /// Epoch of the last promoted primary.
+    pub epoch: Option<u64>,
     /// Index of the primary in `replicas`; `None` if there is no reachable primary.
     pub primary: Option<usize>,
     /// The replicas, including the primary.
@@ -83,7 +83,7 @@ pub struct Routing {
     pub groups: Vec<RouteGroup>,
 }
 
-impl TableView<'_> {
+impl ShardsState {
     /// Returns a group's primary.
     ///
     /// # Errors
@@ -91,42 +91,46 @@ impl TableView<'_> {
     /// unreachable.
     pub(super) fn locate_group(&self, group: &str) -> Result<ShardLocation> {
         let unavailable = |message: String| Error::new(Status::Unavailable, message);
-        let primary = self.primaries.get(group);
+        let primary = self.driver.primaries().get(group);
         let primary =
             primary.ok_or_else(|| unavailable(format!("group {group} has no primary")))?;
         let node = primary.node.clone();
-        if self.hints.masks(&node) {
+        if self.hints.masks(self.driver.table(), &node) {
             return Err(unavailable(format!(
                 "{node}, the primary of group {group}, is unreachable"
             )));
         }
-        let address = self.table.address(&node).to_owned();
+        let address = self.driver.table().address(&node).to_owned();
         Ok(ShardLocation { group: group.to_owned(), node, address, epoch: primary.epoch.0 })
     }
 
     fn owner(&self, shard: u32) -> Result<&GroupRow> {
-        let shards = self.table.settings.shards;
-        let invalid = || {
+        let shards = self.driver.table().settings.shards;
+        if shard >= shards {
             let last = shards.saturating_sub(1);
-            Error::invalid("shard", format_args!("{shard} is not between 0 and {last}"))
-        };
+            return Err(Error::invalid(
+                "shard",
+                format_args!("{shard} is not between 0 and {last}"),
+            ));
+        }
         let unassigned =
             || Error::new(Status::Unavailable, format!("shard {shard} is not assigned to a group"));
-        let owner = self.table.owner(shard).ok_or_else(invalid)?;
-        self.table.groups.get(&owner).ok_or_else(unassigned)
+        let owner = self.driver.table().owner(shard).ok_or_else(unassigned)?;
+        self.driver.table().groups.get(&owner).ok_or_else(unassigned)
     }
 
-    fn route_group(&self, group: &GroupRow) -> RouteGroup {
+    pub(super) fn route_group(&self, group: &GroupRow) -> RouteGroup {
         let primary = self.locate_group(&group.name).ok().map(|location| location.node);
         let replica = |replica: &GroupReplica| RouteReplica {
             node: replica.node.clone(),
-            address: self.table.address(&replica.node).to_owned(),
+            address: self.driver.table().address(&replica.node).to_owned(),
             in_sync: replica.in_sync && replica.is_proven(),
-            is_reachable: replica.session.0 != 0 && !self.hints.masks(&replica.node),
+            is_reachable: replica.session.is_some()
+                && !self.hints.masks(self.driver.table(), &replica.node),
         };
         RouteGroup {
             name: group.name.clone(),
-            epoch: group.epoch.0,
+            epoch: group.epoch().map(|epoch| epoch.0),
             primary: group.replicas.iter().position(|r| Some(&r.node) == primary.as_ref()),
             replicas: group.replicas.iter().map(replica).collect(),
         }
@@ -142,10 +146,7 @@ impl Shards {
     /// unassigned, its group has no primary, or gossip finds the primary unreachable from this
     /// process.
     pub fn locate(&self, shard: u32) -> Result<ShardLocation> {
-        self.0.core.with_state(|state| {
-            let view = state.view();
-            view.locate_group(&view.owner(shard)?.name)
-        })?
+        self.0.core.with_state(|state| state.locate_group(&state.owner(shard)?.name))?
     }
 
     /// Decides what to do with a request for `shard` that this node has rejected. Never blocks, and
@@ -165,10 +166,12 @@ impl Shards {
         if !state.synced {
             return Ok(Redirect::Wait);
         }
-        let (view, name) = (state.view(), core.session.name());
-        let owner = view.owner(shard)?;
-        let is_local =
-            |group: u32| view.table.groups.get(&group).is_some_and(|g| g.replica(name).is_some());
+        let view = state.view();
+        let name = core.session.name();
+        let owner = state.owner(shard)?;
+        let is_local = |group: GroupId| {
+            view.table.groups.get(&group).is_some_and(|g| g.replica(name).is_some())
+        };
         // In the `Fence` step, a migration pauses writes just before its cutover. This node's table
         // may lag, so the cutover may already have happened. If this node redirected the client to
         // the source group, the source could send the client back here. So hold the request
@@ -177,7 +180,7 @@ impl Shards {
         let is_cutting_over = migration.is_some_and(|row| {
             row.step == MigrationStep::Fence && (is_local(row.group()) || is_local(row.target()))
         });
-        let primary = view.locate_group(&owner.name).ok();
+        let primary = state.locate_group(&owner.name).ok();
         let other = primary.filter(|primary| primary.node != name && !is_cutting_over);
         Ok(other.map_or(Redirect::Wait, Redirect::Moved))
     }
@@ -189,13 +192,15 @@ impl Shards {
     pub fn routing(&self) -> Result<Routing> {
         self.0.core.with_state(|state| {
             let view = state.view();
-            let indexes: BTreeMap<u32, usize> =
+            let indexes: BTreeMap<GroupId, usize> =
                 view.table.groups.keys().copied().zip(0..).collect();
-            let range = |(shards, owner)| Some(RouteRange { shards, group: *indexes.get(&owner)? });
+            let range = |(shards, owner): (_, Option<GroupId>)| {
+                Some(RouteRange { shards, group: *indexes.get(&owner?)? })
+            };
             Routing {
                 version: state.routing_version,
                 ranges: view.table.ranges(0).filter_map(range).collect(),
-                groups: view.table.groups.values().map(|group| view.route_group(group)).collect(),
+                groups: view.table.groups.values().map(|group| state.route_group(group)).collect(),
             }
         })
     }

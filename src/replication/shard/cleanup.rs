@@ -13,10 +13,13 @@
 //!   them is being written (see `ShardDriver::begin_import`).
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use crate::base::Token;
 use crate::base::mutant::mutant;
-use crate::ledger::replication::{GroupRow, MigrationStep, PrimaryOp, RouteTable, ShardRange};
+use crate::base::{LocalTime, Token};
+use crate::ledger::replication::{
+    GroupId, GroupRow, MigrationOp, MigrationStep, PrimaryOp, RouteTable, ShardRange,
+};
 use crate::replication::calls::{CallCompletion, CallLane, CallPacer};
 use crate::replication::command::CallId;
 use crate::replication::context::PollContext;
@@ -24,7 +27,7 @@ use crate::replication::context::PollContext;
 /// Maximum number of shard ranges per `DropShards` call.
 const MAX_DROP_RANGES: usize = 1_024;
 /// Backoff after a failed deletion.
-const DROP_RETRY_US: u64 = 1_000_000;
+const DROP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 struct ShardImport {
@@ -36,7 +39,7 @@ struct ShardImport {
 
 #[derive(Debug)]
 pub(crate) struct ShardCleanup {
-    epoch: Token,
+    pub(crate) epoch: Token,
     /// Imports in progress, by migration ID.
     imports: BTreeMap<u64, ShardImport>,
     /// Shards that may have leftover data here.
@@ -52,9 +55,9 @@ pub(crate) struct ShardCleanup {
 }
 
 impl ShardCleanup {
-    pub(crate) fn new(group: &GroupRow) -> ShardCleanup {
+    pub(crate) fn new(group: &GroupRow, epoch: Token) -> ShardCleanup {
         ShardCleanup {
-            epoch: group.epoch,
+            epoch,
             imports: BTreeMap::new(),
             // An import under a previous primary may have been aborted. Also, a primary does not
             // wait for the replicas to confirm a deletion, so the failover may have undone a
@@ -73,22 +76,22 @@ impl ShardCleanup {
         self.imports.get(&id).is_some_and(|import| import.is_ready)
     }
 
-    pub(crate) fn on_result(&mut self, call: CallId, completion: CallCompletion, now_us: u64) {
+    pub(crate) fn on_result(&mut self, call: CallId, completion: CallCompletion, now: LocalTime) {
         if self.fence_pacer.awaits(call) {
-            self.fence_pacer.complete(call, completion, now_us);
+            self.fence_pacer.complete(call, completion, now);
         } else if self.grace_pacer.awaits(call) {
-            let completed = self.grace_pacer.complete(call, completion, now_us);
+            let completed = self.grace_pacer.complete(call, completion, now);
             let Some((ids, _)) = completed.filter(|(_, result)| result.is_success()) else {
                 return;
             };
             for (_, import) in self.imports.iter_mut().filter(|(id, _)| ids.contains(id)) {
                 import.is_ready = true;
             }
-        } else if let Some((_, result)) = self.drop_pacer.complete(call, completion, now_us) {
+        } else if let Some((_, result)) = self.drop_pacer.complete(call, completion, now) {
             if result.is_success() {
                 self.dropping.clear();
             } else {
-                self.drop_pacer.retry_us = now_us + DROP_RETRY_US;
+                self.drop_pacer.retry_at = now + DROP_RETRY_DELAY;
             }
         }
     }
@@ -97,13 +100,14 @@ impl ShardCleanup {
     pub(crate) fn step(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
         let table = context.table;
         context.lane = CallLane::Cleanup(group.name.clone());
-        for row in table.imports(group.number) {
+        for row in table.imports(group.id) {
             let new = || ShardImport { ranges: row.ranges().to_vec(), is_ready: false };
             self.imports.entry(row.id).or_insert_with(new);
             let is_unacknowledged =
-                row.step == MigrationStep::Fence && row.target_epoch != self.epoch;
+                row.step == MigrationStep::Fence && row.target_epoch != Some(self.epoch);
             if is_unacknowledged && context.can_call(&self.fence_pacer) {
-                let op = PrimaryOp::AcknowledgeFence { id: row.id, attempt: row.attempt };
+                let step = MigrationOp::AcknowledgeFence { attempt: row.attempt };
+                let op = PrimaryOp::Migrate { id: row.id, step };
                 context.propose(&mut self.fence_pacer, (), &group.name, self.epoch, op);
             }
         }
@@ -117,8 +121,8 @@ impl ShardCleanup {
         let waiting = self.imports.iter().filter(|(_, import)| !import.is_ready);
         let waiting: Vec<u64> = waiting.map(|(id, _)| *id).collect();
         if !waiting.is_empty() && context.can_call(&self.grace_pacer) {
-            let timeout_ms = context.options.callback_timeout_ms;
-            context.wait_grace_period(&mut self.grace_pacer, waiting, &group.name, timeout_ms);
+            let timeout = context.options.callback_timeout;
+            context.wait_grace_period(&mut self.grace_pacer, waiting, &group.name, timeout);
         }
         if context.can_call(&self.drop_pacer) {
             self.drop_leftovers(group, context);
@@ -132,10 +136,10 @@ impl ShardCleanup {
             return;
         }
         // Skip the shards that are migrating out of this group. Their migration deletes them
-        // itself, after the replicas have seen the cutover (the transfer of ownership).
-        let exports = table.migrations.values().filter(|row| row.group() == group.number);
+        // itself, after the replicas have seen the cutover.
+        let exports = table.migrations.values().filter(|row| row.group() == group.id);
         let candidates = subtract(&self.leftovers, exports.flat_map(|row| row.ranges()));
-        self.dropping = droppable(table, group.number, &candidates);
+        self.dropping = droppable(table, group.id, &candidates);
         self.leftovers = self.dropping.split_off(self.dropping.len().min(MAX_DROP_RANGES));
         if !self.dropping.is_empty() {
             let ranges = self.dropping.clone();
@@ -147,13 +151,20 @@ impl ShardCleanup {
 /// Returns the parts of `ranges` that a group may delete, in ascending order: the shards that
 /// another group owns and that are not being imported. An import replaces the data of its shards
 /// anyway, and if the import is aborted, those shards become leftovers again.
-pub(crate) fn droppable(table: &RouteTable, group: u32, ranges: &[ShardRange]) -> Vec<ShardRange> {
-    // Skip unassigned shards (owner 0): the host may have stored their data before any group was
+pub(crate) fn droppable(
+    table: &RouteTable,
+    group: GroupId,
+    ranges: &[ShardRange],
+) -> Vec<ShardRange> {
+    // Skip unassigned shards: the host may have stored their data before any group was
     // created.
-    let foreign = table.parts(ranges).filter(|(_, owner)| *owner != group && *owner != 0);
+    let foreign =
+        table.parts(ranges).filter(|(_, owner)| owner.is_some_and(|owner| owner != group));
     let foreign: Vec<ShardRange> = foreign.map(|(range, _)| range).collect();
-    let imports = table.imports(group).filter(|_| !mutant!("import-dropped"));
-    let mut parts = subtract(&foreign, imports.flat_map(|row| row.ranges()));
+    let mut parts = subtract(&foreign, table.imports(group).flat_map(|row| row.ranges()));
+    if mutant!("import-dropped") {
+        parts = foreign;
+    }
     parts.sort_unstable();
     parts.dedup_by(|next, previous| {
         let overlaps = next.first <= previous.last;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
 use crate::base::{Error, Result, Status};
-use crate::ledger::replication::{RouteTable, ShardRange};
+use crate::ledger::replication::{GroupId, RouteTable, ShardRange};
 use crate::replication::context::GroupPrimary;
 
 /// Maximum size of an encoded [`LoadReport`], which is the size limit of lock metadata.
@@ -224,11 +224,11 @@ impl ShardLoads {
         reports: &BTreeMap<String, LoadReport>,
         weights: &LoadWeights,
     ) {
-        let mut owned: BTreeMap<u32, Vec<ShardRange>> = BTreeMap::new();
+        let mut owned: BTreeMap<Option<GroupId>, Vec<ShardRange>> = BTreeMap::new();
         table.ranges(0).for_each(|(range, owner)| owned.entry(owner).or_default().push(range));
         let mut primary_shards: BTreeMap<&str, Vec<ShardRange>> = BTreeMap::new();
         for (owner, ranges) in owned {
-            let group = table.groups.get(&owner);
+            let group = owner.and_then(|owner| table.groups.get(&owner));
             if let Some(primary) = group.and_then(|group| primaries.get(&group.name)) {
                 primary_shards.entry(&primary.node).or_default().extend(ranges);
             }

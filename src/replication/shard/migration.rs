@@ -2,7 +2,7 @@
 //!
 //! # Problem
 //!
-//! A *group* is a set of replicas that store the same shards. Shards must move from a source group
+//! Shards must move from a source group
 //! to a target group without losing an acknowledged write and with only a short write pause. Either
 //! group may fail over at any time.
 //!
@@ -22,7 +22,7 @@
 //! Each execution of step 2 is one cutover *attempt*, and the attempt's *pause budget* is the
 //! longest time for which it may pause writes. If an attempt exceeds its budget, the primary lifts
 //! the fence and returns to step 1. The budget doubles every `ATTEMPTS_PER_DOUBLING` attempts, up
-//! to `pause_max_ms`. After `MAX_ATTEMPTS` attempts the migration is aborted.
+//! to `pause_max`. After `MAX_ATTEMPTS` attempts the migration is aborted.
 //!
 //! # Why it is safe
 //! - The position is read after the grace period, so it covers every write that the source has
@@ -41,12 +41,15 @@
 //!   requests for the shards instead of redirecting them to the source. A client is therefore never
 //!   redirected back and forth between the two groups.
 
+use std::time::Duration;
+
 use super::cleanup::droppable;
 use crate::base::mutant::mutant;
-use crate::base::{Error, Status, Token};
+use crate::base::{Error, LedgerTime, LocalTime, Status, Token};
 use crate::ledger::replication::{
-    AbortReason, GroupReplica, LogPosition, Migration, MigrationKind, MigrationOutcome,
-    MigrationStep, PositionHistory, PrimaryOp, RouteOutcome, RouteRejection, ShardRange,
+    AbortReason, GroupId, GroupReplica, LogPosition, Migration, MigrationKind, MigrationOp,
+    MigrationOutcome, MigrationStep, PositionHistory, PrimaryOp, RouteOutcome, RouteRejection,
+    ShardRange,
 };
 use crate::replication::calls::{CallCompletion, CallPacer};
 use crate::replication::command::{
@@ -57,19 +60,19 @@ use crate::replication::context::{PollContext, truncate_note};
 use crate::replication::options::ShardOptions;
 
 /// Interval between `copy_poll` callbacks while the existing data is being copied.
-const POLL_INTERVAL_US: u64 = 200_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between `copy_poll` callbacks once the existing data has been copied and the lag is at
-/// most `pause_max_ms`. This is the resolution of the measured lag.
-const LAG_POLL_INTERVAL_US: u64 = 20_000;
+/// most `pause_max`. This is the resolution of the measured lag.
+const LAG_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A lag up to this value always allows a fence, however short the pause budget is.
-const MIN_ALLOWED_LAG_US: u64 = 3 * LAG_POLL_INTERVAL_US;
+const MIN_ALLOWED_LAG: Duration = LAG_POLL_INTERVAL.saturating_mul(3);
 /// Minimum interval between progress updates in the ledger.
-const PROGRESS_INTERVAL_US: u64 = 10_000_000;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// Number of consecutive polls that must find the lag small enough before fencing.
 const CAUGHT_UP_POLLS: u32 = 3;
 /// If the lag has not reached a new minimum for this long, fence anyway, provided that the lag is
-/// at most `pause_max_ms`.
-const LAG_PLATEAU_US: u64 = 3_000_000;
+/// at most `pause_max`.
+const LAG_PLATEAU: Duration = Duration::from_secs(3);
 /// Number of failed cutover attempts after which the migration is aborted with `PauseExceeded`.
 const MAX_ATTEMPTS: u32 = 12;
 /// The pause budget doubles after this many attempts.
@@ -114,7 +117,7 @@ enum FenceStage {
 struct FenceAttempt {
     number: u32,
     /// Start of the write pause.
-    started_us: u64,
+    started_at: LocalTime,
     stage: FenceStage,
 }
 
@@ -126,15 +129,15 @@ struct CopyTracker {
     is_started: bool,
     progress: CopyProgress,
     /// Samples of the source's log offset, taken after the existing data has been copied.
-    history: PositionHistory,
+    history: PositionHistory<LocalTime>,
     /// True if the source's position has been read for the next poll.
     is_sampled: bool,
-    /// The lag at the last poll, in microseconds; `None` while the existing data is being copied.
-    lag_us: Option<u64>,
+    /// The lag at the last poll; `None` while the existing data is being copied.
+    lag: Option<Duration>,
     /// True if `should_fence` has not evaluated the last poll result yet.
     has_new_lag: bool,
     /// The lowest lag so far, and the time at which it was measured.
-    min_lag: (u64, u64),
+    min_lag: Option<(Duration, LocalTime)>,
     /// True if the copy has advanced since the last progress update in the ledger.
     has_advanced: bool,
     /// Number of consecutive polls that found the lag small enough.
@@ -149,36 +152,46 @@ impl CopyTracker {
             progress: CopyProgress::default(),
             history: PositionHistory::default(),
             is_sampled: false,
-            lag_us: None,
+            lag: None,
             has_new_lag: false,
-            min_lag: (u64::MAX, 0),
+            min_lag: None,
             has_advanced: false,
             caught_up_polls: 0,
         }
     }
 
-    fn on_progress(&mut self, progress: CopyProgress, now_us: u64) {
+    fn on_progress(&mut self, progress: CopyProgress, now: LocalTime) {
         let reached = progress.offset.map(|offset| LogPosition { epoch: 0, offset });
-        let since_us = self.history.caught_up_at(reached).or(self.history.behind_since(reached));
-        self.lag_us = reached.and(since_us).map(|since_us| now_us.saturating_sub(since_us));
+        let since = self.history.caught_up_at(reached).or(self.history.behind_since(reached));
+        self.lag = reached.and(since).map(|since| now - since);
         self.has_advanced |= progress.copied > self.progress.copied;
         // Until the target has reached one of the sampled source offsets, the lag is only a lower
         // bound.
         let is_measured = self.history.caught_up_at(reached).is_some();
-        if let Some(lag_us) = self.lag_us.filter(|lag_us| is_measured && *lag_us < self.min_lag.0) {
-            (self.min_lag, self.has_advanced) = ((lag_us, now_us), true);
+        if is_measured
+            && let Some(lag) = self.lag
+            && self.min_lag.is_none_or(|(min, _)| lag < min)
+        {
+            self.min_lag = Some((lag, now));
+            self.has_advanced = true;
         }
-        (self.progress, self.has_new_lag, self.is_sampled) = (progress, is_measured, false);
+        self.progress = progress;
+        self.has_new_lag = is_measured;
+        self.is_sampled = false;
     }
 
     /// Evaluates the last poll result. Returns whether to fence the shards now, given a pause
-    /// budget of `budget_ms` for copying the remaining writes.
-    fn should_fence(&mut self, budget_ms: u64, options: &ShardOptions, now_us: u64) -> bool {
-        let is_new = std::mem::take(&mut self.has_new_lag) && self.progress.reachable;
-        let Some(lag_us) = self.lag_us.filter(|_| is_new) else { return false };
-        let has_plateaued = now_us.saturating_sub(self.min_lag.1) >= LAG_PLATEAU_US;
-        let allowed_ms = if has_plateaued { options.max_pause_ms() } else { 0 }.max(budget_ms);
-        let is_caught_up = lag_us <= MIN_ALLOWED_LAG_US.max(1_000 * allowed_ms);
+    /// budget of `budget` for copying the remaining writes.
+    fn should_fence(&mut self, budget: Duration, options: &ShardOptions, now: LocalTime) -> bool {
+        if !std::mem::take(&mut self.has_new_lag) || !self.progress.reachable {
+            return false;
+        }
+        let Some(lag) = self.lag else { return false };
+        let mut allowed = budget.max(MIN_ALLOWED_LAG);
+        if self.min_lag.is_some_and(|(_, at)| now - at >= LAG_PLATEAU) {
+            allowed = allowed.max(options.max_pause());
+        }
+        let is_caught_up = lag <= allowed;
         self.caught_up_polls = if is_caught_up { self.caught_up_polls + 1 } else { 0 };
         let should_fence = self.caught_up_polls >= CAUGHT_UP_POLLS;
         if should_fence {
@@ -189,8 +202,8 @@ impl CopyTracker {
 
     /// Describes the state of the copy for operators.
     fn describe(&self) -> String {
-        match self.lag_us {
-            Some(lag_us) => format!("the target lags by {} ms", lag_us / 1_000),
+        match self.lag {
+            Some(lag) => format!("the target lags by {} ms", lag.as_millis()),
             None => format!("copied {} of {}", self.progress.copied, self.progress.total),
         }
     }
@@ -200,7 +213,7 @@ impl CopyTracker {
 pub(crate) struct MigrationMachine {
     id: u64,
     /// ID of the source group.
-    pub(crate) group: u32,
+    pub(crate) group: GroupId,
     pub(crate) pacer: CallPacer<MigrationCall>,
     /// Epoch under which this node drives the migration.
     epoch: Token,
@@ -210,17 +223,17 @@ pub(crate) struct MigrationMachine {
     /// True once an inconsistency in the migration's row has been logged.
     fault_logged: bool,
     /// Latest ledger time at which the migration was still waiting for earlier migrations.
-    queued_ms: u64,
+    queued_at: Option<LedgerTime>,
     /// True once the writes that were in flight when the migration appeared have finished.
     is_grace_over: bool,
     copy: Option<CopyTracker>,
     /// Time of the next poll.
-    next_poll_us: u64,
+    next_poll: LocalTime,
     /// Earliest time of the next progress update in the ledger.
-    next_progress_us: u64,
+    next_progress: LocalTime,
     /// Time since which the copy has been blocked. A copy is blocked if the target is unreachable,
     /// if the target has no primary, or if the host rejects the copy.
-    blocked_since_us: Option<u64>,
+    blocked_since: Option<LocalTime>,
     /// True if the last failed copy call was a rejection rather than a timeout or an outage.
     is_rejected: bool,
     /// True if the migration can never succeed.
@@ -240,14 +253,14 @@ impl MigrationMachine {
             group: row.group(),
             pacer: CallPacer::default(),
             epoch,
-            resume_reported: row.primary_epoch.0 == 0 || row.primary_epoch == epoch,
+            resume_reported: row.primary_epoch.is_none_or(|last| last == epoch),
             fault_logged: false,
-            queued_ms: 0,
+            queued_at: None,
             is_grace_over: false,
             copy: None,
-            next_poll_us: 0,
-            next_progress_us: 0,
-            blocked_since_us: None,
+            next_poll: LocalTime::default(),
+            next_progress: LocalTime::default(),
+            blocked_since: None,
             is_rejected: false,
             is_impossible: false,
             fence: None,
@@ -261,10 +274,10 @@ impl MigrationMachine {
         self.is_done
     }
 
-    pub(crate) fn on_result(&mut self, call: CallId, completion: CallCompletion, now_us: u64) {
-        let Some((kind, result)) = self.pacer.complete(call, completion, now_us) else { return };
+    pub(crate) fn on_result(&mut self, call: CallId, completion: CallCompletion, now: LocalTime) {
+        let Some((kind, result)) = self.pacer.complete(call, completion, now) else { return };
         match (kind, result) {
-            (_, CallResult::Failed(error)) => self.on_failure(kind, &error, now_us),
+            (_, CallResult::Failed(error)) => self.on_failure(kind, &error, now),
             (MigrationCall::InitialGrace, _) => self.is_grace_over = true,
             (MigrationCall::Sample | MigrationCall::Position, CallResult::Position(position)) => {
                 match position.log() {
@@ -273,30 +286,30 @@ impl MigrationMachine {
                     }
                     Some(log) => {
                         if let Some(tracker) = &mut self.copy {
-                            tracker.history.push(now_us, LogPosition { epoch: 0, ..log });
+                            tracker.history.push(now, LogPosition { epoch: 0, ..log });
                             tracker.is_sampled = true;
                         }
                     }
                     None => {
                         let message = format!("the source's position is \"{position}\"");
-                        self.on_failure(kind, &Error::new(Status::Unavailable, message), now_us);
+                        self.on_failure(kind, &Error::new(Status::Unavailable, message), now);
                     }
                 }
             }
             (MigrationCall::Begin, _) => {
-                self.next_poll_us = now_us;
+                self.next_poll = now;
                 if let Some(tracker) = &mut self.copy {
                     tracker.is_started = true;
                 }
             }
             (MigrationCall::Poll, CallResult::Copy(progress)) => {
                 if progress.reachable {
-                    self.blocked_since_us = None;
+                    self.blocked_since = None;
                 } else {
-                    self.blocked_since_us.get_or_insert(now_us);
+                    self.blocked_since.get_or_insert(now);
                 }
                 if let Some(tracker) = &mut self.copy {
-                    tracker.on_progress(progress, now_us);
+                    tracker.on_progress(progress, now);
                 }
             }
             (MigrationCall::Grace, _) => self.set_stage(FenceStage::Position),
@@ -312,7 +325,7 @@ impl MigrationMachine {
                 })),
             ) if self.is_cutting_over() => {
                 self.note = "the target's primary changed".to_owned();
-                self.pacer.retry_us = now_us;
+                self.pacer.retry_at = now;
                 self.set_stage(FenceStage::Unfence);
             }
             (MigrationCall::End, _) => self.copy = None,
@@ -321,39 +334,41 @@ impl MigrationMachine {
         }
     }
 
-    fn on_failure(&mut self, kind: MigrationCall, error: &Error, now_us: u64) {
+    fn on_failure(&mut self, kind: MigrationCall, error: &Error, now: LocalTime) {
         let is_transient = matches!(error.status(), Status::Timeout | Status::Unavailable);
         match kind {
             // The gate is in an unsafe mode that does not track writes in flight. A cutover must
             // wait for those writes, so no cutover could succeed.
             MigrationCall::InitialGrace if error.status() == Status::Unsafe => {
-                (self.note, self.is_impossible) = (error.message().to_owned(), true);
+                self.note = error.message().to_owned();
+                self.is_impossible = true;
             }
             MigrationCall::Begin | MigrationCall::Poll => {
                 self.note = error.message().to_owned();
                 self.is_rejected = !is_transient;
-                self.blocked_since_us.get_or_insert(now_us);
+                self.blocked_since.get_or_insert(now);
                 if let Some(tracker) = &mut self.copy {
-                    (tracker.is_started, tracker.caught_up_polls) = (false, 0);
+                    tracker.is_started = false;
+                    tracker.caught_up_polls = 0;
                 }
             }
             MigrationCall::Grace | MigrationCall::Position | MigrationCall::Finish => {
-                let started_us = self.fence.map_or(now_us, |fence| fence.started_us);
-                let spent_ms = now_us.saturating_sub(started_us) / 1_000;
+                let started_at = self.fence.map_or(now, |fence| fence.started_at);
+                let spent = (now - started_at).as_millis();
                 self.note = match (kind, &self.copy) {
                     (MigrationCall::Grace, _) if is_transient => {
-                        format!("a write in flight took longer than {spent_ms} ms")
+                        format!("a write in flight took longer than {spent} ms")
                     }
                     (MigrationCall::Finish, Some(tracker)) if is_transient => {
                         format!(
-                            "copying the final writes took longer than {spent_ms} ms: {}",
+                            "copying the final writes took longer than {spent} ms: {}",
                             tracker.describe()
                         )
                     }
                     _ => error.message().to_owned(),
                 };
                 // Writes are paused, so skip the backoff.
-                self.pacer.retry_us = now_us;
+                self.pacer.retry_at = now;
                 self.set_stage(match error.status() {
                     Status::Unsafe => FenceStage::Abort,
                     _ => FenceStage::Unfence,
@@ -382,13 +397,17 @@ impl MigrationMachine {
         context.propose(&mut self.pacer, MigrationCall::Propose, group, self.epoch, op);
     }
 
+    fn advance(&mut self, step: MigrationOp, context: &mut PollContext<'_>) {
+        self.propose(PrimaryOp::Migrate { id: self.id, step }, context);
+    }
+
     fn abort(&mut self, reason: AbortReason, context: &mut PollContext<'_>) {
         let note = truncate_note(std::mem::take(&mut self.note));
         self.propose(PrimaryOp::Abort { id: self.id, reason, note }, context);
     }
 
-    fn report(&self, event: MigrationEvent, note: &str, context: &mut PollContext<'_>) {
-        let notice = MigrationNotice { id: self.id, event, note: note.to_owned() };
+    fn report(&self, event: MigrationEvent, note: Option<&str>, context: &mut PollContext<'_>) {
+        let notice = MigrationNotice { id: self.id, event, note: note.map(str::to_owned) };
         context.commands.push(DriverCommand::Report(notice));
     }
 
@@ -413,14 +432,14 @@ impl MigrationMachine {
         {
             // Leave the migration untouched. `may_start` ignores an inconsistent migration, so
             // later migrations are not blocked.
-            self.pacer.retry_us = context.now_us + PROGRESS_INTERVAL_US;
+            self.pacer.retry_at = context.now + PROGRESS_INTERVAL;
             if !std::mem::replace(&mut self.fault_logged, true) {
                 tracing::error!(fault, "cannot continue a migration");
             }
             return;
         }
         if !std::mem::replace(&mut self.resume_reported, true) {
-            self.report(MigrationEvent::Resumed(row.step), "", context);
+            self.report(MigrationEvent::Resumed(row.step), None, context);
         }
         match row.step {
             MigrationStep::Copy => {
@@ -436,7 +455,7 @@ impl MigrationMachine {
     fn end_copy(&mut self, context: &mut PollContext<'_>) -> bool {
         let Some(tracker) = &self.copy else { return false };
         let table = context.table;
-        let finished = table.history.iter().find(|finished| finished.row.id == self.id);
+        let finished = table.finished_migration(self.id);
         let outcome = match (table.migrations.get(&self.id), finished.map(|f| f.end)) {
             (Some(row), _) if !row.is_abortable() => CopyOutcome::Completed,
             (None, Some(MigrationOutcome::Done)) => CopyOutcome::Completed,
@@ -455,12 +474,12 @@ impl MigrationMachine {
             // The next primary resumes the migration and reports its outcome.
             return;
         }
-        let finished = context.table.history.iter().find(|finished| finished.row.id == self.id);
-        match finished.map(|finished| (finished.end, finished.row.note.as_str())) {
+        let finished = context.table.finished_migration(self.id);
+        match finished.map(|finished| (finished.end, finished.row.note.as_deref())) {
             Some((MigrationOutcome::Aborted(reason), note)) => {
                 self.report(MigrationEvent::Aborted(reason), note, context);
             }
-            _ => self.report(MigrationEvent::CleanedUp, "", context),
+            _ => self.report(MigrationEvent::CleanedUp, None, context),
         }
     }
 
@@ -468,7 +487,7 @@ impl MigrationMachine {
     /// copies out of the source group, and also those into the target group. An earlier migration
     /// counts towards these limits until its cutover, unless its row is inconsistent or its source
     /// has no primary.
-    fn may_start(&self, to: u32, context: &PollContext<'_>) -> bool {
+    fn may_start(&self, to: GroupId, context: &PollContext<'_>) -> bool {
         let table = context.table;
         let earlier = table.migrations.range(..self.id).map(|(_, row)| row);
         let earlier =
@@ -477,7 +496,8 @@ impl MigrationMachine {
             context.primaries.contains_key(table.group_name(row.group()))
                 && table.inconsistency(row).is_none()
         };
-        let (mut same_source, mut same_target) = (0, 0);
+        let mut same_source = 0;
+        let mut same_target = 0;
         for row in earlier {
             let source = row.group() == self.group;
             let target = matches!(row.kind, MigrationKind::Shards { to: other, .. } if other == to);
@@ -497,37 +517,37 @@ impl MigrationMachine {
     fn abort_if_exhausted(
         &mut self,
         row: &Migration,
-        to: u32,
+        to: GroupId,
         context: &mut PollContext<'_>,
     ) -> bool {
         let options = context.options;
-        let idle_ms = context.clock_ms.saturating_sub(row.progress_ms);
-        let blocked_us =
-            self.blocked_since_us.map_or(0, |since_us| context.now_us.saturating_sub(since_us));
+        let idle = context.clock - row.progress_at;
+        let blocked = self.blocked_since.map_or(Duration::ZERO, |since| context.now - since);
         let reason = if self.is_impossible {
             AbortReason::Rejected
         } else if row.attempt >= MAX_ATTEMPTS {
-            let max_pause_ms = budget_ms(row, options);
+            let max_pause = pause_budget(row, options).as_millis();
             self.note = format!(
-                "{MAX_ATTEMPTS} cutover attempts failed, the last with a {max_pause_ms} ms \
+                "{MAX_ATTEMPTS} cutover attempts failed, the last with a {max_pause} ms \
                      pause budget: {}",
-                row.note
+                row.note.as_deref().unwrap_or("no reason was recorded")
             );
             AbortReason::PauseExceeded
-        } else if idle_ms >= options.abort_after_ms {
+        } else if idle >= options.abort_after {
             let tracker = self.copy.as_ref();
             let state =
                 tracker.map_or_else(String::new, |tracker| format!(": {}", tracker.describe()));
-            self.note = format!("no progress for {} s{state}", idle_ms / 1_000);
+            self.note = format!("no progress for {} s{state}", idle.as_secs());
             // A known lag means that the existing data has been copied. The lack of progress then
             // means that new writes arrive faster than they are copied.
-            if tracker.is_some_and(|tracker| tracker.lag_us.is_some()) {
+            if tracker.is_some_and(|tracker| tracker.lag.is_some()) {
                 AbortReason::PauseExceeded
             } else {
                 AbortReason::Stalled
             }
-        } else if blocked_us >= options.unreachable_ms * 1_000 {
-            let (name, elapsed_s) = (context.table.group_name(to), blocked_us / 1_000_000);
+        } else if blocked >= options.unreachable {
+            let name = context.table.group_name(to);
+            let elapsed_s = blocked.as_secs();
             if self.is_rejected {
                 self.note = format!("the host rejected the copy for {elapsed_s} s: {}", self.note);
                 AbortReason::Rejected
@@ -546,30 +566,32 @@ impl MigrationMachine {
         &mut self,
         row: &Migration,
         ranges: &[ShardRange],
-        to: u32,
+        to: GroupId,
         context: &mut PollContext<'_>,
     ) {
-        let (now_us, options) = (context.now_us, context.options);
-        context.wake_at(now_us + POLL_INTERVAL_US);
+        let now = context.now;
+        let options = context.options;
+        context.wake_at(now + POLL_INTERVAL);
         if !self.may_start(to, context) {
-            self.queued_ms = context.clock_ms;
+            self.queued_at = Some(context.clock);
             return;
         }
-        if row.progress_ms < self.queued_ms {
+        if self.queued_at.is_some_and(|queued_at| row.progress_at < queued_at) {
             // Time spent in the queue is not a stall, so reset the stall timer.
-            let (copied, total, note) = (row.copied, row.total, String::new());
-            return self.propose(PrimaryOp::Progress { id: self.id, copied, total, note }, context);
+            return self
+                .advance(MigrationOp::Progress { copied: row.copied, total: row.total }, context);
         }
         if self.abort_if_exhausted(row, to, context) {
             return;
         }
         if !self.is_grace_over && !mutant!("copy-before-grace") {
             let group = context.table.group_name(self.group);
-            let (kind, timeout_ms) = (MigrationCall::InitialGrace, options.callback_timeout_ms);
-            return context.wait_grace_period(&mut self.pacer, kind, group, timeout_ms);
+            let kind = MigrationCall::InitialGrace;
+            let timeout = options.callback_timeout;
+            return context.wait_grace_period(&mut self.pacer, kind, group, timeout);
         }
         let Some(primary) = context.primaries.get(context.table.group_name(to)) else {
-            self.blocked_since_us.get_or_insert(now_us);
+            self.blocked_since.get_or_insert(now);
             return;
         };
         let tracker = match &mut self.copy {
@@ -596,48 +618,48 @@ impl MigrationMachine {
                 );
             }
         };
-        if tracker.should_fence(budget_ms(row, options), options, now_us) {
-            return self.propose(PrimaryOp::Fence { id: self.id, attempt: row.attempt }, context);
+        if tracker.should_fence(pause_budget(row, options), options, now) {
+            return self.advance(MigrationOp::Fence { attempt: row.attempt }, context);
         }
-        if now_us >= self.next_progress_us && std::mem::take(&mut tracker.has_advanced) {
-            self.next_progress_us = now_us + PROGRESS_INTERVAL_US;
+        if now >= self.next_progress && std::mem::take(&mut tracker.has_advanced) {
+            self.next_progress = now + PROGRESS_INTERVAL;
             let CopyProgress { copied, total, .. } = tracker.progress;
-            let op = PrimaryOp::Progress { id: self.id, copied, total, note: String::new() };
-            return self.propose(op, context);
+            return self.advance(MigrationOp::Progress { copied, total }, context);
         }
-        if now_us < self.next_poll_us {
-            return context.wake_at(self.next_poll_us);
+        if now < self.next_poll {
+            return context.wake_at(self.next_poll);
         }
         let is_streaming = tracker.progress.offset.is_some();
         if is_streaming && !tracker.is_sampled {
-            let call = HostCall::Position { group: tracker.copy.from.clone() };
+            let call = HostCall::Position { group: Some(tracker.copy.from.clone()) };
             return context.call_host(&mut self.pacer, MigrationCall::Sample, call);
         }
         // Poll less often while the copy is far behind, because the lag need not be precise then.
-        let is_close = tracker.lag_us.is_none_or(|lag_us| lag_us <= 1_000 * options.max_pause_ms());
+        let is_close = tracker.lag.is_none_or(|lag| lag <= options.max_pause());
         let is_fast = is_streaming && is_close;
-        self.next_poll_us = now_us + if is_fast { LAG_POLL_INTERVAL_US } else { POLL_INTERVAL_US };
+        self.next_poll = now + if is_fast { LAG_POLL_INTERVAL } else { POLL_INTERVAL };
         let call = HostCall::CopyPoll(tracker.copy.clone());
         context.call_host(&mut self.pacer, MigrationCall::Poll, call);
     }
 
     /// Runs the next stage of a cutover attempt.
     fn step_fence(&mut self, row: &Migration, context: &mut PollContext<'_>) {
-        let (id, attempt, now_us) = (self.id, row.attempt, context.now_us);
+        let attempt = row.attempt;
+        let now = context.now;
         let existing = self.fence.filter(|fence| fence.number == attempt);
         let mut fence = existing.unwrap_or(FenceAttempt {
             number: attempt,
-            started_us: now_us,
+            started_at: now,
             stage: if mutant!("position-before-grace") {
                 FenceStage::Position
             } else {
                 FenceStage::Grace
             },
         });
-        let budget_us = 1_000 * budget_ms(row, context.options);
-        let spent_us = now_us.saturating_sub(fence.started_us);
+        let budget = pause_budget(row, context.options);
+        let spent = now - fence.started_at;
         let copy = self.copy.as_ref().map(|tracker| &tracker.copy);
-        let is_acknowledged = copy.is_some_and(|copy| copy.target_epoch == row.target_epoch);
+        let is_acknowledged = copy.is_some_and(|copy| Some(copy.target_epoch) == row.target_epoch);
         // If all that remains is to propose the cutover or the abort, do so even if the pause
         // budget is exhausted. Lifting the fence would be no faster: it also takes one ledger
         // operation.
@@ -645,8 +667,12 @@ impl MigrationMachine {
             FenceStage::Cutover(_) => is_acknowledged,
             stage => stage == FenceStage::Abort,
         };
-        let copy = match copy.filter(|_| row.primary_epoch == self.epoch) {
-            Some(copy) if spent_us < budget_us || is_last_step => copy,
+        let copy = match copy {
+            Some(copy)
+                if row.primary_epoch == Some(self.epoch) && (spent < budget || is_last_step) =>
+            {
+                copy
+            }
             // The fence was set by a previous primary, or the pause budget is exhausted.
             _ => {
                 fence.stage = FenceStage::Unfence;
@@ -655,31 +681,27 @@ impl MigrationMachine {
             }
         };
         self.fence = Some(fence);
-        let timeout_ms = budget_us.saturating_sub(spent_us).div_ceil(1_000);
-        context.wake_at(now_us + 1_000 * timeout_ms);
+        let timeout = budget.saturating_sub(spent);
+        context.wake_at(now + timeout);
         match fence.stage {
             FenceStage::Grace => {
                 let kind = MigrationCall::Grace;
-                context.wait_grace_period(&mut self.pacer, kind, &copy.from, timeout_ms);
+                context.wait_grace_period(&mut self.pacer, kind, &copy.from, timeout);
             }
             FenceStage::Position => {
-                let call = HostCall::Position { group: copy.from.clone() };
-                context.call_host_within(
-                    &mut self.pacer,
-                    MigrationCall::Position,
-                    call,
-                    timeout_ms,
-                );
+                let call = HostCall::Position { group: Some(copy.from.clone()) };
+                context.call_host_within(&mut self.pacer, MigrationCall::Position, call, timeout);
             }
             FenceStage::Finish(offset) => {
                 let call = HostCall::CopyFinish { copy: copy.clone(), offset };
-                context.call_host_within(&mut self.pacer, MigrationCall::Finish, call, timeout_ms);
+                context.call_host_within(&mut self.pacer, MigrationCall::Finish, call, timeout);
             }
             FenceStage::Cutover(_) if !is_acknowledged => {}
             FenceStage::Cutover(position) => {
-                let (target_epoch, pause_us) = (copy.target_epoch, spent_us);
-                self.propose(
-                    PrimaryOp::Cutover { id, attempt, target_epoch, position, pause_us },
+                let target_epoch = copy.target_epoch;
+                let pause = spent;
+                self.advance(
+                    MigrationOp::Cutover { attempt, target_epoch, position, pause },
                     context,
                 );
             }
@@ -690,14 +712,14 @@ impl MigrationMachine {
 
     fn unfence(&mut self, row: &Migration, context: &mut PollContext<'_>) {
         let note = match std::mem::take(&mut self.note) {
-            _ if row.primary_epoch != self.epoch => "the source's primary changed".to_owned(),
+            _ if row.primary_epoch != Some(self.epoch) => "the source's primary changed".to_owned(),
             note if note.is_empty() => {
                 let state = self.copy.as_ref().map(CopyTracker::describe).unwrap_or_default();
                 format!("the target did not confirm the final writes in time: {state}")
             }
             note => truncate_note(note),
         };
-        self.propose(PrimaryOp::Unfence { id: self.id, attempt: row.attempt, note }, context);
+        self.advance(MigrationOp::Unfence { attempt: row.attempt, note }, context);
     }
 
     /// Deletes the source's copy after the cutover.
@@ -708,17 +730,17 @@ impl MigrationMachine {
         context: &mut PollContext<'_>,
     ) {
         if self.dropped {
-            return self.propose(PrimaryOp::CleanupDone(self.id), context);
+            return self.advance(MigrationOp::CleanupDone, context);
         }
         let table = context.table;
         let Some(group) = table.groups.get(&self.group) else { return };
         // Wait until the replicas have seen the cutover. The deletion reaches them through the log,
         // and a replica whose routing table predates the cutover would serve the shards as empty.
-        let progress = context.progress(group, row.rev);
+        let progress = context.progress(group, Some(row.rev));
         let has_seen = |replica: &GroupReplica| {
             let report = progress.and_then(|progress| progress.replicas.get(&replica.node));
             replica.node == context.name
-                || replica.session.0 == 0
+                || replica.session.is_none()
                 || report.is_some_and(|report| report.seen_rev >= row.rev)
                 // A process with no reported position has not caught up since it started. It serves
                 // no reads, so it need not see the cutover.
@@ -726,22 +748,22 @@ impl MigrationMachine {
         };
         if !group.replicas.iter().all(has_seen) {
             context.request_progress(group);
-            let waited_us = 1_000 * context.clock_ms.saturating_sub(row.progress_ms);
-            let backoff_us = (waited_us / 4).clamp(LAG_POLL_INTERVAL_US, PROGRESS_INTERVAL_US);
-            self.pacer.retry_us = context.now_us + backoff_us;
-            return context.wake_at(self.pacer.retry_us);
+            let waited = context.clock - row.progress_at;
+            let backoff = (waited / 4).clamp(LAG_POLL_INTERVAL, PROGRESS_INTERVAL);
+            self.pacer.retry_at = context.now + backoff;
+            return context.wake_at(self.pacer.retry_at);
         }
         let ranges = droppable(table, self.group, ranges);
         if ranges.is_empty() {
-            return self.propose(PrimaryOp::CleanupDone(self.id), context);
+            return self.advance(MigrationOp::CleanupDone, context);
         }
         context.drop_shards(&mut self.pacer, MigrationCall::Drop, &group.name, ranges);
     }
 }
 
 /// Returns the pause budget of the current cutover attempt.
-fn budget_ms(row: &Migration, options: &ShardOptions) -> u64 {
-    let first_ms = if row.budget_ms == 0 { options.pause_ms } else { u64::from(row.budget_ms) };
-    (first_ms << (row.attempt / ATTEMPTS_PER_DOUBLING).min(16))
-        .min(options.max_pause_ms().max(first_ms))
+fn pause_budget(row: &Migration, options: &ShardOptions) -> Duration {
+    let first = row.max_pause.unwrap_or(options.pause);
+    let doublings = (row.attempt / ATTEMPTS_PER_DOUBLING).min(16);
+    first.saturating_mul(1 << doublings).min(options.max_pause().max(first))
 }

@@ -9,11 +9,12 @@
 //! last write. A replica of an idle group therefore counts as current although its last write is
 //! old. A lagging replica of a busy group counts as stale, although it has just applied a write.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::base::{Error, Result};
-use crate::ledger::replication::LogPosition;
+use crate::base::{Error, LocalTime, Result};
+use crate::ledger::replication::{GroupId, LogPosition};
 
 /// Number of responses retained per group. A replica that always lags slightly is always behind the
 /// position in the latest response. Such a replica can still serve a read if it has applied the
@@ -31,6 +32,15 @@ pub enum ReadLevel {
     Bounded(Duration),
     /// Sees whatever the replica has applied.
     Eventual,
+}
+
+/// A read in progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadTicket {
+    /// Start time on this node's monotonic clock.
+    pub started: LocalTime,
+    /// Consistency level.
+    pub level: ReadLevel,
 }
 
 impl ReadLevel {
@@ -82,7 +92,7 @@ pub enum ReadDecision {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ReadIndexEntry {
     /// Send time of the request, on this replica's clock.
-    sent_us: u64,
+    sent_at: LocalTime,
     position: LogPosition,
     /// Revision of the primary's routing table. The response is usable only once the local table
     /// has reached this revision, because a shard may have migrated away.
@@ -92,42 +102,42 @@ struct ReadIndexEntry {
 /// Recent read-index responses, by group ID.
 #[derive(Debug, Default)]
 pub struct ReadIndexCache {
-    entries: BTreeMap<u32, VecDeque<ReadIndexEntry>>,
+    entries: BTreeMap<GroupId, VecDeque<ReadIndexEntry>>,
 }
 
 impl ReadIndexCache {
-    /// Records the primary's response to a read-index request sent at `sent_us`.
-    pub fn record(&mut self, group: u32, sent_us: u64, position: LogPosition, rev: u64) {
+    /// Records the primary's response to a read-index request sent at `sent_at`.
+    pub fn record(&mut self, group: GroupId, sent_at: LocalTime, position: LogPosition, rev: u64) {
         let entries = self.entries.entry(group).or_default();
         // Responses can arrive out of order.
-        let index = entries.partition_point(|entry| entry.sent_us < sent_us);
-        entries.insert(index, ReadIndexEntry { sent_us, position, rev });
+        let index = entries.partition_point(|entry| entry.sent_at < sent_at);
+        entries.insert(index, ReadIndexEntry { sent_at, position, rev });
         while entries.len() > MAX_RESPONSES {
             entries.pop_front();
         }
     }
 
-    /// Decides whether to serve a read that started at `started_us`. The replica has applied the
+    /// Decides whether to serve a read. The replica has applied the
     /// log up to `applied`, and its routing table is at revision `rev`.
     ///
-    /// `gained_us` is when the replica last saw the group gain shards. Responses to earlier
+    /// `gained_at` is when the replica last saw the group gain shards. Responses to earlier
     /// requests are ignored, because their positions may not cover the migrated data.
     pub fn decide(
         &self,
-        (group, gained_us): (u32, u64),
-        level: ReadLevel,
-        (started_us, now_us): (u64, u64),
+        (group, gained_at): (GroupId, LocalTime),
+        ticket: ReadTicket,
+        now: LocalTime,
         applied: LogPosition,
         rev: u64,
     ) -> ReadDecision {
-        let since_us = match level {
+        let since = match ticket.level {
             ReadLevel::Eventual => return ReadDecision::Serve,
-            ReadLevel::Strong => started_us,
-            ReadLevel::Bounded(bound) => now_us.saturating_sub(bound.as_micros() as u64),
+            ReadLevel::Strong => ticket.started,
+            ReadLevel::Bounded(bound) => LocalTime(now.0.saturating_sub(bound)),
         };
         let entries = self.entries.get(&group).into_iter().flatten();
-        let since_us = since_us.max(gained_us);
-        let mut recent = entries.filter(|entry| entry.sent_us >= since_us && entry.rev <= rev);
+        let since = since.max(gained_at);
+        let mut recent = entries.filter(|entry| entry.sent_at >= since && entry.rev <= rev);
         // The oldest response that is recent enough has the lowest position.
         let Some(first) = recent.next() else { return ReadDecision::Request };
         if applied >= first.position {
@@ -157,33 +167,45 @@ mod tests {
     #[test]
     fn replica_serves_reads_only_when_recent_enough() {
         let mut entries = ReadIndexCache::default();
-        let (second, at) = (1_000_000, |offset| LogPosition { epoch: 2, offset });
-        let decide = |entries: &ReadIndexCache, level, now_us, applied, rev| {
-            entries.decide((1, 0), level, (10 * second, now_us), at(applied), rev)
+        let second = |seconds| LocalTime(Duration::from_secs(seconds));
+        let group = GroupId(1);
+        let ticket = |level| ReadTicket { started: second(10), level };
+        let at = |offset| LogPosition { epoch: 2, offset };
+        let decide = |entries: &ReadIndexCache, level, now, applied, rev| {
+            entries.decide((group, second(0)), ticket(level), now, at(applied), rev)
         };
         let bounded = ReadLevel::Bounded(Duration::from_secs(2));
-        assert_eq!(decide(&entries, bounded, 10 * second, 99, 5), ReadDecision::Request);
-        entries.record(1, 9 * second, at(50), 5);
-        entries.record(1, 8 * second, at(40), 5);
-        assert_eq!(decide(&entries, bounded, 10 * second, 45, 5), ReadDecision::Serve);
+        assert_eq!(decide(&entries, bounded, second(10), 99, 5), ReadDecision::Request);
+        entries.record(group, second(9), at(50), 5);
+        entries.record(group, second(8), at(40), 5);
+        assert_eq!(decide(&entries, bounded, second(10), 45, 5), ReadDecision::Serve);
         assert_eq!(
-            decide(&entries, bounded, 10 * second, 45, 4),
+            decide(&entries, bounded, second(10), 45, 4),
             ReadDecision::Request,
             "stale routing table"
         );
-        assert_eq!(decide(&entries, bounded, 11 * second, 45, 5), ReadDecision::Wait(at(50)));
-        assert_eq!(decide(&entries, ReadLevel::Strong, 11 * second, 99, 5), ReadDecision::Request);
-        let times = (10 * second, 10 * second);
+        assert_eq!(decide(&entries, bounded, second(11), 45, 5), ReadDecision::Wait(at(50)));
+        assert_eq!(decide(&entries, ReadLevel::Strong, second(11), 99, 5), ReadDecision::Request);
+
         let diverged = LogPosition { epoch: 1, offset: 99 };
-        assert_eq!(entries.decide((1, 0), bounded, times, diverged, 5), ReadDecision::Wait(at(40)));
-        let after_migration = entries.decide((1, 9 * second + 1), bounded, times, at(99), 5);
+        assert_eq!(
+            entries.decide((group, second(0)), ticket(bounded), second(10), diverged, 5),
+            ReadDecision::Wait(at(40))
+        );
+        let after_migration = entries.decide(
+            (group, second(9) + Duration::from_micros(1)),
+            ticket(bounded),
+            second(10),
+            at(99),
+            5,
+        );
         assert_eq!(
             after_migration,
             ReadDecision::Request,
             "the response may predate the migrated data"
         );
-        entries.record(1, 10 * second, at(60), 5);
-        assert_eq!(decide(&entries, ReadLevel::Strong, 12 * second, 60, 5), ReadDecision::Serve);
-        assert_eq!(decide(&entries, ReadLevel::Eventual, 99 * second, 0, 0), ReadDecision::Serve);
+        entries.record(group, second(10), at(60), 5);
+        assert_eq!(decide(&entries, ReadLevel::Strong, second(12), 60, 5), ReadDecision::Serve);
+        assert_eq!(decide(&entries, ReadLevel::Eventual, second(99), 0, 0), ReadDecision::Serve);
     }
 }

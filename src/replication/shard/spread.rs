@@ -1,6 +1,6 @@
 //! [`LoadSpreader`]: plans the commands that balance load across nodes.
 //!
-//! A *group* is a set of replicas that store the same shards. A *bin* is a node or a group whose
+//! A *bin* is a node or a group whose
 //! load is compared with the load of the other nodes or groups.
 //!
 //! Load is balanced at three levels, cheapest first, each with the algorithm in [`super::bins`]:
@@ -17,8 +17,9 @@ use std::collections::BTreeMap;
 use super::balance::{BalancePlan, BalanceRound};
 use super::bins::{LoadBin, LoadBins, LoadTransfer, MigrationLimiter};
 use super::load::{LoadEstimate, LoadReport, ShardLoads};
+use crate::base::LedgerTime;
 use crate::ledger::replication::{
-    GroupRow, MigrationKind, MigrationStep, NodeRow, NodeState, Placement, RANGES_MAX,
+    GroupId, GroupRow, MigrationKind, NodeRow, NodeState, Placement, RANGES_MAX, ReplicaChange,
     RouteCommand, ShardRange,
 };
 use crate::replication::context::GroupPrimary;
@@ -28,18 +29,18 @@ use crate::replication::options::ShardOptions;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LoadSpreader {
     loads: ShardLoads,
-    /// Smoothed 95th percentile latency of each node, in microseconds.
+    /// Smoothed 95th percentile latency of each node.
     latencies: BTreeMap<String, LoadEstimate>,
     /// Overloaded nodes, which receive no more load, each with the reason.
     overloaded: BTreeMap<String, String>,
     /// Time at which the load reports were last sampled.
-    observed_ms: Option<u64>,
-    /// Cooldown expiry of each shard, in ms.
-    shard_cooldowns: Vec<u64>,
-    /// Cooldown expiry for replica migrations, by group ID, in ms.
-    replica_cooldowns: BTreeMap<u32, u64>,
-    /// Cooldown expiry for switchovers, by group ID, in ms.
-    switchover_cooldowns: BTreeMap<u32, u64>,
+    observed_at: Option<LedgerTime>,
+    /// Cooldown expiry of each shard.
+    shard_cooldowns: Vec<LedgerTime>,
+    /// Cooldown expiry for replica migrations, by group ID.
+    replica_cooldowns: BTreeMap<GroupId, LedgerTime>,
+    /// Cooldown expiry for switchovers, by group ID.
+    switchover_cooldowns: BTreeMap<GroupId, LedgerTime>,
     /// Whether balancing is in progress at each level: primary roles, shards, replicas. An active
     /// level continues until the imbalance falls to the lower threshold, `balance_stop`.
     is_active: [bool; 3],
@@ -71,7 +72,7 @@ impl LoadSpreader {
         primaries: &BTreeMap<String, GroupPrimary>,
         loads: &BTreeMap<String, LoadReport>,
     ) {
-        let now_ms = round.now_ms;
+        let now = round.now;
         let overload_reason = |(name, report)| {
             Some((String::clone(name), self.overload_reason(options, name, report)?))
         };
@@ -79,10 +80,10 @@ impl LoadSpreader {
         self.update_cooldowns(options, round);
         // Skip sampling if this round closely follows the last one. The nodes have probably not
         // sent new reports, so the same samples would count twice.
-        if self.observed_ms.is_some_and(|at_ms| now_ms < at_ms + options.balance_ms / 2) {
+        if self.observed_at.is_some_and(|at| now < at + options.balance_interval / 2) {
             return;
         }
-        self.observed_ms = Some(now_ms);
+        self.observed_at = Some(now);
         self.loads.observe(round.table, primaries, loads, &options.balance_weights);
         self.latencies.retain(|name, _| loads.contains_key(name));
         for (name, report) in loads {
@@ -123,23 +124,25 @@ impl LoadSpreader {
     /// Starts a cooldown for everything that is migrating or has just migrated, including
     /// migrations started by an operator.
     fn update_cooldowns(&mut self, options: &ShardOptions, round: &BalanceRound<'_>) {
-        let (table, now_ms, cooldown_ms) = (round.table, round.now_ms, options.cooldown_ms());
+        let table = round.table;
+        let now = round.now;
+        let cooldown = options.cooldown();
         let finished = table.history.iter().filter(|finished| finished.row.rev > self.rev);
-        let finished = finished.map(|finished| (&finished.row, finished.ended_ms + cooldown_ms));
-        let active = table.migrations.values().map(|row| (row, now_ms + cooldown_ms));
-        self.shard_cooldowns.resize(table.settings.shards as usize, 0);
-        for (row, until_ms) in finished.chain(active) {
+        let finished = finished.map(|finished| (&finished.row, finished.ended_at + cooldown));
+        let active = table.migrations.values().map(|row| (row, now + cooldown));
+        self.shard_cooldowns.resize(table.settings.shards as usize, LedgerTime::default());
+        for (row, until) in finished.chain(active) {
             for shard in row.ranges().iter().flat_map(|range| range.shards()) {
-                if let Some(expiry_ms) = self.shard_cooldowns.get_mut(shard as usize) {
-                    *expiry_ms = until_ms.max(*expiry_ms);
+                if let Some(expiry) = self.shard_cooldowns.get_mut(shard as usize) {
+                    *expiry = until.max(*expiry);
                 }
             }
             if let MigrationKind::Replica { group, .. } = row.kind {
-                self.replica_cooldowns.insert(group, until_ms);
+                self.replica_cooldowns.insert(group, until);
             }
         }
-        self.replica_cooldowns.retain(|_, until_ms| *until_ms > now_ms);
-        self.switchover_cooldowns.retain(|_, until_ms| *until_ms > now_ms);
+        self.replica_cooldowns.retain(|_, until| *until > now);
+        self.switchover_cooldowns.retain(|_, until| *until > now);
         self.rev = table.rev;
     }
 
@@ -165,27 +168,31 @@ impl LoadSpreader {
         let table = round.table;
         let new = |row| LoadedGroup { row, load: 0.0, variance: 0.0, movable: Vec::new() };
         let mut groups: Vec<LoadedGroup<'a>> = table.groups.values().map(new).collect();
-        let indexes: BTreeMap<u32, usize> = table.groups.keys().copied().zip(0..).collect();
+        let indexes: BTreeMap<GroupId, usize> = table.groups.keys().copied().zip(0..).collect();
         let mut owners = vec![usize::MAX; table.settings.shards as usize];
-        let mut assign = |range: ShardRange, group: u32| {
+        let mut assign = |range: ShardRange, group: GroupId| {
             if let Some(index) = indexes.get(&group)
                 && let Some(owners) = owners.get_mut(range.first as usize..=range.last as usize)
             {
                 owners.fill(*index);
             }
         };
-        table.ranges(0).for_each(|(range, group)| assign(range, group));
+        for (range, owner) in table.ranges(0) {
+            if let Some(group) = owner {
+                assign(range, group);
+            }
+        }
         for row in table.migrations.values().filter(|row| row.is_abortable()) {
             if let MigrationKind::Shards { ranges, to, .. } = &row.kind {
                 ranges.iter().for_each(|range| assign(*range, *to));
             }
         }
-        for ((shard, owner), cooldown_end_ms) in (0..).zip(owners).zip(&self.shard_cooldowns) {
+        for ((shard, owner), cooldown_end) in (0..).zip(owners).zip(&self.shard_cooldowns) {
             let Some(group) = groups.get_mut(owner) else { continue };
             let load = self.loads.get(shard);
             group.load += f64::from(load.mean);
             group.variance += f64::from(load.mean_variance());
-            if *cooldown_end_ms <= round.now_ms {
+            if *cooldown_end <= round.now {
                 group.movable.push(shard);
             }
         }
@@ -208,7 +215,7 @@ impl LoadSpreader {
                 node: round.primary_index(group.row).unwrap_or(0),
                 is_source,
                 is_target: is_source
-                    && group.row.in_sync() >= group.row.min_in_sync as usize
+                    && group.row.in_sync() >= group.row.settings.min_in_sync as usize
                     && replicas.clone().all(|node| !self.overloaded.contains_key(&node.name)),
             }
         };
@@ -218,7 +225,7 @@ impl LoadSpreader {
     /// Returns one empty bin per node. Only active nodes with a session have capacity.
     fn node_bins(&self, round: &BalanceRound<'_>) -> Vec<LoadBin> {
         let bin = |(node, row): (usize, &&NodeRow)| {
-            let is_available = row.state == NodeState::Active && row.session.0 != 0;
+            let is_available = row.state == NodeState::Active && row.session.is_some();
             LoadBin {
                 capacity: if is_available {
                     f64::from(row.spec.weight.max(1)) / 1_000.0
@@ -236,7 +243,7 @@ impl LoadSpreader {
 
     /// Assigns unassigned shards to the emptiest groups. Returns whether any were assigned.
     fn assign_unowned(&self, round: &mut BalanceRound<'_>, groups: &[LoadedGroup<'_>]) -> bool {
-        let unowned = round.table.ranges(0).filter(|(_, owner)| *owner == 0);
+        let unowned = round.table.ranges(0).filter(|(_, owner)| owner.is_none());
         let unowned: Vec<u32> = unowned.flat_map(|(range, _)| range.shards()).collect();
         // No data is copied, so the per-node migration limit does not apply.
         let mut limiter = MigrationLimiter::new(round.rows.len(), u32::MAX);
@@ -268,12 +275,12 @@ impl LoadSpreader {
         let mut primary_groups: Vec<Vec<usize>> = vec![Vec::new(); bins.len()];
         for (index, group) in groups.iter().enumerate() {
             // Count a pending switchover as complete.
-            let successor = round.node_index(&group.row.successor);
+            let successor = group.row.successor.as_ref().and_then(|node| round.node_index(node));
             let Some(primary) = successor.or(round.primary_index(group.row)) else { continue };
             bins[primary].add(group.load, group.variance);
             if successor.is_none()
                 && round.may_replace(group.row)
-                && !self.switchover_cooldowns.contains_key(&group.row.number)
+                && !self.switchover_cooldowns.contains_key(&group.row.id)
             {
                 primary_groups[primary].push(index);
             }
@@ -303,10 +310,11 @@ impl LoadSpreader {
         LoadBins::new(bins, &mut limiter).balance(options, &mut self.is_active[0], choose);
         for (index, to) in chosen {
             let group = groups[index].row;
-            let (name, node) = (group.name.clone(), round.rows[to].name.clone());
+            let name = group.name.clone();
+            let node = round.rows[to].name.clone();
             round.plan.commands.push(RouteCommand::Switchover { group: name, node });
-            round.busy.insert(group.number);
-            self.switchover_cooldowns.insert(group.number, round.now_ms + options.cooldown_ms());
+            round.busy.insert(group.id);
+            self.switchover_cooldowns.insert(group.id, round.now + options.cooldown());
         }
     }
 
@@ -317,12 +325,14 @@ impl LoadSpreader {
         round: &mut BalanceRound<'_>,
         groups: &mut [LoadedGroup<'_>],
     ) {
-        let (bins, loads, mut chosen) = (self.group_bins(round, groups), &self.loads, Vec::new());
+        let bins = self.group_bins(round, groups);
+        let loads = &self.loads;
+        let mut chosen = Vec::new();
         let table = round.table;
         let choose = |bins: &LoadBins<'_>, from: usize, min_gap: f64| {
             let to = bins.targets().next().filter(|to| bins.gap(from, *to) > min_gap)?;
-            let (max_load, surplus) =
-                (bins.max_transfer(from, to, min_gap), bins.surplus(from, to));
+            let max_load = bins.max_transfer(from, to, min_gap);
+            let surplus = bins.surplus(from, to);
             let max_ranges =
                 table.max_ranges(groups[from].row).min(table.max_ranges(groups[to].row));
             let movable = &mut groups[from].movable;
@@ -331,7 +341,8 @@ impl LoadSpreader {
                 return None;
             }
             movable.retain(|shard| shards.binary_search(shard).is_err());
-            let (mut load, mut variance) = (0.0, 0.0);
+            let mut load = 0.0;
+            let mut variance = 0.0;
             for estimate in shards.iter().map(|shard| loads.get(*shard)) {
                 load += f64::from(estimate.mean);
                 variance += f64::from(estimate.mean_variance());
@@ -356,15 +367,10 @@ impl LoadSpreader {
         // `hosted` lists the groups on each node, and `replicas` the nodes of each group.
         let (mut hosted, mut replicas) = (vec![Vec::new(); bins.len()], Vec::new());
         for (index, group) in groups.iter().enumerate() {
-            let change = round.replica_migrations.get(&group.row.number);
-            let removed = match change.map(|row| (&row.kind, row.step)) {
-                Some((MigrationKind::Replica { node, .. }, MigrationStep::Rollback)) => {
-                    node.as_str()
-                }
-                Some((MigrationKind::Replica { replaces, .. }, _)) => replaces.as_str(),
-                _ => "",
-            };
-            let remaining = group.row.replicas.iter().filter(|replica| replica.node != removed);
+            let change = round.replica_migrations.get(&group.row.id);
+            let removed =
+                change.and_then(|row| row.departing().or(row.replica_change()?.removed()));
+            let remaining = group.row.replicas.iter().filter(|r| removed != Some(&r.node));
             let remaining: Vec<usize> =
                 remaining.filter_map(|replica| round.node_index(&replica.node)).collect();
             for node in &remaining {
@@ -373,29 +379,30 @@ impl LoadSpreader {
             }
             replicas.push(remaining);
         }
-        let in_cooldown = |group: &GroupRow| self.replica_cooldowns.contains_key(&group.number);
+        let in_cooldown = |group: &GroupRow| self.replica_cooldowns.contains_key(&group.id);
         let can_move =
             |group: &LoadedGroup<'_>| round.may_replace(group.row) && !in_cooldown(group.row);
         let mut movable: Vec<bool> = groups.iter().map(can_move).collect();
-        let (rows, placement) = (&round.rows, Placement::new(round.table, []));
-        let zones: Vec<&str> = rows.iter().map(|row| row.zone()).collect();
+        let rows = &round.rows;
+        let placement = Placement::new(round.table, []);
+        let zones: Vec<Option<&str>> = rows.iter().map(|row| row.zone()).collect();
         let mut chosen = Vec::new();
         let choose = |bins: &LoadBins<'_>, from: usize, min_gap: f64| {
             let candidates = bins.targets().take_while(|to| bins.gap(from, *to) > min_gap);
             let has_capacity = |to: &usize| {
-                rows[*to].spec.max_groups == 0
-                    || hosted[*to].len() < rows[*to].spec.max_groups as usize
+                rows[*to].spec.max_groups.is_none_or(|max| hosted[*to].len() < max as usize)
             };
             let (index, to) = candidates.filter(has_capacity).find_map(|to| {
                 let is_other_zone =
                     |replica: &usize| *replica == from || zones[*replica] != zones[to];
                 let fits = |index: &usize| {
-                    let (group, replicas) = (&groups[*index], &replicas[*index]);
+                    let group = &groups[*index];
+                    let replicas = &replicas[*index];
                     movable[*index]
                         && bins.can_transfer(from, to, group.load, min_gap)
                         && !replicas.contains(&to)
                         && placement.is_spare_for(rows[to], group.row)
-                        && (zones[to].is_empty()
+                        && (zones[to].is_none()
                             || !placement.is_zoned(group.row)
                             || replicas.iter().all(is_other_zone))
                 };
@@ -412,8 +419,10 @@ impl LoadSpreader {
         LoadBins::new(bins, &mut round.copies).balance(options, &mut self.is_active[2], choose);
         for (index, from, to) in chosen {
             let group = groups[index].row.name.clone();
-            let (node, replaces) = (rows[to].name.clone(), rows[from].name.clone());
-            round.plan.commands.push(RouteCommand::ChangeReplica { group, node, replaces });
+            let node = rows[to].name.clone();
+            let replaces = rows[from].name.clone();
+            let change = ReplicaChange::Replace { old: replaces, new: node };
+            round.plan.commands.push(RouteCommand::ChangeReplica { group, change });
         }
     }
 }
@@ -428,8 +437,9 @@ fn plan_migration(plan: &mut BalancePlan, shards: &[u32], to: &GroupRow) {
         }
     }
     for ranges in ranges.chunks(RANGES_MAX) {
-        let (ranges, to) = (ranges.to_vec(), to.name.clone());
-        plan.commands.push(RouteCommand::Migrate { ranges, to, budget_ms: 0 });
+        let ranges = ranges.to_vec();
+        let to = to.name.clone();
+        plan.commands.push(RouteCommand::Migrate { ranges, to, max_pause: None });
     }
 }
 
@@ -464,7 +474,8 @@ fn choose_shards(
         // most `max_ranges` ranges, but a range may contain any number of shards, so choose
         // contiguous ranges instead.
         let mut range_count = 0;
-        (chosen, unfilled) = (Vec::new(), goal);
+        chosen = Vec::new();
+        unfilled = goal;
         for shard in movable {
             let load = load(shard);
             let is_contiguous = chosen.last().is_some_and(|last| last + 1 == *shard);

@@ -482,7 +482,7 @@ fn million_missed_ticks_produce_one_history_entry() {
     put(&sim, "s", json!({"every_ms": SECOND}));
     sim.orchestrator().pause(Some("s"), "repair", i64::MAX).unwrap();
     assert!(run_until(&sim, START + 1_000_000 * SECOND).is_empty());
-    sim.orchestrator().unpause(Some("s")).unwrap();
+    sim.orchestrator().resume(Some("s")).unwrap();
     assert_eq!(
         ticks(&run_until(&sim, START + 1_000_003 * SECOND), SECOND),
         [1_000_000, 1_000_001, 1_000_002, 1_000_003]

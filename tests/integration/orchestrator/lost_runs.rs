@@ -145,7 +145,7 @@ fn pause_is_cluster_wide_has_a_note_and_expires() {
         let paused = if id.is_none() { &status["paused"] } else { &entry["paused"] };
         assert_eq!(*paused, json!({"note": "repair", "until_ms": until}));
         if id.is_none() {
-            workers.all[n].unpause(None).unwrap();
+            workers.all[n].resume(None).unwrap();
             // The misfire policy runs the latest missed tick.
             assert_eq!(workers.run(SECOND).len(), 1);
         }

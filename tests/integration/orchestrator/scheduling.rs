@@ -100,7 +100,7 @@ fn missed_ticks_follow_the_misfire_policy_and_are_recorded() {
     orchestrator.put(&schedule("s", "* * * * *"), None).unwrap();
     orchestrator.pause(Some("s"), "repair", i64::MAX).unwrap();
     assert!(run_until(&sim, START + 30 * MINUTE).is_empty());
-    orchestrator.unpause(Some("s")).unwrap();
+    orchestrator.resume(Some("s")).unwrap();
     let done = run_until(&sim, START + 31 * MINUTE);
     assert_eq!(
         done.keys().copied().collect::<Vec<_>>(),

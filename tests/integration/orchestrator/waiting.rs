@@ -311,7 +311,7 @@ fn ticks_resume_after_an_indefinite_global_pause() {
     put(&sim, "s", json!({"every_ms": MINUTE}));
     sim.orchestrator().pause(None, "repair", i64::MAX).unwrap();
     advance_idle(&sim, 10 * MINUTE + 5 * SECOND);
-    sim.orchestrator().unpause(None).unwrap();
+    sim.orchestrator().resume(None).unwrap();
     // The latest missed tick runs immediately, and the schedule then continues.
     let task = ready_task(&sim).unwrap();
     assert_eq!(task.tick_ms() as u64, START + 10 * MINUTE);

@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 use tenure::base::Key;
 use tenure::ledger::replication::group_of;
 use tenure::node::{GateLease, Node};
-use tenure::replication::ShardOptions;
 
 use super::group;
 use crate::context::Context;
@@ -70,8 +69,7 @@ fn switch_over(args: &SwitchoverArgs, context: &Context) -> Result<Exit> {
     let client = context.connect()?;
     let to = args.to.as_ref().map(Name::to_str).transpose()?;
     if let Some(name) = group_named(&args.gate, &client)? {
-        let shards = client.shards(None, &ShardOptions::default())?;
-        return group::switch_over(&name, to, args.timeout, &shards, &context.out);
+        return group::switch_over(&name, to, args.timeout, &client.groups(), &context.out);
     }
     let result = client.switchover(args.gate.as_bytes(), to, args.timeout)?;
     let (holder, key) = (Name::new(result.holder), Name::new(result.key.as_bytes()));

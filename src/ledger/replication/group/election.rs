@@ -11,7 +11,7 @@
 //! A group cycles through the phases of [`GroupPhase`].
 //! 1. `Electing` starts once the lease is free. Every replica *detaches* (stops accepting and
 //!    serving log records) and then reports its position. A restart invalidates the report.
-//! 2. When there are enough reports, the ledger waits up to [`REPORT_WAIT_MS`] for more, and elects
+//! 2. When there are enough reports, the ledger waits up to [`REPORT_WAIT`] for more, and elects
 //!    the *furthest* replica, the one with the highest position. In the `Elected` phase, only that
 //!    replica can acquire the lease.
 //! 3. The winner's host becomes the primary, and the winner records the promotion in the ledger.
@@ -40,7 +40,7 @@
 //!   replicated to a majority is on at least one reporting replica. After a membership change, half
 //!   of the previous membership must report as well. This requirement ends once a majority of the
 //!   new membership holds the log up to the change.
-//! - `async`: the floor trails the primary by at most the *lag limit* (the `lag_ms` option), and
+//! - `async`: the floor trails the primary by at most the lag limit, and
 //!   the primary accepts writes for at most one lease TTL after it loses contact with the ledger.
 //!   A failover therefore loses at most the writes of one lag limit plus one lease TTL.
 //! - The furthest log contains every acknowledged write that any reporting replica has. Within an
@@ -51,26 +51,25 @@
 //! KIP-966.
 
 use std::fmt;
+use std::time::Duration;
 
-use super::position::{LogPosition, PositionHistory, ReplicaPosition};
-use super::progress::GroupProgress;
 use crate::base::mutant::mutant;
+use crate::base::time::{micros, millis};
 use crate::base::{SessionId, Token};
 use crate::ledger::history::{HistoryEvent, HistoryKind};
-use crate::ledger::replication::group_lock_key;
-use crate::ledger::replication::op::{RouteOpResult, RouteRejection};
-use crate::ledger::replication::row::{
-    ElectionBasis, GroupPhase, GroupReplica, GroupRow, PrimaryElect, PromotionCause,
-    ReplicationMode,
-};
+use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
-use crate::ledger::replication::table::RouteTable;
+use crate::ledger::replication::{
+    ElectionBasis, GroupId, GroupPhase, GroupProgress, GroupReplica, GroupRow, LogPosition,
+    NodeRow, PositionHistory, PrimaryElect, Promotion, PromotionCause, ReplicaPosition,
+    ReplicationMode, RouteRejection, RouteTable, group_lock_key,
+};
 
-/// How long an election that has enough reports waits for the remaining ones, in ms.
-pub const REPORT_WAIT_MS: u64 = 200;
-/// How long an election waits for enough reports before an unsafe option takes effect, in ms. The
+/// How long an election that has enough reports waits for the remaining ones.
+pub const REPORT_WAIT: Duration = Duration::from_millis(200);
+/// How long an election waits for enough reports before an unsafe option takes effect. The
 /// wait starts with the first report.
-pub const UNSAFE_WAIT_MS: u64 = 10_000;
+pub const UNSAFE_WAIT: Duration = Duration::from_secs(10);
 
 /// The reason why an election cannot choose a primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,8 +114,8 @@ impl fmt::Display for ElectionBlocker {
 struct ElectionWinner<'a> {
     replica: &'a GroupReplica,
     position: ReplicaPosition,
-    /// Upper bound on the time span of the lost writes, in ms; `None` if there is no bound.
-    max_loss_ms: Option<u64>,
+    /// Upper bound on the time span of the lost writes; `None` if there is no bound.
+    max_loss: Option<Duration>,
     /// True if only `unclean_election` allows the result.
     is_unclean: bool,
 }
@@ -132,11 +131,14 @@ impl<'a> ElectionReports<'a> {
     /// Returns the position that a replica reported after it detached.
     fn position(&self, replica: &GroupReplica) -> Option<ReplicaPosition> {
         let report = self.progress.replicas.get(&replica.node)?;
-        let position = report.position.filter(|_| report.is_detached && replica.session.0 != 0)?;
+        if !report.is_detached || replica.session.is_none() {
+            return None;
+        }
+        let position = report.position?;
         // `winners` lists the replicas that were elected since the last recorded promotion. Only
         // they can have a log whose epoch is above the group's epoch. On any other replica, such a
         // log belongs to another group, and must not win the election by its higher epoch.
-        let is_foreign = position.log().is_some_and(|log| log.epoch > self.group.epoch.0)
+        let is_foreign = position.log().is_some_and(|log| self.group.is_beyond_epoch(log))
             && !self.progress.winners.contains(&replica.node);
         Some(if is_foreign { ReplicaPosition::Unknown } else { position })
     }
@@ -161,29 +163,41 @@ impl<'a> ElectionReports<'a> {
     fn is_proven(&self, replica: &GroupReplica, trusts_disks: bool) -> bool {
         let Some(position) = self.position(replica).filter(|p| p.is_exact()) else { return false };
         let before = self.progress.replicas.get(&replica.node).and_then(|r| r.before_restart);
-        let is_intact = |before| position >= before || mutant!("rolled-back-disk-trusted");
-        replica.is_proven() || trusts_disks && before.is_some_and(is_intact)
+        if replica.is_proven() {
+            return true;
+        }
+        if mutant!("rolled-back-disk-trusted") {
+            return trusts_disks && before.is_some();
+        }
+        trusts_disks && before.is_some_and(|before| position >= before)
     }
 
     fn has_enough(&self, trusts_disks: bool) -> bool {
+        if mutant!("any-report-elects") {
+            return true;
+        }
         let group = self.group;
         let proven = self.names(|replica| self.is_proven(replica, trusts_disks));
         let has_in_sync = group.replicas.iter().any(|r| r.in_sync && proven.contains(&r.node));
         let has_half = |members: &[String]| {
             let reported = members.iter().filter(|node| proven.contains(node)).count();
-            2 * reported + usize::from(mutant!("minority-elects")) >= members.len()
-        };
-        let (has_proof, needs_all) = match group.mode {
-            ReplicationMode::Sync => (has_in_sync, false),
-            ReplicationMode::Async => {
-                let has_old = has_half(&group.previous_members) || mutant!("old-members-ignored");
-                (has_in_sync && has_half(&group.members()) && has_old, true)
+            if mutant!("minority-elects") {
+                return 2 * reported + 1 >= members.len();
             }
+            2 * reported >= members.len()
         };
-        let mut required = group.replicas.iter().filter(|replica| replica.in_sync || needs_all);
-        has_proof
-            || required.all(|replica| self.is_accounted_for(replica))
-            || mutant!("any-report-elects")
+        let mut missing = group.replicas.iter().filter(|replica| !self.is_accounted_for(replica));
+        match group.settings.mode {
+            ReplicationMode::Sync => has_in_sync || missing.all(|replica| !replica.in_sync),
+            ReplicationMode::Async => {
+                let mut previous = group.previous_members.as_deref();
+                if mutant!("old-members-ignored") {
+                    previous = None;
+                }
+                let has_halves = has_half(&group.members()) && previous.is_none_or(has_half);
+                has_in_sync && has_halves || missing.next().is_none()
+            }
+        }
     }
 
     /// Returns the furthest replica among those whose position passes `filter`.
@@ -201,13 +215,13 @@ impl<'a> ElectionReports<'a> {
                 position => position,
             };
             let is_available = self.table.is_available(&replica.node);
-            (position, is_available, replica.node == self.group.primary, replica.in_sync)
+            (position, is_available, self.group.is_last_primary(&replica.node), replica.in_sync)
         };
         // `max_by_key` returns the last of equal elements, so reverse to prefer the first replica.
         reported.filter(|(_, position)| filter(*position)).rev().max_by_key(rank)
     }
 
-    /// Determines the winner from the reports. `allows_unsafe` is true once [`UNSAFE_WAIT_MS`] has
+    /// Determines the winner from the reports. `allows_unsafe` is true once [`UNSAFE_WAIT`] has
     /// elapsed.
     fn count(&self, allows_unsafe: bool) -> Result<ElectionWinner<'a>, ElectionBlocker> {
         match &self.group.basis {
@@ -227,11 +241,13 @@ impl<'a> ElectionReports<'a> {
             }
             ElectionBasis::Positions | ElectionBasis::Unclean => {
                 self.count_positions(allows_unsafe).or_else(|blocker| {
+                    if !allows_unsafe || !self.group.settings.unclean_election {
+                        return Err(blocker);
+                    }
                     let (replica, position) = self
                         .furthest(|position| position != ReplicaPosition::Resyncing)
-                        .filter(|_| allows_unsafe && self.group.unclean_election)
                         .ok_or(blocker)?;
-                    Ok(ElectionWinner { replica, position, max_loss_ms: None, is_unclean: true })
+                    Ok(ElectionWinner { replica, position, max_loss: None, is_unclean: true })
                 })
             }
         }
@@ -243,9 +259,9 @@ impl<'a> ElectionReports<'a> {
     /// would win a regular election too, although it lacks the lost writes.
     fn avoid_accepted_loss(&self) -> Option<ElectionWinner<'a>> {
         let is_revocable = matches!(self.group.basis, ElectionBasis::AcceptedLoss(_))
-            && self.group.epoch.0 != 0
+            && self.group.last_promotion.is_some()
             && self.progress.winners.is_empty();
-        is_revocable.then(|| self.count_positions(false).ok()).flatten()
+        if is_revocable { self.count_positions(false).ok() } else { None }
     }
 
     /// Elects the replica that an operator has named, once that replica has detached.
@@ -253,7 +269,7 @@ impl<'a> ElectionReports<'a> {
         let reported = self.group.replica(node).and_then(|r| Some((r, self.position(r)?)));
         let missing = || ElectionBlocker::MissingReports(vec![node.to_owned()]);
         let (replica, position) = reported.ok_or_else(missing)?;
-        Ok(ElectionWinner { replica, position, max_loss_ms: None, is_unclean: false })
+        Ok(ElectionWinner { replica, position, max_loss: None, is_unclean: false })
     }
 
     /// Elects the first primary of a group that has no data.
@@ -263,17 +279,22 @@ impl<'a> ElectionReports<'a> {
         if !with_data.is_empty() && !mutant!("bootstrap-with-data") {
             return Err(ElectionBlocker::NeedsFirstPrimary(with_data));
         }
-        let is_complete = self.group.replicas.iter().all(|r| self.position(r).is_some());
-        let winner = self.furthest(|_| is_complete);
+        if self.group.replicas.iter().any(|replica| self.position(replica).is_none()) {
+            return Err(self.missing_reports());
+        }
+        let winner = self.furthest(|_| true);
         let (replica, position) = winner.ok_or_else(|| self.missing_reports())?;
-        Ok(ElectionWinner { replica, position, max_loss_ms: Some(0), is_unclean: false })
+        Ok(ElectionWinner { replica, position, max_loss: Some(Duration::ZERO), is_unclean: false })
     }
 
     fn count_positions(&self, allows_unsafe: bool) -> Result<ElectionWinner<'a>, ElectionBlocker> {
         let group = self.group;
         let is_safe = self.has_enough(false);
-        let trusts_disks = allows_unsafe && group.durable && group.trust_restarted_disks
-            || mutant!("restarted-disks-always-trusted");
+        let mut trusts_disks =
+            allows_unsafe && group.settings.durable && group.settings.trust_restarted_disks;
+        if mutant!("restarted-disks-always-trusted") {
+            trusts_disks = true;
+        }
         if !is_safe && !self.has_enough(trusts_disks) {
             return Err(self.missing_reports());
         }
@@ -289,17 +310,32 @@ impl<'a> ElectionReports<'a> {
         // A log whose epoch is above the group's epoch comes from a winner whose promotion the
         // ledger never recorded. That log wins by its epoch, but contains only the writes that the
         // winner had when it was first elected.
-        let is_unrecorded = reached.is_some_and(|log| log.epoch > group.epoch.0)
-            && !mutant!("unrecorded-promotion-hides-loss");
-        let is_bounded = is_safe && !(is_unrecorded && group.trust_restarted_disks);
+        let mut is_unrecorded = reached.is_some_and(|log| group.is_beyond_epoch(log));
+        if mutant!("unrecorded-promotion-hides-loss") {
+            is_unrecorded = false;
+        }
+        let is_bounded = is_safe && !(is_unrecorded && group.settings.trust_restarted_disks);
         // If the former primary is proven and has reported, the winner is at least as far as the
         // primary's complete log, so nothing is lost. After an unrecorded promotion this does not
         // hold, because the winner may be further only by its epoch.
-        let has_whole_log = !is_unrecorded
-            && group.replica(&group.primary).is_some_and(|r| self.is_proven(r, false));
-        let max_loss_ms = is_bounded.then_some(if has_whole_log { 0 } else { group.max_loss_ms });
-        Ok(ElectionWinner { replica, position, max_loss_ms, is_unclean: false })
+        let former = group.last_primary().and_then(|node| group.replica(node));
+        let has_whole_log = !is_unrecorded && former.is_some_and(|r| self.is_proven(r, false));
+        let max_loss = match &group.last_promotion {
+            _ if !is_bounded => None,
+            Some(promotion) if !has_whole_log => Some(promotion.max_loss),
+            _ => Some(Duration::ZERO),
+        };
+        Ok(ElectionWinner { replica, position, max_loss, is_unclean: false })
     }
+}
+
+/// Returns the time that `winner` has to record its promotion.
+fn promotion_timeout(group: &GroupRow, winner: &NodeRow) -> Duration {
+    // The winner may first have to wait until the old primary's lease expires. The second TTL lets
+    // a winner whose callback times out step down by itself.
+    let new_ttl = group.settings.lease_ttl;
+    let old_ttl = group.last_promotion.as_ref().map_or(new_ttl, |promotion| promotion.lease_ttl);
+    winner.spec.callback_timeout.saturating_add(old_ttl).saturating_add(new_ttl)
 }
 
 impl RouteTable {
@@ -320,21 +356,21 @@ impl RouteChange<'_> {
     /// is in progress. Fails if the group's lease is held.
     pub(crate) fn open_election(
         &mut self,
-        number: u32,
+        id: GroupId,
         round: u64,
         is_held: bool,
     ) -> RouteOpResult {
-        let mut group = self.table().groups.get(&number).cloned().ok_or(RouteRejection::NoGroup)?;
+        let mut group = self.table().groups.get(&id).cloned().ok_or(RouteRejection::NoGroup)?;
         if group.round != round || group.phase == GroupPhase::Electing {
             return Ok(self.done());
         }
         if is_held {
             return Err(RouteRejection::HasPrimary);
         }
-        if !std::mem::take(&mut group.successor).is_empty() {
-            group.switchover_error = "the group lost its primary".to_owned();
+        if group.successor.take().is_some() {
+            group.switchover_error = Some("the group lost its primary".to_owned());
         }
-        self.progress(number).replicas.values_mut().for_each(|report| report.is_detached = false);
+        self.progress(id).replicas.values_mut().for_each(|report| report.is_detached = false);
         self.set_phase(group, GroupPhase::Electing);
         Ok(self.done())
     }
@@ -344,35 +380,36 @@ impl RouteChange<'_> {
             phase != GroupPhase::Serving || matches!(group.phase, GroupPhase::Elected(_)),
             "only an elected replica becomes the primary"
         );
-        let progress = self.progress(group.number);
-        (progress.first_report_ms, progress.enough_since_ms) = (None, None);
+        let progress = self.progress(group.id);
+        progress.first_report_at = None;
+        progress.enough_since = None;
         match &phase {
             GroupPhase::Electing => {}
             GroupPhase::Elected(elect) => _ = progress.winners.insert(elect.node.clone()),
             GroupPhase::Serving => progress.winners.clear(),
         }
-        let deadline_ms = match &phase {
+        let deadline = match &phase {
             GroupPhase::Elected(elect) => self
                 .table()
                 .nodes
                 .get(&elect.node)
-                .map(|node| self.now.saturating_add(node.spec.promotion_timeout_ms)),
+                .map(|node| self.now + promotion_timeout(&group, node)),
             GroupPhase::Electing | GroupPhase::Serving => None,
         };
         debug_assert!(
-            deadline_ms.is_some() == matches!(phase, GroupPhase::Elected(_)),
+            deadline.is_some() == matches!(phase, GroupPhase::Elected(_)),
             "every winner has a deadline"
         );
-        self.set_timer(group.number, deadline_ms);
+        self.set_timer(group.id, deadline);
         self.put_group(GroupRow { phase, round: self.rev, ..group });
     }
 
     /// Handles the expiry of a group's timer.
-    pub(crate) fn on_timer(&mut self, number: u32) {
-        self.set_timer(number, None);
-        let Some(mut group) = self.table().groups.get(&number).cloned() else { return };
+    pub(crate) fn on_timer(&mut self, id: GroupId) {
+        self.set_timer(id, None);
+        let Some(mut group) = self.table().groups.get(&id).cloned() else { return };
         let GroupPhase::Elected(elect) = group.phase.clone() else {
-            return self.evaluate_election(number);
+            return self.evaluate_election(id);
         };
         if mutant!("unpromoted-winner-keeps-lease") {
             return;
@@ -386,35 +423,41 @@ impl RouteChange<'_> {
 
     /// Elects a primary if the group's reports allow it. Otherwise, if waiting can change the
     /// result, sets a timer to evaluate the election again.
-    pub(crate) fn evaluate_election(&mut self, number: u32) {
-        let (now, table) = (self.now, self.table());
-        let group = table.groups.get(&number).filter(|group| group.phase == GroupPhase::Electing);
-        let Some(mut group) = group.filter(|_| !table.settings.frozen).cloned() else { return };
-        let progress = self.progress(number).clone();
+    pub(crate) fn evaluate_election(&mut self, id: GroupId) {
+        let now = self.now;
+        let table = self.table();
+        let group = table.groups.get(&id).filter(|group| group.phase == GroupPhase::Electing);
+        let Some(mut group) = group.cloned() else { return };
+        if table.settings.frozen {
+            return;
+        }
+        let progress = self.progress(id).clone();
         let reports = ElectionReports { table: self.table(), group: &group, progress: &progress };
         let has_reported = |replica: &GroupReplica| reports.position(replica).is_some();
-        let first_report_ms = progress.first_report_ms.unwrap_or(now);
-        let first_report_ms = group.replicas.iter().any(has_reported).then_some(first_report_ms);
-        let unsafe_at_ms = first_report_ms.map(|first_ms| first_ms + UNSAFE_WAIT_MS);
-        let winner = reports.count(unsafe_at_ms.is_some_and(|at_ms| at_ms <= now)).ok();
-        let enough_since_ms = winner.as_ref().map(|_| progress.enough_since_ms.unwrap_or(now));
-        let elect_at_ms = enough_since_ms.map(|since_ms| since_ms + REPORT_WAIT_MS);
-        let is_complete = group.replicas.iter().all(|r| r.session.0 == 0 || has_reported(r));
-        let is_due = is_complete || elect_at_ms.is_some_and(|at_ms| at_ms <= now);
-        let Some(winner) = winner.filter(|_| is_due) else {
-            let progress = self.progress(number);
-            (progress.first_report_ms, progress.enough_since_ms) =
-                (first_report_ms, enough_since_ms);
-            let has_unsafe_option = group.unclean_election || group.trust_restarted_disks;
-            let unsafe_at_ms = unsafe_at_ms.filter(|at_ms| has_unsafe_option && *at_ms > now);
-            return self.set_timer(number, elect_at_ms.or(unsafe_at_ms));
+        let first_report_at = progress.first_report_at.unwrap_or(now);
+        let first_report_at = group.replicas.iter().any(has_reported).then_some(first_report_at);
+        let unsafe_at = first_report_at.map(|first| first + UNSAFE_WAIT);
+        let winner = reports.count(unsafe_at.is_some_and(|at| at <= now)).ok();
+        let enough_since = winner.as_ref().map(|_| progress.enough_since.unwrap_or(now));
+        let elect_at = enough_since.map(|since| since + REPORT_WAIT);
+        let is_complete = group.replicas.iter().all(|r| r.session.is_none() || has_reported(r));
+        let is_due = is_complete || elect_at.is_some_and(|at| at <= now);
+        let winner = if is_due { winner } else { None };
+        let Some(winner) = winner else {
+            let progress = self.progress(id);
+            progress.first_report_at = first_report_at;
+            progress.enough_since = enough_since;
+            let has_unsafe_option =
+                group.settings.unclean_election || group.settings.trust_restarted_disks;
+            let unsafe_at = unsafe_at.filter(|at| has_unsafe_option && *at > now);
+            return self.set_timer(id, elect_at.or(unsafe_at));
         };
         let elect = PrimaryElect {
             node: winner.replica.node.clone(),
             session: winner.replica.session,
             position: winner.position,
-            cause: PromotionCause::Election { max_loss_ms: winner.max_loss_ms },
-            since_ms: now,
+            cause: PromotionCause::Election { max_loss: winner.max_loss },
+            since: now,
         };
         if winner.is_unclean {
             // Keep `basis` (the rule for the next election) at `Unclean` until a promotion is
@@ -427,30 +470,29 @@ impl RouteChange<'_> {
         } else if group.basis == ElectionBasis::AllEmpty {
             // The group has no data yet, so every replica is in sync and proven.
             group.basis = ElectionBasis::Positions;
-            for replica in &mut group.replicas {
-                (replica.in_sync, replica.unproven_rev) = (true, 0);
-            }
+            group.replicas.iter_mut().for_each(GroupReplica::admit);
         }
         self.set_phase(group, GroupPhase::Elected(elect));
     }
 
-    /// Records that the elected replica has become the primary under `epoch`. If this primary
-    /// fails, the group loses at most the writes of the last `max_loss_ms` milliseconds.
+    /// Records that the elected replica has become the primary under `epoch`.
     pub(crate) fn record_promotion(
         &mut self,
         mut group: GroupRow,
-        (session, epoch): (SessionId, Token),
-        max_loss_ms: u64,
+        session: SessionId,
+        epoch: Token,
+        lease_ttl: Duration,
     ) -> RouteOpResult {
         let elect = match &group.phase {
-            GroupPhase::Serving if group.epoch == epoch => return Ok(self.done()),
-            GroupPhase::Elected(elect) if elect.session == session => elect.clone(),
+            GroupPhase::Serving if group.is_serving_in(epoch) => return Ok(self.done()),
+            GroupPhase::Elected(elect) if elect.session == Some(session) => elect.clone(),
             _ => return Err(RouteRejection::Stale),
         };
-        debug_assert!(epoch > group.epoch, "each promotion has a higher epoch");
+        debug_assert!(Some(epoch) > group.epoch(), "each promotion has a higher epoch");
         let is_reset = group.basis != ElectionBasis::Positions;
         self.record_promotion_event(&group, &elect, epoch, is_reset);
-        let (rev, progress) = (self.rev, self.progress(group.number));
+        let rev = self.rev;
+        let progress = self.progress(group.id);
         let is_election = matches!(elect.cause, PromotionCause::Election { .. });
         // The loop below shrinks the in-sync set in this order and stops at `min_in_sync`. The
         // replicas to keep must therefore come last. Prefer to keep replicas that are likely to be
@@ -458,40 +500,46 @@ impl RouteChange<'_> {
         let mut order: Vec<usize> = (0..group.replicas.len()).rev().collect();
         order.sort_by_key(|index| {
             let GroupReplica { node, session, .. } = &group.replicas[*index];
-            (*node != elect.node, session.0 != 0, *node != group.primary)
+            (*node != elect.node, session.is_some(), !group.is_last_primary(node))
         });
         for index in order {
-            let is_above_min = group.in_sync() > group.min_in_sync as usize;
+            let is_above_min = group.in_sync() > group.settings.min_in_sync as usize;
             let replica = &mut group.replicas[index];
             let report = progress.replicas.entry(replica.node.clone()).or_default();
             let has_reported = std::mem::take(&mut report.is_detached);
             if replica.node == elect.node {
-                (replica.in_sync, replica.unproven_rev, report.before_restart) = (true, 0, None);
+                replica.admit();
+                report.before_restart = None;
             } else if is_reset {
-                (replica.in_sync, replica.unproven_rev, report.before_restart) = (false, rev, None);
+                replica.in_sync = false;
+                replica.unproven_rev = Some(rev);
+                report.before_restart = None;
             } else if is_election && !has_reported && !mutant!("silent-replica-stays-in-sync") {
                 // This replica has not reported, so remove it from the in-sync set. Otherwise the
                 // first writes would wait for a replica that is down, such as the failed primary.
                 // In `sync` mode, keep at least `min_in_sync` replicas in the set.
-                replica.in_sync &= group.mode == ReplicationMode::Sync && !is_above_min;
+                replica.in_sync &= group.settings.mode == ReplicationMode::Sync && !is_above_min;
             }
         }
         if is_reset {
-            (progress.floor, group.previous_members) = (None, Vec::new());
+            progress.floor = None;
+            group.previous_members = None;
         }
-        if group.mode == ReplicationMode::Async {
+        if group.settings.mode == ReplicationMode::Async {
             // Replica lag is measured from zero again under the new primary. Raise the floor to the
             // winner's position. Otherwise a second failover could lose twice the lag limit: once
             // from the old primary's writes and once from the new primary's.
             progress.floor = progress.floor.max(elect.position.log().filter(|p| p.epoch < epoch.0));
         }
         progress.history = PositionHistory::default();
-        (group.primary, group.epoch) = (elect.node.clone(), epoch);
-        (group.basis, group.max_loss_ms) = (ElectionBasis::Positions, max_loss_ms);
-        group.successor.clear();
-        let number = group.number;
+        let max_loss = group.settings.max_loss(lease_ttl);
+        group.last_promotion =
+            Some(Promotion { node: elect.node.clone(), epoch, lease_ttl, max_loss });
+        group.basis = ElectionBasis::Positions;
+        group.successor = None;
+        let id = group.id;
         self.set_phase(group, GroupPhase::Serving);
-        self.finish_catch_up(number, &elect.node);
+        self.finish_catch_up(id, &elect.node);
         Ok(self.done())
     }
 
@@ -502,26 +550,27 @@ impl RouteChange<'_> {
         epoch: Token,
         is_unbounded: bool,
     ) {
-        if group.epoch.0 == 0 {
-            return;
-        }
-        let elapsed_us = 1_000 * self.now.saturating_sub(elect.since_ms);
+        let Some(former) = group.last_primary() else { return };
         let kind = match elect.cause {
-            PromotionCause::Switchover { pause_us } => {
-                HistoryKind::HandedOver { downtime_us: pause_us.saturating_add(elapsed_us) }
+            PromotionCause::Switchover { pause } => {
+                let downtime = pause.saturating_add(self.now - elect.since);
+                HistoryKind::HandedOver { downtime_us: micros(downtime) }
             }
-            PromotionCause::Election { max_loss_ms } => {
-                HistoryKind::Failover { max_loss_ms: max_loss_ms.filter(|_| !is_unbounded) }
+            PromotionCause::Election { .. } if is_unbounded => {
+                HistoryKind::Failover { max_loss_ms: None }
+            }
+            PromotionCause::Election { max_loss } => {
+                HistoryKind::Failover { max_loss_ms: max_loss.map(millis) }
             }
         };
         let mut note = match elect.position {
             ReplicaPosition::At(log) => format!("{} is at position {log}", elect.node),
             other => format!("{} reported \"{other}\"", elect.node),
         };
-        if let Some(last) = self.progress(group.number).primary_position() {
-            note += &format!("; {} last reported {last}", group.primary);
+        if let Some(last) = self.progress(group.id).primary_position() {
+            note += &format!("; {former} last reported {last}");
         }
-        self.record_event(group, kind, (&elect.node, epoch), note);
+        self.record_event(group, kind, &elect.node, epoch, note);
     }
 
     /// Appends an event about a group's primary and its successor to the ledger's history.
@@ -529,10 +578,12 @@ impl RouteChange<'_> {
         &mut self,
         group: &GroupRow,
         kind: HistoryKind,
-        (successor, token): (&str, Token),
+        successor: &str,
+        token: Token,
         note: String,
     ) {
-        let (holder, successor) = (group.primary.clone(), successor.to_owned());
+        let Some(holder) = group.last_primary().map(str::to_owned) else { return };
+        let successor = successor.to_owned();
         let event = |name| HistoryEvent { kind, name, holder, token, successor, note };
         self.effects.events.extend(group_lock_key(&group.name).map(event));
     }
@@ -542,21 +593,21 @@ impl RouteChange<'_> {
     pub(crate) fn accept_loss(&mut self, group: &str, node: &str) -> RouteOpResult {
         let mut row = self.find_group(group)?;
         let replica = row.replica(node).ok_or(RouteRejection::NoReplica)?;
-        let progress = self.routes.progress.get(&row.number).cloned().unwrap_or_default();
+        let progress = self.routes.progress.get(&row.id).cloned().unwrap_or_default();
         match &row.phase {
-            GroupPhase::Serving if row.primary == node => return Ok(self.done()),
+            GroupPhase::Serving if row.is_last_primary(node) => return Ok(self.done()),
             GroupPhase::Elected(elect) if elect.node == node => return Ok(self.done()),
             GroupPhase::Electing if self.table().election_blocker(&row, &progress).is_some() => {}
             _ if row.basis == ElectionBasis::AcceptedLoss(node.to_owned()) => {}
             _ => return Err(RouteRejection::HasPrimary),
         }
-        if replica.session.0 == 0 {
+        if replica.session.is_none() {
             return Err(RouteRejection::NoNode);
         }
         row.basis = ElectionBasis::AcceptedLoss(node.to_owned());
-        let number = row.number;
+        let id = row.id;
         self.put_group(row);
-        self.evaluate_election(number);
+        self.evaluate_election(id);
         Ok(self.done())
     }
 }

@@ -1,8 +1,12 @@
 //! Replica groups in the ledger: their servers, reported positions, elections and membership.
 
+pub(super) mod command;
 pub(super) mod election;
 pub(super) mod placement;
 pub(super) mod position;
-pub(super) mod primary;
+mod primary;
 pub(super) mod progress;
-pub(super) mod registration;
+mod registration;
+pub(super) mod row;
+pub(super) mod server;
+pub(super) mod settings;

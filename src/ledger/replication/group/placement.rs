@@ -3,18 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::mutant::mutant;
-use crate::ledger::replication::row::{GroupRow, NodeRow, NodeState};
-use crate::ledger::replication::table::RouteTable;
+use crate::ledger::replication::{GroupRow, NodeRow, NodeState, ReplicaChange, RouteTable};
 
 /// Replacement of one replica of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replacement {
     /// Name of the group.
     pub group: String,
-    /// Node of the replica to remove.
-    pub replaces: String,
-    /// Node of the replica to add; empty if enough other replicas remain.
-    pub node: String,
+    /// The change, which is a plain removal if enough other replicas remain.
+    pub change: ReplicaChange,
 }
 
 /// Replica placement policy. Chooses active nodes that are below their group limit. Places a
@@ -33,12 +30,17 @@ impl<'a> Placement<'a> {
     /// Creates a placement that puts no replica on the nodes in `removed`.
     pub fn new(table: &'a RouteTable, removed: impl IntoIterator<Item = &'a str>) -> Placement<'a> {
         let present = table.nodes.values().filter(|node| node.state != NodeState::Decommissioned);
-        let zones = present.map(NodeRow::zone).filter(|zone| !zone.is_empty()).collect();
+        let zones = present.filter_map(NodeRow::zone).collect();
         let mut load = BTreeMap::new();
         for replica in table.groups.values().flat_map(|group| &group.replicas) {
             *load.entry(replica.node.as_str()).or_default() += 1;
         }
         Placement { table, removed: removed.into_iter().collect(), zones, load }
+    }
+
+    /// Also treats `nodes` as removed from now on.
+    pub fn remove(&mut self, nodes: impl IntoIterator<Item = &'a str>) {
+        self.removed.extend(nodes);
     }
 
     fn is_retained(&self, name: &str) -> bool {
@@ -57,41 +59,43 @@ impl<'a> Placement<'a> {
 
     /// Returns whether a node can take one more replica.
     pub fn has_capacity(&self, node: &NodeRow) -> bool {
-        node.spec.max_groups == 0 || self.load(node) < node.spec.max_groups
+        node.spec.max_groups.is_none_or(|max| self.load(node) < max)
     }
 
     /// Returns whether a node may receive a replica of `group` without an operator's command. A new
     /// replica replaces the node's data, so the node must have no data of its own.
     pub fn is_spare_for(&self, node: &NodeRow, group: &GroupRow) -> bool {
-        let has_same_host = match node.spec.stores_shards() {
-            true => self.table.can_own_shards(group),
-            false => node.spec.only_group == group.name && self.table.owned(group.number) == 0,
+        if node.spec.has_data && !mutant!("server-with-data-assigned") {
+            return false;
+        }
+        let has_same_host = match &node.spec.only_group {
+            None => self.table.can_own_shards(group),
+            Some(only) => *only == group.name && self.table.owned(group.id) == 0,
         };
         has_same_host
-            && (!node.spec.has_data || mutant!("server-with-data-assigned"))
+            && node.spec.check_supports(&group.settings).is_ok()
             && !node.spec.is_draining
             && !node.is_dropping(&group.name)
     }
 
     /// Returns whether the group's replicas must be in distinct zones.
     pub fn is_zoned(&self, group: &GroupRow) -> bool {
-        self.zones.len() >= group.size as usize
+        self.zones.len() >= group.settings.size as usize
     }
 
     /// Returns the best node for a new replica of `group`, given that its other replicas are on the
     /// nodes in `other_nodes`.
     pub fn choose(&self, group: &GroupRow, other_nodes: &[&str]) -> Option<&'a NodeRow> {
         let replicas = other_nodes.iter().filter_map(|name| self.table.nodes.get(*name));
-        let used_zones: BTreeSet<&str> =
-            replicas.map(NodeRow::zone).filter(|zone| !zone.is_empty()).collect();
+        let used_zones: BTreeSet<&str> = replicas.filter_map(NodeRow::zone).collect();
         let is_zoned = self.is_zoned(group);
         let fits = |node: &&NodeRow| {
             node.state == NodeState::Active
-                && node.session.0 != 0
+                && node.session.is_some()
                 && !self.removed.contains(node.name.as_str())
                 && group.replica(&node.name).is_none()
                 && !other_nodes.contains(&node.name.as_str())
-                && !(is_zoned && used_zones.contains(node.zone()))
+                && !(is_zoned && node.zone().is_some_and(|zone| used_zones.contains(zone)))
                 && self.has_capacity(node)
                 && self.is_spare_for(node, group)
         };
@@ -118,33 +122,35 @@ impl<'a> Placement<'a> {
         &mut self,
         groups: impl Iterator<Item = &'a GroupRow>,
     ) -> (Vec<Replacement>, Vec<&'a GroupRow>) {
-        let (mut changes, mut unplaceable) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut unplaceable = Vec::new();
         let is_removed = |name: &str| self.removed.contains(name);
         let affected: Vec<&GroupRow> = groups
             .filter(|group| group.replicas.iter().any(|replica| is_removed(&replica.node)))
             .collect();
         for group in affected {
-            let (mut other_nodes, mut to_replace) = (Vec::new(), Vec::new());
+            let mut other_nodes = Vec::new();
+            let mut to_replace = Vec::new();
             for replica in &group.replicas {
-                match self.is_retained(&replica.node) {
-                    true => other_nodes.push(replica.node.as_str()),
-                    false => to_replace.push(replica.node.as_str()),
+                if self.is_retained(&replica.node) {
+                    other_nodes.push(replica.node.as_str());
+                } else {
+                    to_replace.push(replica.node.clone());
                 }
             }
-            for old_node in to_replace {
-                let mut node = "";
-                if other_nodes.len() < group.size as usize {
+            for old in to_replace {
+                let change = if other_nodes.len() < group.settings.size as usize {
                     let Some(chosen) = self.choose(group, &other_nodes) else {
                         unplaceable.push(group);
                         break;
                     };
-                    node = &chosen.name;
                     self.add(chosen);
-                    other_nodes.push(node);
-                }
-                let (group, replaces, node) =
-                    (group.name.clone(), old_node.to_owned(), node.to_owned());
-                changes.push(Replacement { group, replaces, node });
+                    other_nodes.push(&chosen.name);
+                    ReplicaChange::Replace { old, new: chosen.name.clone() }
+                } else {
+                    ReplicaChange::Remove(old)
+                };
+                changes.push(Replacement { group: group.name.clone(), change });
             }
         }
         (changes, unplaceable)

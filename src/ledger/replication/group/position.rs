@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::ops::Sub;
+use std::time::Duration;
 
 use serde::Serialize;
 
@@ -71,16 +73,16 @@ impl fmt::Display for ReplicaPosition {
 }
 
 /// Timestamped samples of a primary's position, used to convert a replica's position into a time
-/// lag. The caller chooses the clock and its unit.
+/// lag. `T` is a reading of the caller's clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct PositionHistory {
+pub struct PositionHistory<T> {
     /// Samples as (time, position), ascending in both.
-    samples: VecDeque<(u64, LogPosition)>,
+    samples: VecDeque<(T, LogPosition)>,
 }
 
-impl PositionHistory {
+impl<T: Copy + Ord + Sub<Output = Duration>> PositionHistory<T> {
     /// Records that the primary's log ended at `position` at time `now`.
-    pub fn push(&mut self, now: u64, position: LogPosition) {
+    pub fn push(&mut self, now: T, position: LogPosition) {
         // While the log is idle, its position repeats. Keep only the first and the last of those
         // samples.
         if self.samples.iter().nth_back(1).is_some_and(|(_, earlier)| *earlier == position) {
@@ -91,10 +93,10 @@ impl PositionHistory {
             // Removing a sample leaves a time gap between its two neighbours. Remove the sample for
             // which that gap is smallest relative to the sample's age. Recent samples thus stay
             // dense, and the relative error is similar for short and for long lags.
-            let time = |index: usize| u128::from(self.samples[index].0);
+            let time = |index: usize| self.samples[index].0;
             let relative_gap = |index: &usize| {
-                let gap = time(index + 1).saturating_sub(time(index - 1));
-                (gap << 16) / (u128::from(now).saturating_sub(time(*index)) + 1)
+                let gap = (time(index + 1) - time(index - 1)).as_micros();
+                (gap << 16) / ((now - time(*index)).as_micros() + 1)
             };
             if let Some(index) = (1..SAMPLES_MAX).min_by_key(relative_gap) {
                 self.samples.remove(index);
@@ -102,9 +104,9 @@ impl PositionHistory {
         }
     }
 
-    /// Discards the samples before `time`, except for the latest of them.
-    pub fn forget_before(&mut self, time: u64) {
-        while self.samples.get(1).is_some_and(|(at, _)| *at < time) {
+    /// Discards the samples that are older than `max_age`, except for the latest of them.
+    pub fn forget_older_than(&mut self, max_age: Duration, now: T) {
+        while self.samples.get(1).is_some_and(|(at, _)| now - *at > max_age) {
             self.samples.pop_front();
         }
     }
@@ -117,19 +119,19 @@ impl PositionHistory {
     }
 
     /// Returns the latest sample.
-    pub fn last(&self) -> Option<(u64, LogPosition)> {
+    pub fn last(&self) -> Option<(T, LogPosition)> {
         self.samples.back().copied()
     }
 
     /// Returns the time of the first sample that a replica at `position` has not reached. The
     /// replica has been behind at least since then.
-    pub fn behind_since(&self, position: Option<LogPosition>) -> Option<u64> {
+    pub fn behind_since(&self, position: Option<LogPosition>) -> Option<T> {
         self.samples.iter().find(|(_, sample)| Some(*sample) > position).map(|(at, _)| *at)
     }
 
     /// Returns the time of the last sample that a replica at `position` has reached. The replica
     /// has every write from before then.
-    pub fn caught_up_at(&self, position: Option<LogPosition>) -> Option<u64> {
+    pub fn caught_up_at(&self, position: Option<LogPosition>) -> Option<T> {
         self.samples.iter().rfind(|(_, sample)| Some(*sample) <= position).map(|(at, _)| *at)
     }
 }
@@ -138,6 +140,10 @@ impl PositionHistory {
 mod tests {
     use super::*;
 
+    fn ms(millis: u64) -> Duration {
+        Duration::from_millis(millis)
+    }
+
     fn at(offset: u64) -> LogPosition {
         LogPosition { epoch: 1, offset }
     }
@@ -145,22 +151,25 @@ mod tests {
     #[test]
     fn idle_primary_causes_no_lag() {
         let mut history = PositionHistory::default();
-        (0..1_000).for_each(|now| history.push(now, at(7)));
-        history.push(1_000, at(8));
-        assert_eq!(history.caught_up_at(Some(at(7))), Some(999));
-        assert_eq!(history.behind_since(Some(at(7))), Some(1_000));
-        assert_eq!(history.behind_since(None), Some(0));
+        (0..1_000).for_each(|now| history.push(ms(now), at(7)));
+        history.push(ms(1_000), at(8));
+        assert_eq!(history.caught_up_at(Some(at(7))), Some(ms(999)));
+        assert_eq!(history.behind_since(Some(at(7))), Some(ms(1_000)));
+        assert_eq!(history.behind_since(None), Some(ms(0)));
     }
 
     #[test]
     fn thinned_history_brackets_the_true_lag() {
         let mut history = PositionHistory::default();
-        (0..=10_000).for_each(|now| history.push(now, at(now)));
+        (0..=10_000).for_each(|now| history.push(ms(now), at(now)));
         assert_eq!(history.samples.len(), SAMPLES_MAX);
         for lag in [10, 100, 1_000, 5_000] {
             let position = Some(at(10_000 - lag));
-            let at_most = history.caught_up_at(position).map_or(u64::MAX, |at| 10_000 - at);
-            let at_least = history.behind_since(position).map_or(0, |at| 10_000 - at);
+            let at_most = history
+                .caught_up_at(position)
+                .map_or(u64::MAX, |at| 10_000 - at.as_millis() as u64);
+            let at_least =
+                history.behind_since(position).map_or(0, |at| 10_000 - at.as_millis() as u64);
             assert!((lag..=2 * lag).contains(&at_most), "{lag}: {at_most}");
             assert!((lag / 2..=lag).contains(&at_least), "{lag}: {at_least}");
         }

@@ -1,5 +1,4 @@
-//! The log positions that replicas report, and the floor that the ledger derives from them. The
-//! *floor* is the highest position that all in-sync replicas have reported.
+//! The log positions that replicas report, and the floor that the ledger derives from them.
 //!
 //! Positions change several times a second under load. They are therefore stored outside the
 //! routing table, and a report changes neither the table's revision nor any node's copy of the
@@ -7,14 +6,17 @@
 //! [`crate::ledger::replication::RouteQuery::Progress`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use super::position::{LogPosition, PositionHistory, ReplicaPosition};
-use crate::base::SessionId;
 use crate::base::codec::{Decode, Encode};
 use crate::base::mutant::mutant;
-use crate::ledger::replication::op::{PositionReport, RouteOpResult, RouteRejection};
-use crate::ledger::replication::row::{GroupPhase, GroupRow};
+use crate::base::{LedgerTime, SessionId};
+use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
+use crate::ledger::replication::{
+    GroupId, GroupPhase, GroupRow, LogPosition, PositionHistory, PositionReport, ReplicaPosition,
+    RouteRejection,
+};
 
 /// The latest report of one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -36,22 +38,23 @@ pub struct ReplicaProgress {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct GroupProgress {
     /// Group ID.
-    pub group: u32,
-    /// The *floor*: a replica that is behind this position is not elected automatically.
+    pub group: GroupId,
+    /// The *floor*: the highest position that all in-sync replicas have reported. A replica that is
+    /// behind it is not elected automatically.
     pub floor: Option<LogPosition>,
     /// The reports, by node name.
     pub replicas: BTreeMap<String, ReplicaProgress>,
     /// The positions that the last promoted primary has reported, each with its ledger time.
-    pub(crate) history: PositionHistory,
+    pub(crate) history: PositionHistory<LedgerTime>,
     /// The replicas that have been chosen as primary since the last recorded promotion. No other
     /// replica of the group can have written log records in a later epoch than that promotion.
     pub(crate) winners: BTreeSet<String>,
     /// Ledger time since which the current election has had at least one report.
-    pub(crate) first_report_ms: Option<u64>,
+    pub(crate) first_report_at: Option<LedgerTime>,
     /// Ledger time since which the current election has had enough reports.
-    pub(crate) enough_since_ms: Option<u64>,
+    pub(crate) enough_since: Option<LedgerTime>,
     /// Ledger time at which to evaluate the election again.
-    pub(crate) timer_ms: Option<u64>,
+    pub(crate) timer: Option<LedgerTime>,
 }
 
 impl GroupProgress {
@@ -60,13 +63,13 @@ impl GroupProgress {
         self.replicas.get(node)?.position
     }
 
-    /// Returns how long a replica has been behind the primary at ledger time `now_ms`; `None` if
+    /// Returns how long a replica has been behind the primary at ledger time `now`; `None` if
     /// the replica or the primary has not reported. The result is accurate to about one reporting
     /// interval (250 ms by default).
-    pub fn lag_ms(&self, node: &str, now_ms: u64) -> Option<u64> {
+    pub fn lag(&self, node: &str, now: LedgerTime) -> Option<Duration> {
         self.history.last()?;
-        let since_ms = self.history.behind_since(self.position(node)?.log());
-        Some(since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms)))
+        let since = self.history.behind_since(self.position(node)?.log());
+        Some(since.map_or(Duration::ZERO, |since| now - since))
     }
 
     /// Returns the last position that the group's current or former primary has reported.
@@ -81,11 +84,14 @@ impl RouteChange<'_> {
         &mut self,
         (session, name): (SessionId, &str),
         process: u64,
-        (seq, seen_rev): (u64, u64),
+        seq: u64,
+        seen_rev: u64,
         reports: &[PositionReport],
     ) -> RouteOpResult {
         let node = self.table().nodes.get(name);
-        if !node.is_some_and(|node| node.session == session && node.spec.process.id == process) {
+        if !node
+            .is_some_and(|node| node.session == Some(session) && node.spec.process.id == process)
+        {
             return Err(RouteRejection::NoNode);
         }
         for report in reports {
@@ -95,12 +101,13 @@ impl RouteChange<'_> {
                 continue;
             };
             let now = self.now;
-            let progress = self.progress(group.number);
+            let progress = self.progress(group.id);
             let replica = progress.replicas.entry(name.to_owned()).or_default();
             if seq <= replica.seq {
                 continue;
             }
-            (replica.seq, replica.seen_rev) = (seq, seen_rev);
+            replica.seq = seq;
+            replica.seen_rev = seen_rev;
             replica.position = Some(report.position);
             if group.phase == GroupPhase::Electing {
                 // A report from an earlier election is only a position update: the replica may have
@@ -111,8 +118,8 @@ impl RouteChange<'_> {
                 replica.before_restart = None;
             }
             if let Some(position) = report.position.log()
-                && group.serving() == Some(name)
-                && position.epoch == group.epoch.0
+                && group.is_served_by(name)
+                && group.is_in_epoch(position)
                 && progress.primary_position() < Some(position)
             {
                 progress.history.push(now, position);
@@ -122,20 +129,20 @@ impl RouteChange<'_> {
                 self.put_group(group.clone());
             }
             self.raise_floor(&group);
-            self.evaluate_election(group.number);
+            self.evaluate_election(group.id);
         }
         Ok(self.done())
     }
 
     /// Raises the floor to the highest position that all in-sync replicas have reported.
     pub(crate) fn raise_floor(&mut self, group: &GroupRow) {
-        let progress = self.progress(group.number);
+        let progress = self.progress(group.id);
         let log_of = |node: &str| progress.position(node).and_then(ReplicaPosition::log);
         let in_sync = group.replicas.iter().filter(|replica| replica.in_sync);
         let held = in_sync.map(|replica| log_of(&replica.node)).min().flatten();
         let slowest = group.replicas.iter().map(|replica| log_of(&replica.node)).min().flatten();
         // A position in another epoch may belong to a log that has diverged from the primary's.
-        if group.serving().is_some() && held.is_some_and(|held| held.epoch == group.epoch.0) {
+        if group.serving().is_some() && held.is_some_and(|held| group.is_in_epoch(held)) {
             progress.floor = progress.floor.max(held);
         }
         if let Some(slowest) = slowest {
@@ -146,13 +153,14 @@ impl RouteChange<'_> {
     /// Discards the reports of a replica whose process has restarted, and marks it as unproven.
     pub(crate) fn record_restart(&mut self, group: &mut GroupRow, name: &str) {
         let was_proven = group.replica(name).is_some_and(|replica| replica.is_proven());
-        let replica = self.progress(group.number).replicas.entry(name.to_owned()).or_default();
+        let replica = self.progress(group.id).replicas.entry(name.to_owned()).or_default();
         let before = replica.before_restart.or(was_proven.then_some(ReplicaPosition::Empty));
         let before_restart = before.map(|before| before.max(replica.position.unwrap_or(before)));
-        *replica = match mutant!("restart-keeps-report") {
-            false => ReplicaProgress { before_restart, ..ReplicaProgress::default() },
-            true => ReplicaProgress { before_restart, seq: 0, ..replica.clone() },
-        };
+        if mutant!("restart-keeps-report") {
+            *replica = ReplicaProgress { before_restart, seq: 0, ..replica.clone() };
+        } else {
+            *replica = ReplicaProgress { before_restart, ..ReplicaProgress::default() };
+        }
         if !mutant!("restarted-replica-stays-proven") {
             group.mark_unproven(name, self.rev);
         }

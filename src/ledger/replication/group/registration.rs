@@ -6,10 +6,11 @@
 
 use crate::base::SessionId;
 use crate::base::mutant::mutant;
-use crate::ledger::replication::NODES_MAX;
-use crate::ledger::replication::op::{RouteOpResult, RouteRejection};
-use crate::ledger::replication::row::{GroupRow, NodeRow, NodeSpec, NodeState};
+use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
+use crate::ledger::replication::{
+    GroupRow, NODES_MAX, NodeRow, NodeSpec, NodeState, RouteRejection,
+};
 
 impl RouteChange<'_> {
     /// Registers the node `name` under `session`, or updates its row. `exited` is the ID of an
@@ -18,7 +19,7 @@ impl RouteChange<'_> {
         &mut self,
         (session, name): (SessionId, &str),
         spec: &NodeSpec,
-        exited: u64,
+        exited: Option<u64>,
         is_alive: &dyn Fn(SessionId) -> bool,
     ) -> RouteOpResult {
         let existing = self.table().nodes.get(name).cloned();
@@ -30,11 +31,18 @@ impl RouteChange<'_> {
             return Err(RouteRejection::Decommissioned);
         }
         let is_restart = old.spec.process.id != spec.process.id;
-        let is_running = old.session.0 != 0 && old.session != session && is_alive(old.session);
-        let has_exited = exited == old.spec.process.id || mutant!("second-process-accepted");
-        if is_restart && is_running && !has_exited {
+        let is_running = old.session.is_some_and(|other| other != session && is_alive(other));
+        let has_exited = exited == Some(old.spec.process.id);
+        if is_restart && is_running && !has_exited && !mutant!("second-process-accepted") {
             return Err(RouteRejection::NameInUse);
         }
+        if spec.modes != old.spec.modes {
+            let mut modes = self.table().groups_of(name).map(|group| group.settings.mode);
+            if let Some(mode) = modes.find(|mode| !spec.modes.contains(mode)) {
+                return Err(RouteRejection::UnsupportedMode(mode));
+            }
+        }
+        let session = Some(session);
         let spec = NodeSpec { weight: spec.weight.max(1), ..spec.clone() };
         let only_errors = NodeSpec { errors: spec.errors.clone(), ..old.spec.clone() } == spec;
         let is_same_session = old.session == session;
@@ -44,7 +52,7 @@ impl RouteChange<'_> {
         } else if node != old {
             // Only the callback errors have changed, so keep the row's revision. With a new
             // revision, the ledger would reject the commands that expect the old revision. The
-            // rebalancer (the node that plans migrations) would then have to plan again.
+            // rebalancer would then have to plan again.
             self.put_node_unversioned(node);
         }
         if is_restart || !is_same_session {
@@ -54,7 +62,7 @@ impl RouteChange<'_> {
     }
 
     /// Updates the session of all of a node's replicas.
-    fn set_session(&mut self, name: &str, session: SessionId, is_restart: bool) {
+    fn set_session(&mut self, name: &str, session: Option<SessionId>, is_restart: bool) {
         let groups: Vec<GroupRow> = self.table().groups_of(name).cloned().collect();
         for mut group in groups {
             for replica in group.replicas.iter_mut().filter(|replica| replica.node == name) {
@@ -64,23 +72,23 @@ impl RouteChange<'_> {
                 self.record_restart(&mut group, name);
             }
             group.void_election_of(name);
-            let number = group.number;
+            let id = group.id;
             self.put_group(group);
-            self.evaluate_election(number);
+            self.evaluate_election(id);
         }
     }
 
     /// Clears the registrations whose session has ended.
     pub(crate) fn remove_dead_sessions(&mut self, is_alive: &dyn Fn(SessionId) -> bool) {
-        let is_dead = |node: &&NodeRow| node.session.0 != 0 && !is_alive(node.session);
+        let is_dead = |node: &&NodeRow| node.session.is_some_and(|id| !is_alive(id));
         let dead: Vec<NodeRow> = self.table().nodes.values().filter(is_dead).cloned().collect();
         dead.into_iter().for_each(|node| self.unregister(node));
     }
 
     fn unregister(&mut self, node: NodeRow) {
         let name = node.name.clone();
-        self.put_node(NodeRow { session: SessionId(0), ..node });
-        self.set_session(&name, SessionId(0), false);
+        self.put_node(NodeRow { session: None, ..node });
+        self.set_session(&name, None, false);
         self.remove_node_if_unused(&name);
     }
 
@@ -88,7 +96,7 @@ impl RouteChange<'_> {
     /// node name need not wait for the session to expire.
     pub(crate) fn leave(&mut self, name: &str, process: u64) -> RouteOpResult {
         let node = self.table().nodes.get(name);
-        let node = node.filter(|node| node.spec.process.id == process && node.session.0 != 0);
+        let node = node.filter(|node| node.spec.process.id == process && node.session.is_some());
         if let Some(node) = node.cloned() {
             self.unregister(node);
         }
@@ -111,7 +119,7 @@ impl RouteChange<'_> {
     pub(crate) fn release_replica(&mut self, name: &str, group: &GroupRow) {
         let Some(mut node) = self.table().nodes.get(name).cloned() else { return };
         // Before the group's first promotion, any data on the node predates the group, so keep it.
-        let has_group_data = group.epoch.0 != 0 && node.spec.stores_shards();
+        let has_group_data = group.last_promotion.is_some() && node.spec.stores_shards();
         if has_group_data && node.drops.len() < crate::ledger::replication::DROPS_MAX {
             node.drops.push(group.name.clone());
         }
@@ -129,7 +137,7 @@ impl RouteChange<'_> {
     /// Deletes a node's row if the node is active and has no session, replica or pending deletion.
     fn remove_node_if_unused(&mut self, name: &str) {
         let is_unused = |node: &NodeRow| {
-            node.session.0 == 0 && node.state == NodeState::Active && node.drops.is_empty()
+            node.session.is_none() && node.state == NodeState::Active && node.drops.is_empty()
         };
         let table = self.table();
         if table.nodes.get(name).is_some_and(is_unused) && table.groups_of(name).next().is_none() {

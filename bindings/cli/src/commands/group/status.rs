@@ -1,7 +1,7 @@
 //! `tenure group status`, and the descriptions of groups that other commands share.
 
 use serde_json::{Value, json};
-use tenure::replication::{GroupStatus, ReplicaStatus, ReplicationMode};
+use tenure::replication::{GroupStatus, ReplicaData, ReplicaStatus, ReplicationMode};
 
 use crate::error::{Exit, Result};
 use crate::name::{Name, escaped_json};
@@ -32,7 +32,8 @@ pub(super) fn print(mut groups: Vec<GroupStatus>, out: &Output) -> Result<Exit> 
 fn print_replicas(group: &GroupStatus, out: &Output) -> Result<()> {
     let rows: Vec<Value> = group.replicas.iter().map(row).collect();
     out.table(&rows, COLUMNS, "no replicas")?;
-    group.problems.iter().try_for_each(|problem| out.text(problem))?;
+    group.problems.iter().try_for_each(|problem| out.text(&problem.message))?;
+    pending_lease_ttl(group).map_or(Ok(()), |note| out.text(note))?;
     for replica in &group.replicas {
         for error in &replica.errors {
             let (node, callback) = (Name::new(&replica.node), &error.callback);
@@ -47,7 +48,7 @@ fn row(replica: &ReplicaStatus) -> Value {
     json!({
         "replica": Name::new(&replica.node),
         "address": Some(&replica.address).filter(|address| !address.is_empty()),
-        "state": replica.state,
+        "state": replica.state.to_string(),
         "position": position(replica),
         "lag": lag(replica),
         "offset_lag": replica.lag_offset,
@@ -56,16 +57,18 @@ fn row(replica: &ReplicaStatus) -> Value {
 
 /// Returns a one-line description of a group.
 pub fn summary(group: &GroupStatus) -> String {
-    let mut parts = vec![group.mode.as_str().to_owned()];
+    let mut parts = vec![group.settings.mode.as_str().to_owned()];
     parts.push(match group.primary.as_ref().zip(group.epoch) {
         Some((primary, epoch)) => format!("primary {}, epoch {epoch}", Name::new(primary)),
         None => "no primary".to_owned(),
     });
-    parts.push(format!("{} of {} in sync", group.in_sync_count(), group.size));
-    if group.mode == ReplicationMode::Sync {
-        parts.push(format!("min_in_sync {}", group.min_in_sync));
-    } else if group.primary.is_some() {
-        parts.push(format!("a failover may lose {} s", seconds(group.max_loss_ms)));
+    parts.push(format!("{} of {} in sync", group.in_sync_count(), group.settings.size));
+    if group.settings.mode == ReplicationMode::Sync {
+        parts.push(format!("min_in_sync {}", group.settings.min_in_sync));
+    } else if group.primary.is_some()
+        && let Some(max_loss) = group.max_loss
+    {
+        parts.push(format!("a failover may lose {} s", max_loss.as_secs_f64()));
     }
     parts.extend(group.floor.map(|floor| format!("floor {floor}")));
     parts.extend(group.unsafe_options.iter().map(|option| format!("unsafe option {option}")));
@@ -76,17 +79,22 @@ pub fn summary(group: &GroupStatus) -> String {
 pub fn position(replica: &ReplicaStatus) -> String {
     match (replica.position, replica.data) {
         (Some(position), _) => position.to_string(),
-        (None, "empty") => "no data".to_owned(),
-        (None, "unreported") => "not reported".to_owned(),
-        (None, other) => other.to_owned(),
+        (None, ReplicaData::Empty) => "no data".to_owned(),
+        (None, ReplicaData::Unreported) => "not reported".to_owned(),
+        (None, other) => other.as_str().to_owned(),
     }
 }
 
 /// Returns how long a replica has been behind its primary, if that is known.
 pub fn lag(replica: &ReplicaStatus) -> Option<String> {
-    replica.lag_ms.map(|ms| format!("{:.1} s", seconds(ms)))
+    replica.lag.map(|lag| format!("{:.1} s", lag.as_secs_f64()))
 }
 
-fn seconds(ms: u64) -> f64 {
-    ms as f64 / 1000.0
+/// Says so if the primary's lease predates a change of the lease TTL.
+pub(super) fn pending_lease_ttl(group: &GroupStatus) -> Option<String> {
+    let current = group.primary_lease_ttl.filter(|ttl| *ttl != group.settings.lease_ttl)?;
+    Some(format!(
+        "the primary keeps its lease TTL of {} s until the next switchover or failover",
+        current.as_secs_f64()
+    ))
 }

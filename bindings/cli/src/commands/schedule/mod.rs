@@ -125,7 +125,7 @@ fn execute(action: &ScheduleAction, orchestrator: &Orchestrator, out: &Output) -
             pause(schedule, note.as_deref().unwrap_or_default(), *duration, orchestrator, out)?;
         }
         ScheduleAction::Resume { schedule } => {
-            orchestrator.unpause(Some(schedule.to_str()?))?;
+            orchestrator.resume(Some(schedule.to_str()?))?;
             out.value(&json!({ "resumed": schedule }), format_args!("{schedule}: resumed"))?;
         }
         ScheduleAction::Run(args) => return start_run(args, orchestrator, out),

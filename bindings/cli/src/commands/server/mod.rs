@@ -5,7 +5,8 @@ mod roll;
 use std::time::Duration;
 
 use serde_json::json;
-use tenure::replication::{GroupStatus, RouteCommand, ShardOptions, Shards};
+use tenure::Node;
+use tenure::replication::GroupStatus;
 
 use super::group::why_no_primary;
 use crate::context::Context;
@@ -63,29 +64,29 @@ pub enum Action {
 
 pub fn run(action: Action, context: &Context) -> Result<Exit> {
     let (client, out) = (context.connect()?, &context.out);
-    let shards = &client.shards(None, &ShardOptions::default())?;
+    let client = &client;
     match &action {
-        Action::Evacuate { node, timeout } => evacuate(node, *timeout, shards, out)?,
+        Action::Evacuate { node, timeout } => evacuate(node, *timeout, client, out)?,
         Action::Restore { node } => {
-            shards.execute(RouteCommand::Restore(node.into()).into())?;
+            client.servers().restore(node.as_str())?;
             out.value(&json!({ "restored": node }), format_args!("{node} is in service"))?;
         }
-        Action::Decommission { nodes, timeout } => decommission(nodes, *timeout, shards, out)?,
-        Action::Roll(roll) => roll.run(shards, out)?,
+        Action::Decommission { nodes, timeout } => decommission(nodes, *timeout, client, out)?,
+        Action::Roll(roll) => roll.run(client, out)?,
     }
     Ok(Exit::SUCCESS)
 }
 
-fn evacuate(node: &Id, timeout: Duration, shards: &Shards, out: &Output) -> Result<()> {
+fn evacuate(node: &Id, timeout: Duration, client: &Node, out: &Output) -> Result<()> {
     let name = node.as_str();
-    let mut served = shards.groups()?;
+    let mut served = client.groups().list()?;
     served.retain(|group| group.primary.as_deref() == Some(name));
     let blockers = || {
-        let groups = shards.groups()?;
+        let groups = client.groups().list()?;
         let groups = groups.iter().filter(|group| served.iter().any(|g| g.name == group.name));
         Ok(groups.filter_map(|group| missing_successor(name, group)).collect())
     };
-    evacuate_until_clear(name, timeout, shards, out, blockers)?;
+    evacuate_until_clear(name, timeout, client, out, blockers)?;
     out.value(&json!({ "evacuated": node }), format_args!("{node} is evacuated"))
 }
 
@@ -94,13 +95,13 @@ fn evacuate(node: &Id, timeout: Duration, shards: &Shards, out: &Output) -> Resu
 fn evacuate_until_clear(
     node: &str,
     timeout: Duration,
-    shards: &Shards,
+    client: &Node,
     out: &Output,
     blockers: impl Fn() -> Result<Vec<String>>,
 ) -> Result<()> {
     let deadline = Deadline::after(timeout);
-    shards.execute(RouteCommand::Evacuate(node.to_owned()).into())?;
-    wait::with_progress(out, deadline, |timeout| shards.wait_node(node, timeout))?;
+    client.servers().evacuate(node)?;
+    wait::with_progress(out, deadline, |timeout| client.servers().wait(node, timeout))?;
     let subject = format!("node {}", Name::new(node));
     wait::until_clear(out, subject, deadline, Duration::ZERO, blockers)
 }
@@ -113,8 +114,9 @@ fn evacuate_until_clear(
 fn missing_successor(node: &str, group: &GroupStatus) -> Option<String> {
     let reason = match group.primary.as_deref() {
         Some(primary) if primary != node => return None,
-        Some(_) if group.problems.is_empty() => format!("{} is the primary", Name::new(node)),
-        Some(_) => group.problems.join("; "),
+        Some(_) => {
+            group.problem_summary().unwrap_or_else(|| format!("{} is the primary", Name::new(node)))
+        }
         None => why_no_primary(group),
     };
     Some(format!("group {}: {reason}", Name::new(&group.name)))
@@ -123,13 +125,15 @@ fn missing_successor(node: &str, group: &GroupStatus) -> Option<String> {
 fn decommission(
     nodes: &[Id],
     timeout: Option<Duration>,
-    shards: &Shards,
+    client: &Node,
     out: &Output,
 ) -> Result<()> {
-    shards.execute(RouteCommand::Decommission(nodes.iter().map(String::from).collect()).into())?;
+    client.servers().decommission(nodes)?;
     let deadline = Deadline::after(timeout);
     nodes.iter().try_for_each(|node| {
-        wait::with_progress(out, deadline, |timeout| shards.wait_node(node.as_str(), timeout))?;
+        wait::with_progress(out, deadline, |timeout| {
+            client.servers().wait(node.as_str(), timeout)
+        })?;
         let text = format_args!("{node} is decommissioned and can be shut down");
         out.value(&json!({ "decommissioned": node }), text)
     })

@@ -13,8 +13,9 @@ use std::{env, io};
 
 use rustix::fs::{Access, access};
 use serde_json::json;
+use tenure::Node;
 use tenure::base::{self, Status};
-use tenure::replication::{GroupStatus, HostStatus, NodeState, RouteCommand, Shards};
+use tenure::replication::{GroupStatus, NodeState, ServerStatus};
 
 use super::{evacuate_until_clear, missing_successor};
 use crate::error::{Error, Exit, Result};
@@ -44,16 +45,16 @@ pub struct Roll {
 }
 
 impl Roll {
-    pub(super) fn run(&self, shards: &Shards, out: &Output) -> Result<()> {
+    pub(super) fn run(&self, client: &Node, out: &Output) -> Result<()> {
         let program = self.program()?;
-        for node in self.select(&shards.nodes()?)? {
+        for node in self.select(&client.servers().list()?)? {
             let name = Name::new(node.as_str());
-            let problems = degraded(&groups_of(&node, shards)?).join("; ");
+            let problems = degraded(&groups_of(&node, client)?).join("; ");
             if !problems.is_empty() {
                 let message = format!("cannot roll {name}: {problems}; see `tenure group status`");
                 return Err(base::Error::new(Status::Unsafe, message).into());
             }
-            self.restart(&node, program, shards, out)
+            self.restart(&node, program, client, out)
                 .map_err(|error| left_evacuated(&name, &error, out))?;
         }
         Ok(())
@@ -76,7 +77,7 @@ impl Roll {
     }
 
     /// Returns the names of the nodes to restart, after checking that all are in service.
-    fn select(&self, known: &[HostStatus]) -> Result<Vec<String>> {
+    fn select(&self, known: &[ServerStatus]) -> Result<Vec<String>> {
         let names: Vec<String> = if self.nodes.is_empty() {
             known.iter().map(|node| node.name.clone()).collect()
         } else {
@@ -89,29 +90,29 @@ impl Roll {
         Ok(names)
     }
 
-    fn restart(&self, node: &str, program: &str, shards: &Shards, out: &Output) -> Result<()> {
+    fn restart(&self, node: &str, program: &str, client: &Node, out: &Output) -> Result<()> {
         let name = Name::new(node);
         let report = |step: &str, text: &str| {
             out.value(&json!({ "node": name, "step": step }), format_args!("{name}: {text}"))
         };
-        evacuate_until_clear(node, self.timeout, shards, out, || {
-            let groups = groups_of(node, shards)?;
+        evacuate_until_clear(node, self.timeout, client, out, || {
+            let groups = groups_of(node, client)?;
             let pending: Vec<_> =
                 groups.iter().filter_map(|g| missing_successor(node, g)).collect();
             Ok(if pending.is_empty() { degraded(&groups) } else { pending })
         })?;
         report("evacuated", "evacuated")?;
 
-        let old_process = process(node, shards)?;
+        let old_process = process(node, client)?;
         self.run_command(node, program, out)?;
         let deadline = Deadline::after(self.timeout);
         wait::until_clear(out, format!("node {name}"), deadline, self.settle, || {
-            Ok(match process(node, shards)? {
-                Some(new) if Some(new) != old_process => degraded(&groups_of(node, shards)?),
+            Ok(match process(node, client)? {
+                Some(new) if Some(new) != old_process => degraded(&groups_of(node, client)?),
                 _ => vec!["no new process has registered".to_owned()],
             })
         })?;
-        shards.execute(RouteCommand::Restore(node.to_owned()).into())?;
+        client.servers().restore(node)?;
         report("restored", "in service")
     }
 
@@ -170,7 +171,7 @@ fn check_substitutable(node: &str) -> Result<()> {
     )))
 }
 
-fn check_in_service(node: &str, known: &[HostStatus]) -> Result<()> {
+fn check_in_service(node: &str, known: &[ServerStatus]) -> Result<()> {
     let name = Name::new(node);
     match known.iter().find(|known| known.name == node).map(|known| known.state) {
         Some(NodeState::Active) => Ok(()),
@@ -201,8 +202,8 @@ fn left_evacuated(node: &Name, error: &Error, out: &Output) -> Error {
     Error::Failed { code: error.code(), message: format!("{error}; {hint}"), exit }
 }
 
-fn groups_of(node: &str, shards: &Shards) -> Result<Vec<GroupStatus>> {
-    let mut groups = shards.groups()?;
+fn groups_of(node: &str, client: &Node) -> Result<Vec<GroupStatus>> {
+    let mut groups = client.groups().list()?;
     groups.retain(|group| group.replicas.iter().any(|replica| replica.node == node));
     Ok(groups)
 }
@@ -224,7 +225,8 @@ fn degraded(groups: &[GroupStatus]) -> Vec<String> {
 
 /// Returns the random ID (not the PID) of the process that is registered as `node`, or `None` if
 /// the node is down. The ID changes when the server restarts.
-fn process(node: &str, shards: &Shards) -> Result<Option<u64>> {
-    let found = shards.nodes()?.into_iter().find(|known| known.name == node && known.alive);
+fn process(node: &str, client: &Node) -> Result<Option<u64>> {
+    let found =
+        client.servers().list()?.into_iter().find(|known| known.name == node && known.alive);
     Ok(found.map(|known| known.process))
 }

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use serde_json::{Value, json};
+use tenure::Node;
 use tenure::replication::{
-    Explanation, GroupStatus, HostStatus, MigrationStatus, MigrationSubject, NodeState,
-    RangeStatus, ReplicaStatus, ShardRange, Shards, format_ranges,
+    ExplainSubject, Explanation, GroupStatus, MigrationStatus, MigrationSubject, NodeState,
+    RangeStatus, ReplicaState, ReplicaStatus, ServerStatus, ShardRange, Shards, format_ranges,
 };
 
 use crate::commands::group::status::NO_GROUPS;
@@ -30,18 +31,18 @@ const MIGRATION_COLUMNS: &[&str] = &["migration", "step", "shards", "from", "to"
 struct Placement {
     ranges: Vec<RangeStatus>,
     groups: Vec<GroupStatus>,
-    nodes: Vec<HostStatus>,
+    nodes: Vec<ServerStatus>,
     migrations: Vec<MigrationStatus>,
     explain: Vec<Explanation>,
 }
 
-pub(super) fn print(shards: &Shards, out: &Output) -> Result<()> {
+pub(super) fn print(client: &Node, shards: &Shards, out: &Output) -> Result<()> {
     let placement = Placement {
         ranges: shards.ranges()?,
-        groups: shards.groups()?,
-        nodes: shards.nodes()?,
-        migrations: shards.migrations()?,
-        explain: shards.explain("", 0)?,
+        groups: client.groups().list()?,
+        nodes: client.servers().list()?,
+        migrations: shards.migrations()?.open,
+        explain: shards.explain(ExplainSubject::All)?,
     };
     out.lines(&escaped_json(&placement)?, placement.lines()?)
 }
@@ -110,28 +111,25 @@ fn group_row(group: &GroupStatus) -> Value {
 fn replica_label(replica: &ReplicaStatus) -> String {
     let node = Name::new(&replica.node);
     match replica.state {
-        "primary" | "in sync" => node.to_string(),
+        ReplicaState::Primary | ReplicaState::InSync => node.to_string(),
         state => format!("{node}({state})"),
     }
 }
 
 fn migration_row(migration: &MigrationStatus) -> Value {
-    let (subject, from, to) = match &migration.subject {
-        MigrationSubject::Shards { shards, from, to } => {
-            (truncated(format_ranges(shards), MIGRATION_RANGES_WIDTH), from, to)
+    let subject = match &migration.subject {
+        MigrationSubject::Shards { shards, .. } => {
+            truncated(format_ranges(shards), MIGRATION_RANGES_WIDTH)
         }
-        MigrationSubject::Replica { group, replica, replaces } => {
-            (format!("replica of {}", Name::new(group)), replaces, replica)
-        }
+        MigrationSubject::Replica { group, .. } => format!("replica of {}", Name::new(group)),
     };
-    let name = |name: &String| (!name.is_empty()).then(|| Name::new(name));
     let percent = (100 * u128::from(migration.copied)).checked_div(migration.total.into());
     json!({
         "migration": migration.id,
         "step": migration.step,
         "shards": subject,
-        "from": name(from),
-        "to": name(to),
+        "from": migration.subject.source().map(Name::new),
+        "to": migration.subject.target().map(Name::new),
         "copied": percent.map(|percent| format!("{percent} %")),
     })
 }

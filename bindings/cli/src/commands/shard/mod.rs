@@ -7,12 +7,13 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::json;
 use tenure::replication::{
-    Explanation, RouteCommand, ShardCommand, ShardOptions, Shards, format_ranges, parse_ranges,
+    BalanceMode, ExplainSubject, Explanation, Groups, PlanScenario, PlannedChange, ShardOptions,
+    Shards, format_ranges, parse_ranges,
 };
 
 use crate::context::Context;
-use crate::error::{Error, Exit, Result};
-use crate::name::{Id, Name};
+use crate::error::{Exit, Result};
+use crate::name::{Id, Name, escaped_json};
 use crate::output::Output;
 use crate::time;
 use crate::wait::{self, Deadline};
@@ -26,13 +27,16 @@ pub enum Action {
         /// A group or node [default: all]
         name: Option<Id>,
     },
-    /// Dry-run a shard command, and show what the rebalancer would do next
+    /// Show what the rebalancer would do, without changing anything
     ///
-    /// Exit status 1: the command would be rejected.
+    /// Exit status 1: the decommission would be rejected.
     Plan {
-        /// A command such as '{"decommission": ["n1"]}' [default: show only the rebalancer's plan]
-        #[arg(value_name = "JSON")]
-        command: Option<String>,
+        /// Assume that automatic rebalancing is on
+        #[arg(long)]
+        balance: bool,
+        /// Assume that these nodes are being decommissioned
+        #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
+        decommission: Vec<Id>,
     },
     /// Set the number of shards, which cannot be changed later
     Define {
@@ -48,6 +52,9 @@ pub enum Action {
         shards: String,
         /// Target group
         group: Id,
+        /// Maximum write pause of the first cutover attempt [default: set by the source's primary]
+        #[arg(long, value_name = "SECONDS", value_parser = time::duration)]
+        max_pause: Option<Duration>,
         #[command(flatten)]
         wait: MigrationWait,
     },
@@ -60,12 +67,6 @@ pub enum Action {
     Balance {
         /// Whether to rebalance automatically
         mode: Balance,
-    },
-    /// Execute a shard command that is given as JSON
-    Execute {
-        /// A command such as '{"primary": "n2", "group": "g1"}'
-        #[arg(value_name = "JSON")]
-        command: String,
     },
     /// After a recovery, assign shards to the group that has their data
     Assign {
@@ -103,19 +104,21 @@ struct Completion {
 }
 
 impl MigrationWait {
-    /// Prints that a migration has started, and waits for it if requested. If `migration` is 0, no
-    /// migration was needed, and the text `unchanged` is printed instead.
+    /// Prints that a migration has started, and waits for it if requested. If no migration was
+    /// needed, the text `unchanged` is printed instead.
     pub(super) fn report(
         &self,
-        migration: u64,
+        migration: Option<u64>,
         unchanged: &str,
-        shards: &Shards,
+        groups: &Groups,
         out: &Output,
     ) -> Result<Exit> {
         print_migration(migration, unchanged, out)?;
-        if self.wait && migration != 0 {
+        if self.wait
+            && let Some(migration) = migration
+        {
             let deadline = Deadline::after(self.timeout);
-            wait::with_progress(out, deadline, |timeout| shards.wait(migration, timeout))?;
+            wait::with_progress(out, deadline, |timeout| groups.wait(migration, timeout))?;
             let completion = Completion { migration, end: "done" };
             out.value(&completion, format_args!("migration {migration} is complete"))?;
         }
@@ -127,30 +130,34 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
     let (client, out) = (context.connect()?, &context.out);
     let shards = &client.shards(None, &ShardOptions::default())?;
     match &action {
-        Action::List => list::print(shards, out)?,
+        Action::List => list::print(&client, shards, out)?,
         Action::Explain { name } => explain(name.as_ref(), shards, out)?,
-        Action::Plan { command } => return plan(command.as_deref(), shards, out),
+        Action::Plan { balance, decommission } => {
+            let decommission = decommission.iter().map(String::from).collect();
+            return plan(&PlanScenario { balance: *balance, decommission }, shards, out);
+        }
         Action::Define { number } => {
-            shards.execute(RouteCommand::DefineShards(*number).into())?;
+            shards.define(*number)?;
             out.value(&json!({ "shards": number }), format_args!("defined {number} shards"))?;
         }
-        Action::Migrate { shards: ranges, group, wait } => {
-            let ranges = parse_ranges(ranges)?;
-            let command = RouteCommand::Migrate { ranges, to: group.into(), budget_ms: 0 };
-            let migration = shards.execute(command.into())?;
-            return wait.report(migration, "the group already owns these shards", shards, out);
+        Action::Migrate { shards: ranges, group, max_pause, wait } => {
+            let migration = shards.migrate(&parse_ranges(ranges)?, group.as_str(), *max_pause)?;
+            return wait.report(
+                migration,
+                "the group already owns these shards",
+                &client.groups(),
+                out,
+            );
         }
         Action::Abort { migration: id } => {
-            shards.execute(RouteCommand::Abort(*id).into())?;
+            shards.abort(*id)?;
             out.value(&json!({ "aborted": id }), format_args!("aborted migration {id}"))?;
         }
         Action::Balance { mode } => balance(*mode, shards, out)?,
-        Action::Execute { command } => {
-            print_migration(shards.execute(ShardCommand::from_json(command)?)?, "done", out)?;
-        }
+
         Action::Assign { shards: ranges, group } => assign(ranges, group, shards, out)?,
         Action::Confirm => {
-            shards.execute(RouteCommand::Confirm.into())?;
+            shards.confirm()?;
             let text = "routing table confirmed; the groups will elect primaries";
             out.value(&json!({ "confirmed": true }), text)?;
         }
@@ -158,62 +165,75 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
     Ok(Exit::SUCCESS)
 }
 
-fn print_migration(migration: u64, unchanged: &str, out: &Output) -> Result<()> {
+fn print_migration(migration: Option<u64>, unchanged: &str, out: &Output) -> Result<()> {
     match migration {
-        0 => out.value(&json!({ "migration": null }), unchanged),
-        id => out.value(&json!({ "migration": id }), format_args!("started migration {id}")),
+        None => out.value(&json!({ "migration": null }), unchanged),
+        Some(id) => out.value(&json!({ "migration": id }), format_args!("started migration {id}")),
     }
 }
 
 fn explain(name: Option<&Id>, shards: &Shards, out: &Output) -> Result<()> {
-    // Without this check, a misspelled name would look like a healthy group.
-    if let Some(name) = name {
-        let groups = shards.groups()?.into_iter().map(|group| group.name);
-        let known: Vec<_> = groups.chain(shards.nodes()?.into_iter().map(|n| n.name)).collect();
-        if !known.iter().any(|known| known == name.as_str()) {
-            let hint = Name::new(name.as_str()).did_you_mean(known);
-            return Err(Error::usage(format!("unknown group or node {name}{hint}")));
-        }
-    }
-    let explanations = shards.explain(name.map_or("", Id::as_str), 0)?;
+    let subject = name.map_or(ExplainSubject::All, |name| ExplainSubject::Name(name.as_str()));
+    let explanations = shards.explain(subject)?;
     if explanations.is_empty() {
         out.text("nothing is pending")?;
     }
     explanations.iter().try_for_each(|explanation| out.value(explanation, describe(explanation)))
 }
 
-fn describe(Explanation { subject, reason }: &Explanation) -> String {
-    format!("{subject}: {reason}")
+fn describe(Explanation { subject, problem }: &Explanation) -> String {
+    format!("{subject}: {}", problem.message)
 }
 
-fn plan(command: Option<&str>, shards: &Shards, out: &Output) -> Result<Exit> {
-    let plan = shards.plan(command.map(ShardCommand::from_json).transpose()?)?;
-    let json = plan.to_json();
-    let commands = json["commands"].as_array().into_iter().flatten();
+fn plan(scenario: &PlanScenario, shards: &Shards, out: &Output) -> Result<Exit> {
+    let plan = shards.plan(scenario)?;
     let mut lines: Vec<_> = plan.rejections.iter().map(|why| format!("rejected: {why}")).collect();
-    lines.extend(commands.map(|command| format!("command: {command}")));
+    lines.extend(plan.changes.iter().map(|change| format!("command: {}", command_line(change))));
     lines.extend(plan.notes.iter().map(|note| format!("note: {note}")));
     if lines.is_empty() {
         lines.push("accepted; the rebalancer would make no further changes".to_owned());
     }
-    out.lines(&json, lines)?;
+    out.lines(&escaped_json(&plan)?, lines)?;
     Ok(Exit::success_if(plan.rejections.is_empty()))
+}
+
+/// Returns the command that makes a planned change.
+fn command_line(change: &PlannedChange) -> String {
+    let word = |name: &String| Name::new(name).shell_word();
+    match change {
+        PlannedChange::Migrate { shards, group } => {
+            format!("tenure shard migrate {shards} {}", word(group))
+        }
+        PlannedChange::Add { group, node, replaces: None } => {
+            format!("tenure group add {} {}", word(group), word(node))
+        }
+        PlannedChange::Add { group, node, replaces: Some(old) } => {
+            format!("tenure group add {} {} --replaces {}", word(group), word(node), word(old))
+        }
+        PlannedChange::Remove { group, node } => {
+            format!("tenure group remove {} {}", word(group), word(node))
+        }
+        PlannedChange::Switchover { group, to } => {
+            format!("tenure group switchover {} --to {}", word(group), word(to))
+        }
+        PlannedChange::Abort { migration } => format!("tenure shard abort {migration}"),
+    }
 }
 
 fn balance(mode: Balance, shards: &Shards, out: &Output) -> Result<()> {
     let (mode, command) = match mode {
-        Balance::On => ("on", RouteCommand::Balance(true).into()),
-        Balance::Off => ("off", RouteCommand::Balance(false).into()),
-        Balance::Now => ("now", ShardCommand::Rebalance),
+        Balance::On => ("on", BalanceMode::On),
+        Balance::Off => ("off", BalanceMode::Off),
+        Balance::Now => ("now", BalanceMode::Now),
     };
-    shards.execute(command)?;
+    shards.balance(command)?;
     out.value(&json!({ "balance": mode }), format_args!("balance: {mode}"))
 }
 
 fn assign(ranges: &str, group: &Id, shards: &Shards, out: &Output) -> Result<()> {
     let ranges = parse_ranges(ranges)?;
     let assigned = format_ranges(&ranges);
-    shards.execute(RouteCommand::Assign { ranges, to: group.into() }.into())?;
+    shards.assign(&ranges, group.as_str())?;
     let text = format_args!("assigned shards {assigned} to {group}");
     out.value(&json!({ "assigned": assigned, "group": group }), text)
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use tenure::replication::{GroupStatus, ReplicaStatus};
+use tenure::replication::{GroupStatus, ReplicaState, ReplicaStatus};
 use tenure::status::alerts::AlertLevel;
 use tenure::status::format_duration;
 use tenure::status::view::{GateRow, LockRow, MemberRow, ScheduleRow, StatusView};
@@ -119,8 +119,8 @@ fn replica_rows(status: &GroupStatus) -> impl Iterator<Item = Vec<String>> {
 
 fn replica_row(status: &GroupStatus, replica: &ReplicaStatus) -> Vec<String> {
     let level = match replica.state {
-        "primary" | "in sync" => AlertLevel::Ok,
-        "down" => AlertLevel::Critical,
+        ReplicaState::Primary | ReplicaState::InSync => AlertLevel::Ok,
+        ReplicaState::Down => AlertLevel::Critical,
         _ => AlertLevel::Warning,
     };
     let failing = replica.errors.iter().filter(|error| error.is_failing);

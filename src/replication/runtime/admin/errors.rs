@@ -1,18 +1,19 @@
-//! Errors for shard commands that the ledger rejects.
+//! Errors for commands that the ledger rejects.
 
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Status};
 use crate::ledger::replication::{
-    AbortReason, REPLICAS_MAX, RouteCommand, RouteRejection, RouteTable,
+    AbortReason, GroupRow, NodeSpec, Placement, ReplicaChange, RouteCommand, RouteRejection,
+    RouteTable, SettingsConflict, SpecDifference,
 };
 
 /// Returns the name of an abort reason, as it appears in JSON.
-pub(super) fn abort_reason_name(reason: AbortReason) -> String {
+pub(crate) fn abort_reason_name(reason: AbortReason) -> String {
     serde_json::json!(reason).as_str().unwrap_or_default().to_owned()
 }
 
 /// Returns the error for a group that does not exist.
-pub(super) fn unknown_group_error(name: &str, table: &RouteTable) -> Error {
+pub(crate) fn unknown_group_error(name: &str, table: &RouteTable) -> Error {
     let hint = did_you_mean(name, table.groups.values().map(|group| group.name.as_str()));
     Error::invalid("group", format_args!("{name:?} does not exist{hint}"))
 }
@@ -22,7 +23,9 @@ fn named_nodes(command: &RouteCommand) -> Vec<&str> {
     match command {
         RouteCommand::CreateGroup(group) => group.replicas.iter().map(String::as_str).collect(),
         RouteCommand::Decommission(nodes) => nodes.iter().map(String::as_str).collect(),
-        RouteCommand::ChangeReplica { node, .. } => vec![node],
+        RouteCommand::ChangeReplica { change, .. } => {
+            Vec::from_iter(change.added().or(change.removed()))
+        }
         RouteCommand::Switchover { node, .. }
         | RouteCommand::AcceptLoss { node, .. }
         | RouteCommand::Evacuate(node)
@@ -51,18 +54,67 @@ fn named_group(command: &RouteCommand) -> Option<&str> {
         | RouteCommand::Switchover { group, .. }
         | RouteCommand::AcceptLoss { group, .. }
         | RouteCommand::Assign { to: group, .. } => Some(group),
-        RouteCommand::AlterGroup(change) => Some(&change.group),
+        RouteCommand::AlterGroup { group, .. } => Some(group),
         _ => None,
     }
 }
 
-/// Converts a rejection into an error. `command` is the rejected command, if any. `details`
-/// describes the groups that the command would leave with too few nodes.
-pub(super) fn rejection_error(
+/// Names the first node that a command involves and that `is_at_fault` matches.
+fn culprit(
+    command: Option<&RouteCommand>,
+    table: &RouteTable,
+    is_at_fault: impl Fn(&NodeSpec) -> bool,
+) -> String {
+    let mut names = command.map(named_nodes).unwrap_or_default();
+    if let Some(group) = command.and_then(named_group).and_then(|name| table.group(name)) {
+        names.extend(group.replicas.iter().map(|replica| replica.node.as_str()));
+    }
+    let mut nodes = names.into_iter().filter_map(|name| table.nodes.get(name));
+    match nodes.find(|node| is_at_fault(&node.spec)) {
+        Some(node) => format!("node {}", node.name),
+        None => "the node".to_owned(),
+    }
+}
+
+/// Says how a group differs from the one that a command would create, and how to change it.
+fn existing_group_message(command: Option<&RouteCommand>, table: &RouteTable) -> String {
+    let difference = match command {
+        Some(RouteCommand::CreateGroup(spec)) => {
+            table.group(&spec.name).and_then(|group| group.difference(spec))
+        }
+        _ => None,
+    };
+    let details = match difference {
+        Some(SpecDifference::Replicas) => {
+            "different replicas; change them with `tenure group add` and `tenure group remove`"
+        }
+        Some(SpecDifference::Primary) => {
+            "a different first primary; until that one is promoted, name another with `tenure \
+             group switchover GROUP --to NODE`"
+        }
+        Some(SpecDifference::Shards) => "different shards; move them with `tenure shard migrate`",
+        Some(SpecDifference::Settings) => {
+            "different settings; change them with `tenure group alter`"
+        }
+        None => "a different definition",
+    };
+    format!("the group already exists with {details}")
+}
+
+/// Describes each group for which too few nodes would remain if `nodes` were decommissioned.
+pub(crate) fn unplaceable_groups(table: &RouteTable, nodes: &[String]) -> Vec<String> {
+    let (_, groups) = Placement::new(table, nodes.iter().map(String::as_str)).plan_replacements();
+    let describe = |group: &GroupRow| {
+        format!("too few nodes remain for group {} ({} replicas)", group.name, group.settings.size)
+    };
+    groups.into_iter().map(describe).collect()
+}
+
+/// Converts a rejection into an error. `command` is the rejected command, if any.
+pub(crate) fn rejection_error(
     reason: RouteRejection,
     command: Option<&RouteCommand>,
     table: &RouteTable,
-    details: &[String],
 ) -> Error {
     let error = |status: Status, message: String| Error::new(status, message);
     let invalid = |message: &str| Error::new(Status::InvalidArgument, message.to_owned());
@@ -84,7 +136,7 @@ pub(super) fn rejection_error(
         }
         RouteRejection::NotPrimary { current } => {
             let message = "another node is now the group's primary".to_owned();
-            error(Status::Fenced, message).with_token(current.0)
+            error(Status::Fenced, message).with_token(current.unwrap_or_default().0)
         }
         RouteRejection::Busy { id } => {
             let message = format!(
@@ -95,15 +147,13 @@ pub(super) fn rejection_error(
         RouteRejection::SeveralGroups => {
             invalid("shards: the shards belong to several groups; use one command per group")
         }
-        RouteRejection::Defined { shards: 0 } => {
-            invalid("define: the number of shards must be between 1 and 1048576")
+        RouteRejection::AlreadyDefined => {
+            let shards = table.settings.shards;
+            error(
+                Status::Misuse,
+                format!("{shards} shards are already defined, and the number cannot be changed"),
+            )
         }
-        RouteRejection::Defined { shards } => error(
-            Status::Misuse,
-            format!(
-                "define: {shards} shards are already defined, and the number cannot be changed"
-            ),
-        ),
         RouteRejection::NoShard => {
             let shards = table.settings.shards;
             error(
@@ -137,9 +187,13 @@ pub(super) fn rejection_error(
             Status::Refused,
             format!("{node} has been decommissioned; restore it to let it rejoin"),
         ),
-        RouteRejection::NoReplica => {
-            invalid(&format!("replica: {node} is not in the group, is invalid or is listed twice"))
-        }
+        RouteRejection::NoReplica => match command {
+            Some(RouteCommand::ChangeReplica {
+                change: ReplicaChange::Replace { old, .. },
+                ..
+            }) => invalid(&format!("replaces: node {old} is not in the group")),
+            _ => invalid(&format!("replica: {node} is not in the group")),
+        },
         RouteRejection::NotInSync => error(
             Status::Unsafe,
             format!("cannot switch over: {node} is not in sync; wait until it has caught up"),
@@ -171,9 +225,24 @@ pub(super) fn rejection_error(
              yet; retry"
                 .to_owned(),
         ),
-        RouteRejection::InvalidSettings => invalid(&format!(
-            "group: size must be 1 to {REPLICAS_MAX}, min_in_sync must be 1 to size (1 in async \
-             mode), and trust_restarted_disks requires a durable group"
+        RouteRejection::InvalidSettings(conflict) => invalid(match conflict {
+            SettingsConflict::MinInSyncAboveSize => "min_in_sync: must not exceed size",
+            SettingsConflict::MinInSyncInAsyncMode => "min_in_sync: must be 1 in async mode",
+            SettingsConflict::TrustWithoutDurability => {
+                "trust_restarted_disks: requires a durable group"
+            }
+        }),
+        RouteRejection::UnsupportedMode(mode) => invalid(&format!(
+            "mode: the host of {} does not support {} mode; every host of a group must declare the \
+             group's mode",
+            culprit(command, table, |spec| !spec.modes.contains(&mode)),
+            mode.as_str()
+        )),
+        RouteRejection::LeaseOutlastsSession(ttl) => invalid(&format!(
+            "lease_ttl_ms: {} ms exceeds the session TTL of {}; raise its session_ttl_ms, or choose \
+             a shorter lease",
+            ttl.as_millis(),
+            culprit(command, table, |spec| spec.session_ttl < ttl)
         )),
         RouteRejection::HasPrimary => error(
             Status::Unsafe,
@@ -182,10 +251,7 @@ pub(super) fn rejection_error(
         RouteRejection::Exists if matches!(command, Some(RouteCommand::ChangeReplica { .. })) => {
             invalid(&format!("replica: {node} already has a replica of the group"))
         }
-        RouteRejection::Exists => error(
-            Status::Misuse,
-            "the group already exists with different replicas or settings".to_owned(),
-        ),
+        RouteRejection::Exists => error(Status::Misuse, existing_group_message(command, table)),
         RouteRejection::NoPrimary => {
             let group = command.and_then(named_group).unwrap_or_default();
             error(Status::Unsafe, format!("group {group} has no primary; retry once it has one"))
@@ -196,14 +262,13 @@ pub(super) fn rejection_error(
              `min_in_sync`); wait until more replicas have caught up, or add a replica"
                 .to_owned(),
         ),
-        RouteRejection::TooFewNodes { group, count } => {
-            let first = table.group_name(group);
-            let mut message =
-                format!("{count} groups, including {first}, would have too few replicas");
-            if !details.is_empty() {
-                message = details.join("; ");
-            }
-            error(Status::Unsafe, message)
+        RouteRejection::TooFewNodes => {
+            let details = match command {
+                Some(RouteCommand::Decommission(nodes)) => unplaceable_groups(table, nodes),
+                _ => Vec::new(),
+            };
+            let remedy = "start more servers, or lower the groups' size".to_owned();
+            error(Status::Unsafe, [details, vec![remedy]].concat().join("; "))
         }
         RouteRejection::DecommissionInProgress => error(
             Status::Unsafe,
@@ -223,7 +288,8 @@ pub(super) fn rejection_error(
         }
         RouteRejection::PastCutover => error(
             Status::Misuse,
-            "the migration has already cut over; migrate the shards back instead".to_owned(),
+            "the migration has already cut over or completed; start one that reverses it"
+                .to_owned(),
         ),
         RouteRejection::IsPrimary => {
             error(Status::Unsafe, format!("{node} is the group's primary; switch over first"))

@@ -1,0 +1,334 @@
+//! The commands of `tenure group` and `tenure server`.
+
+use std::collections::BTreeSet;
+
+use crate::base::mutant::mutant;
+use crate::ledger::replication::op::RouteOpResult;
+use crate::ledger::replication::state::RouteChange;
+use crate::ledger::replication::{
+    ElectionBasis, GROUPS_MAX, GroupConfig, GroupId, GroupPhase, GroupReplica, GroupRow,
+    GroupSettings, GroupSpec, Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow,
+    NodeState, Placement, REPLICAS_MAX, ReplicaChange, ReplicationMode, RouteOutcome,
+    RouteRejection,
+};
+
+impl RouteChange<'_> {
+    pub(crate) fn create_group(&mut self, spec: &GroupSpec) -> RouteOpResult {
+        let table = self.table();
+        if let Some(existing) = table.group(&spec.name) {
+            return match existing.difference(spec) {
+                None => Ok(self.done()),
+                Some(_) => Err(RouteRejection::Exists),
+            };
+        }
+        if table.groups.len() >= GROUPS_MAX || table.settings.groups_created == u32::MAX {
+            return Err(RouteRejection::Full);
+        }
+        let mut hosts = spec.replicas.iter().filter_map(|name| table.nodes.get(name));
+        let mode = if hosts.all(|host| host.spec.modes.contains(&ReplicationMode::Sync)) {
+            ReplicationMode::Sync
+        } else {
+            ReplicationMode::Async
+        };
+        let id = GroupId(table.settings.groups_created + 1);
+        let mut row = GroupRow {
+            id,
+            name: spec.name.clone(),
+            settings: GroupSettings::new(&spec.config, mode, spec.replicas.len() as u32),
+            created_as: Box::new(spec.clone()),
+            basis: spec
+                .primary
+                .clone()
+                .map_or(ElectionBasis::AllEmpty, ElectionBasis::FirstPrimary),
+            ..GroupRow::default()
+        };
+        row.settings.check().map_err(RouteRejection::InvalidSettings)?;
+        let placement = Placement::new(table, []);
+        let has_shards = !spec.shards.is_empty();
+        for name in &spec.replicas {
+            row.replicas.push(self.new_replica(name, &row, has_shards, &placement)?);
+        }
+        if has_shards && self.owner_of(&spec.shards)?.is_some() {
+            return Err(RouteRejection::InUse);
+        }
+        self.settings().groups_created += 1;
+        self.set_phase(row, GroupPhase::Electing);
+        for range in &spec.shards {
+            self.set_owner(*range, id);
+        }
+        Ok(self.done())
+    }
+
+    /// Returns a new replica for `group` on the node `name`. Fails if that node cannot join the
+    /// group.
+    fn new_replica(
+        &self,
+        name: &str,
+        group: &GroupRow,
+        has_shards: bool,
+        placement: &Placement<'_>,
+    ) -> Result<GroupReplica, RouteRejection> {
+        let node = self.table().nodes.get(name).filter(|node| node.session.is_some());
+        let node = node.ok_or(RouteRejection::NoNode)?;
+        if node.state != NodeState::Active {
+            return Err(RouteRejection::NotActive);
+        }
+        if !node.spec.stores_shards() && (has_shards || !node.spec.is_only_for(&group.name)) {
+            return Err(RouteRejection::WrongHost);
+        }
+        node.spec.check_supports(&group.settings)?;
+        let has_capacity = placement.has_capacity(node);
+        if node.is_dropping(&group.name) || !has_capacity && !node.drops.is_empty() {
+            return Err(RouteRejection::StillDropping);
+        }
+        if !has_capacity {
+            return Err(RouteRejection::NodeFull);
+        }
+        Ok(GroupReplica {
+            node: name.to_owned(),
+            session: node.session,
+            in_sync: false,
+            unproven_rev: Some(self.rev),
+        })
+    }
+
+    pub(crate) fn alter_group(&mut self, name: &str, config: &GroupConfig) -> RouteOpResult {
+        let mut row = self.find_group(name)?;
+        let old = row.settings;
+        let new = old.with(config);
+        if new == old {
+            return Ok(self.done());
+        }
+        new.check().map_err(RouteRejection::InvalidSettings)?;
+        if new.min_in_sync > old.min_in_sync && row.in_sync() < new.min_in_sync as usize {
+            // The group would have fewer in-sync replicas than `min_in_sync`, which would stop all
+            // writes.
+            return Err(RouteRejection::TooFewInSync);
+        }
+        if new.lease_ttl > old.lease_ttl {
+            self.table().nodes_of(&row).try_for_each(|node| node.spec.check_supports(&new))?;
+        }
+        // The bound only grows within an epoch, because the replicas may already lag by the old
+        // limit. A bound of zero does not depend on the lag.
+        if let Some(promotion) = &mut row.last_promotion
+            && !promotion.max_loss.is_zero()
+        {
+            promotion.max_loss = promotion.max_loss.max(new.max_loss(promotion.lease_ttl));
+        }
+        row.settings = new;
+        let id = row.id;
+        self.put_group(row);
+        self.evaluate_election(id);
+        Ok(self.done())
+    }
+
+    pub(crate) fn drop_group(&mut self, name: &str) -> RouteOpResult {
+        let Some(group) = self.table().group(name).cloned() else { return Ok(self.done()) };
+        let id = group.id;
+        let uses_group = |row: &Migration| row.group() == id || row.target() == id;
+        let in_use =
+            self.table().owned(id) != 0 || self.table().migrations.values().any(uses_group);
+        if in_use && !mutant!("group-in-use-dropped") {
+            return Err(RouteRejection::InUse);
+        }
+        self.remove_group(id);
+        group.replicas.iter().for_each(|replica| self.release_replica(&replica.node, &group));
+        Ok(self.done())
+    }
+
+    pub(crate) fn change_replica(
+        &mut self,
+        group: &str,
+        change: &ReplicaChange,
+        next_id: &dyn Fn() -> u64,
+    ) -> RouteOpResult {
+        let mut row = self.find_group(group)?;
+        if let Some(active) = self.table().replica_migration(row.id) {
+            let same = active.replica_change() == Some(change);
+            let id = active.id;
+            return if same {
+                if active.step == MigrationStep::Rollback {
+                    // Repeating the command during a rollback resumes the replacement. An operator
+                    // needs this if, for example, the old replica was lost after the abort.
+                    self.put_migration(Migration {
+                        step: MigrationStep::Replace,
+                        ..active.clone()
+                    });
+                }
+                Ok(RouteOutcome::Migrating { id })
+            } else {
+                Err(RouteRejection::Busy { id })
+            };
+        }
+        if change.removed().is_some_and(|old| row.replica(old).is_none()) {
+            if self.is_completed(&row, change) {
+                return Ok(self.done());
+            }
+            return Err(RouteRejection::NoReplica);
+        }
+        let kind = MigrationKind::Replica { group: row.id, change: change.clone() };
+        let node = match change {
+            ReplicaChange::Remove(old) => {
+                if row.in_sync_without(old) < row.settings.min_in_sync as usize {
+                    return Err(RouteRejection::TooFewInSync);
+                }
+                return self.start_migration(kind, MigrationStep::Replace, next_id(), None);
+            }
+            ReplicaChange::Add(new) if row.replica(new).is_some() => return Ok(self.done()),
+            ReplicaChange::Add(new) | ReplicaChange::Replace { new, .. } => new,
+        };
+        if row.replica(node).is_some() {
+            return Err(RouteRejection::Exists);
+        }
+        let table = self.table();
+        let id = row.id;
+        let has_shards = table.owned(id) != 0 || table.imports(id).next().is_some();
+        let replica = self.new_replica(node, &row, has_shards, &Placement::new(table, []))?;
+        if row.replicas.len() >= REPLICAS_MAX {
+            return Err(RouteRejection::Full);
+        }
+        if row.previous_members.is_some() {
+            return Err(RouteRejection::MembershipChanging);
+        }
+        if row.last_promotion.is_none() {
+            // The group has never had a primary. The new replica would have no primary to catch up
+            // with, and could win the first election.
+            return Err(RouteRejection::NoPrimary);
+        }
+        let outcome = self.start_migration(kind, MigrationStep::CatchUp, next_id(), None)?;
+        row.set_replicas([row.replicas.as_slice(), &[replica]].concat());
+        self.put_group(row);
+        Ok(outcome)
+    }
+
+    /// Returns whether `change` is the last one that the group has completed.
+    fn is_completed(&self, group: &GroupRow, change: &ReplicaChange) -> bool {
+        let finished = self.table().history.iter().rev();
+        let mut done =
+            finished.filter(|f| f.end == MigrationOutcome::Done && f.row.group() == group.id);
+        done.find_map(|finished| finished.row.replica_change()) == Some(change)
+    }
+
+    pub(crate) fn request_switchover(&mut self, mut row: GroupRow, node: &str) -> RouteOpResult {
+        let replica = row.replica(node).ok_or(RouteRejection::NoReplica)?;
+        let id = row.id;
+        match (&row.phase, &row.basis) {
+            (GroupPhase::Serving, _) if row.is_last_primary(node) && row.successor.is_none() => {}
+            (GroupPhase::Serving, _) if !replica.in_sync => return Err(RouteRejection::NotInSync),
+            (GroupPhase::Serving, _) if !self.table().is_primary_candidate(replica) => {
+                return Err(RouteRejection::NotActive);
+            }
+            (GroupPhase::Serving, _) if row.successor.as_deref() == Some(node) => {}
+            (GroupPhase::Serving, _) => {
+                // A switchover to the current primary cancels the pending switchover request.
+                row.successor =
+                    if row.is_last_primary(node) { None } else { Some(node.to_owned()) };
+                row.switchover_error = None;
+                self.put_group(row);
+            }
+            (GroupPhase::Elected(elect), _) if elect.node == node => {}
+            (GroupPhase::Electing, ElectionBasis::AllEmpty | ElectionBasis::FirstPrimary(_)) => {
+                row.basis = ElectionBasis::FirstPrimary(node.to_owned());
+                self.put_group(row);
+                self.evaluate_election(id);
+            }
+            _ => return Err(RouteRejection::NoPrimary),
+        }
+        Ok(self.done())
+    }
+
+    pub(crate) fn set_state(&mut self, name: &str, state: NodeState) -> RouteOpResult {
+        let node = self.table().nodes.get(name).cloned().ok_or(RouteRejection::NoNode)?;
+        if state == NodeState::Evacuating && node.state != NodeState::Active {
+            // The node is already being evacuated, or is being or has been decommissioned.
+            // Decommissioning includes evacuation.
+            return if node.state == NodeState::Decommissioned {
+                Err(RouteRejection::Decommissioned)
+            } else {
+                Ok(self.done())
+            };
+        }
+        if node.state == state {
+            return Ok(self.done());
+        }
+        if state == NodeState::Active
+            && node.session.is_none()
+            && self.table().groups_of(name).next().is_none()
+        {
+            // The node is not running and has no replicas, so remove its row. The node will
+            // register again, as active, when it starts.
+            self.remove_node(node.name);
+        } else {
+            self.put_node(NodeRow { state, ..node });
+        }
+        Ok(self.done())
+    }
+
+    pub(crate) fn decommission(&mut self, names: &[String]) -> RouteOpResult {
+        let removed: BTreeSet<&str> = names.iter().map(String::as_str).collect();
+        let mut nodes = Vec::new();
+        for name in &removed {
+            nodes.push(self.table().nodes.get(*name).cloned().ok_or(RouteRejection::NoNode)?);
+        }
+        let is_decommissioning = |node: &NodeRow| node.state == NodeState::Decommissioning;
+        if self
+            .table()
+            .nodes
+            .values()
+            .any(|n| is_decommissioning(n) && !removed.contains(n.name.as_str()))
+        {
+            return Err(RouteRejection::DecommissionInProgress);
+        }
+        let (_, unplaceable) =
+            Placement::new(self.table(), removed.iter().copied()).plan_replacements();
+        if !unplaceable.is_empty() {
+            return Err(RouteRejection::TooFewNodes);
+        }
+        for node in nodes {
+            let empty = self.table().groups_of(&node.name).next().is_none();
+            let state = if empty { NodeState::Decommissioned } else { NodeState::Decommissioning };
+            if node.state != state && node.state != NodeState::Decommissioned {
+                self.put_node(NodeRow { state, ..node });
+            }
+        }
+        Ok(self.done())
+    }
+}
+
+/// The part of a [`GroupSpec`] that does not match an existing group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SpecDifference {
+    Replicas,
+    Primary,
+    Shards,
+    Settings,
+}
+
+impl GroupRow {
+    /// Returns `None` if `spec` is a retry: it is identical to the request that created the group,
+    /// and no later command has overridden it.
+    pub(crate) fn difference(&self, spec: &GroupSpec) -> Option<SpecDifference> {
+        // No `..`, so that a new field cannot be left out of the comparison.
+        let GroupSpec { name: _, replicas, primary, shards, config } = spec;
+        let original = &self.created_as;
+        if *replicas != original.replicas || *replicas != self.members() {
+            return Some(SpecDifference::Replicas);
+        }
+        if *primary != original.primary {
+            return Some(SpecDifference::Primary);
+        }
+        if let Some(primary) = primary
+            && self.last_promotion.is_none()
+            && self.basis != ElectionBasis::FirstPrimary(primary.clone())
+        {
+            return Some(SpecDifference::Primary);
+        }
+        if *shards != original.shards {
+            return Some(SpecDifference::Shards);
+        }
+        if *config != original.config || self.settings.with(config) != self.settings {
+            return Some(SpecDifference::Settings);
+        }
+        None
+    }
+}

@@ -1,0 +1,292 @@
+//! The row of a replica group.
+
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::base::codec::{Decode, Encode};
+use crate::base::{LedgerTime, SessionId, Token};
+use crate::ledger::replication::{
+    GroupSettings, GroupSpec, LogPosition, ReplicaPosition, ShardRange,
+};
+
+/// A replica of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct GroupReplica {
+    /// Name of the node.
+    pub node: String,
+    /// Session under which the node is registered; `None` after the session has ended.
+    pub session: Option<SessionId>,
+    /// True if the replica is in the *in-sync set*. In `sync` mode, it then has every acknowledged
+    /// write. In `async` mode, it lags by at most [`GroupSettings::lag_limit`].
+    pub in_sync: bool,
+    /// Table revision at which the replica last restarted, resynchronized or lost records; `None`
+    /// if the primary has seen it catch up since.
+    pub unproven_rev: Option<u64>,
+}
+
+impl GroupReplica {
+    /// Returns whether the replica is known to still have every record that it has confirmed.
+    pub fn is_proven(&self) -> bool {
+        self.unproven_rev.is_none()
+    }
+
+    /// Adds the replica to the in-sync set, and marks it as proven.
+    pub(super) fn admit(&mut self) {
+        self.in_sync = true;
+        self.unproven_rev = None;
+    }
+}
+
+/// When a group acknowledges a write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReplicationMode {
+    /// A write is acknowledged once all in-sync replicas have it. A failover loses no acknowledged
+    /// write.
+    #[default]
+    Sync,
+    /// A write is acknowledged immediately. A failover can lose the latest writes, which span at
+    /// most the lag limit plus one lease TTL.
+    Async,
+}
+
+impl ReplicationMode {
+    /// Both modes.
+    pub const ALL: &[ReplicationMode] = &[ReplicationMode::Sync, ReplicationMode::Async];
+
+    /// Returns `sync` or `async`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            ReplicationMode::Sync => "sync",
+            ReplicationMode::Async => "async",
+        }
+    }
+}
+
+/// How a replica was chosen to become primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum PromotionCause {
+    /// The replica won an election.
+    Election {
+        /// Upper bound on the time span of the lost writes; `None` if there is no bound.
+        max_loss: Option<Duration>,
+    },
+    /// The previous primary handed over to the replica.
+    Switchover {
+        /// How long writes had been paused at the handover.
+        pause: Duration,
+    },
+}
+
+/// A replica that has been chosen as primary and has not been promoted yet.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct PrimaryElect {
+    /// Name of the node.
+    pub node: String,
+    /// The only session that can acquire the group's lock; `None` if the replica's session or data
+    /// has changed since the replica was chosen, or if it was not promoted in time.
+    pub session: Option<SessionId>,
+    /// The replica's position when it was chosen.
+    pub position: ReplicaPosition,
+    /// How it was chosen.
+    pub cause: PromotionCause,
+    /// Ledger time at which it was chosen.
+    pub since: LedgerTime,
+}
+
+/// The promotion of a replica to primary.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Promotion {
+    /// Name of the node.
+    pub node: String,
+    /// The *epoch*: the fencing token under which the node holds the group's lock.
+    pub epoch: Token,
+    /// TTL with which the node holds that lock.
+    pub lease_ttl: Duration,
+    /// Upper bound on the time span of the writes that are lost if this primary fails.
+    pub max_loss: Duration,
+}
+
+/// The phase of a group's failover cycle.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub enum GroupPhase {
+    /// There is no primary. The replicas detach and report their positions.
+    #[default]
+    Electing,
+    /// A replica has been chosen. It acquires the lease and then makes its database server the
+    /// primary.
+    Elected(PrimaryElect),
+    /// The replica of [`GroupRow::last_promotion`] is the primary, and the other replicas follow
+    /// it.
+    Serving,
+}
+
+/// The rule by which a group's next primary is elected.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub enum ElectionBasis {
+    /// The replica with the highest position wins, once enough replicas have reported.
+    #[default]
+    Positions,
+    /// The group is new. A replica is elected once all replicas have reported that they are empty.
+    AllEmpty,
+    /// The group is new, and an operator has named the replica that has its data.
+    FirstPrimary(String),
+    /// An operator has named a replica, and accepts the loss of the writes that it lacks.
+    AcceptedLoss(String),
+    /// Like `Positions`, but an operator or `unclean_election` has accepted a data loss since the
+    /// last promotion. The next failover event therefore reports no bound on the lost writes.
+    Unclean,
+}
+
+/// A group's ID. IDs are never reused, so a group that is dropped and created again has a new one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct GroupId(pub u32);
+
+impl std::fmt::Display for GroupId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// A replica *group*: nodes that replicate one log among themselves.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct GroupRow {
+    /// Group ID.
+    pub id: GroupId,
+    /// Name of the group.
+    pub name: String,
+    /// The replicas. An election chooses the replica with the highest position. It breaks a tie by
+    /// preferring, in this order: a replica on an available node, the last primary, an in-sync
+    /// replica, and the replica that is earlier in this list.
+    pub replicas: Vec<GroupReplica>,
+    /// The settings.
+    pub settings: GroupSettings,
+    /// The request that created the group, by which the ledger recognizes a retry.
+    pub created_as: Box<GroupSpec>,
+    /// The phase of the failover cycle.
+    pub phase: GroupPhase,
+    /// The *round*: the table revision at which the current phase started. It distinguishes this
+    /// phase from earlier ones of the same kind.
+    pub round: u64,
+    /// The rule for the next election.
+    pub basis: ElectionBasis,
+    /// The last promotion. Its node may have failed or left the group since.
+    pub last_promotion: Option<Promotion>,
+    /// In `async` mode, the group's replicas before the current membership change (the addition or
+    /// removal of a replica).
+    pub previous_members: Option<Vec<String>>,
+    /// The smallest range that covers the shards of all past and current migrations into or out of
+    /// the group. A replica may have data for shards that its group does not own. A migration can
+    /// have left such data only inside this range. Outside the range, such data predates the group
+    /// and is never deleted.
+    pub migrated: Option<ShardRange>,
+    /// Target node of a pending switchover.
+    pub successor: Option<String>,
+    /// Why the last switchover failed.
+    pub switchover_error: Option<String>,
+    /// Table revision at which the row last changed.
+    pub rev: u64,
+}
+
+impl GroupRow {
+    /// Returns the replica on `node`.
+    pub fn replica(&self, node: &str) -> Option<&GroupReplica> {
+        self.replicas.iter().find(|replica| replica.node == node)
+    }
+
+    /// Returns the node names of the replicas.
+    pub fn members(&self) -> Vec<String> {
+        self.replicas.iter().map(|replica| replica.node.clone()).collect()
+    }
+
+    /// Returns the number of in-sync replicas.
+    pub fn in_sync(&self) -> usize {
+        self.replicas.iter().filter(|replica| replica.in_sync).count()
+    }
+
+    /// Returns the number of in-sync replicas other than the one on `node`.
+    pub fn in_sync_without(&self, node: &str) -> usize {
+        self.replicas.iter().filter(|replica| replica.in_sync && replica.node != node).count()
+    }
+
+    /// Returns the node of the last promotion.
+    pub fn last_primary(&self) -> Option<&str> {
+        self.last_promotion.as_ref().map(|promotion| promotion.node.as_str())
+    }
+
+    /// Returns whether `node` was the last to be promoted.
+    pub fn is_last_primary(&self, node: &str) -> bool {
+        self.last_primary() == Some(node)
+    }
+
+    /// Returns the replicas other than the last primary.
+    pub fn others(&self) -> impl Iterator<Item = &GroupReplica> {
+        self.replicas.iter().filter(|replica| !self.is_last_primary(&replica.node))
+    }
+
+    /// Returns the epoch of the last promotion.
+    pub fn epoch(&self) -> Option<Token> {
+        self.last_promotion.as_ref().map(|promotion| promotion.epoch)
+    }
+
+    /// Returns whether the last promoted primary wrote the record at `position`.
+    pub fn is_in_epoch(&self, position: LogPosition) -> bool {
+        self.epoch() == Some(Token(position.epoch))
+    }
+
+    /// Returns whether `position` is in an epoch that no recorded promotion has reached.
+    pub(super) fn is_beyond_epoch(&self, position: LogPosition) -> bool {
+        // Records that predate the group have the default epoch.
+        Token(position.epoch) > self.epoch().unwrap_or_default()
+    }
+
+    /// Returns the primary's promotion if the phase is `Serving`. Its lease may have just expired;
+    /// to rule that out, compare the token of the group's lock with [`Promotion::epoch`].
+    pub fn serving(&self) -> Option<&Promotion> {
+        match self.phase {
+            GroupPhase::Serving => self.last_promotion.as_ref(),
+            GroupPhase::Electing | GroupPhase::Elected(_) => None,
+        }
+    }
+
+    /// Returns whether the group is serving, with `node` as its primary.
+    pub fn is_served_by(&self, node: &str) -> bool {
+        self.serving().is_some_and(|promotion| promotion.node == node)
+    }
+
+    /// Returns whether the group is serving in `epoch`.
+    pub fn is_serving_in(&self, epoch: Token) -> bool {
+        self.serving().is_some_and(|promotion| promotion.epoch == epoch)
+    }
+
+    pub(super) fn mark_unproven(&mut self, node: &str, rev: u64) {
+        for replica in self.replicas.iter_mut().filter(|replica| replica.node == node) {
+            replica.unproven_rev = Some(rev);
+        }
+        self.void_election_of(node);
+        if matches!(&self.basis, ElectionBasis::AcceptedLoss(named) if named == node) {
+            // The operator chose this replica for the data that it had then. That data may have
+            // changed, so discard the choice.
+            self.basis = ElectionBasis::Unclean;
+        }
+    }
+
+    /// Prevents the promotion of `node` if it has been elected. Called when the node's session or
+    /// data has changed, because the election validated only the earlier state.
+    pub(super) fn void_election_of(&mut self, node: &str) {
+        if let GroupPhase::Elected(elect) = &mut self.phase
+            && elect.node == node
+        {
+            elect.session = None;
+        }
+    }
+
+    /// Replaces the replicas, which starts a membership change in `async` mode.
+    pub(crate) fn set_replicas(&mut self, replicas: Vec<GroupReplica>) {
+        if self.settings.mode == ReplicationMode::Async && self.last_promotion.is_some() {
+            self.previous_members = Some(self.members());
+        }
+        self.replicas = replicas;
+    }
+}

@@ -1,0 +1,151 @@
+//! The row of a node that can store replicas.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::base::SessionId;
+use crate::base::codec::{Decode, Encode};
+use crate::ledger::replication::{GroupSettings, ReplicationMode, RouteRejection};
+
+/// Administrative state of a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeState {
+    /// The node may become primary and may receive new replicas.
+    #[default]
+    Active,
+    /// Each group whose primary is on the node switches over to another replica. The node can still
+    /// win an election if its replica has the highest position, but it loses a tie to a replica on
+    /// an active node that is not draining.
+    Evacuating,
+    /// The node is being decommissioned: it is evacuated, and its replicas migrate to other nodes.
+    Decommissioning,
+    /// The node is decommissioned. No process can register under its name until an operator
+    /// restores the node.
+    Decommissioned,
+}
+
+impl NodeState {
+    /// Returns the lowercase name of the state.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            NodeState::Active => "active",
+            NodeState::Evacuating => "evacuating",
+            NodeState::Decommissioning => "decommissioning",
+            NodeState::Decommissioned => "decommissioned",
+        }
+    }
+}
+
+/// Identifies the process that is registered under a node's name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct ProcessIdentity {
+    /// Random ID of the process. It changes on a restart, but not when the same process opens a new
+    /// session.
+    pub id: u64,
+    /// Identifies the current boot of the machine and the PID namespace; `None` if unknown.
+    pub namespace: Option<u64>,
+    /// Operating system process ID (PID) within that namespace. A later process on the same machine
+    /// uses the PID to verify that the registered process has exited.
+    pub pid: u32,
+}
+
+/// The last error of one of a host's callbacks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct CallbackError {
+    /// Name of the callback.
+    pub callback: String,
+    /// The group for which it was called.
+    pub group: Option<String>,
+    /// The error message.
+    pub message: String,
+    /// False if the callback has since succeeded for that group, or is no longer needed.
+    pub is_failing: bool,
+}
+
+/// What a node declares when it registers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct NodeSpec {
+    /// Address at which the host's clients reach the node.
+    pub address: String,
+    /// Node labels. A group's replicas are spread across distinct values of `zone`.
+    pub labels: BTreeMap<String, String>,
+    /// Relative capacity; an ordinary node has 1000.
+    pub weight: u32,
+    /// Maximum number of groups with a replica on this node.
+    pub max_groups: Option<u32>,
+    /// Maximum number of shard ranges in a migration from or to this node.
+    pub max_ranges: Option<u32>,
+    /// The only group that the node can join, if its host cannot migrate shards.
+    pub only_group: Option<String>,
+    /// The replication modes that the host supports.
+    pub modes: Vec<ReplicationMode>,
+    /// Deadline of the host's callbacks.
+    pub callback_timeout: Duration,
+    /// TTL of the node's session, which no lease of the node can outlast.
+    pub session_ttl: Duration,
+    /// The node's process.
+    pub process: ProcessIdentity,
+    /// True if the node belongs to no group and may have data. It is then never assigned to a group
+    /// automatically.
+    pub has_data: bool,
+    /// True while the process is draining or closing. It then transfers its primary roles.
+    pub is_draining: bool,
+    /// The last error of each callback that has ever failed in this process.
+    pub errors: Vec<CallbackError>,
+}
+
+impl NodeSpec {
+    /// Returns whether the host implements the callbacks that copy and delete shards.
+    pub fn stores_shards(&self) -> bool {
+        self.only_group.is_none()
+    }
+
+    /// Returns whether the host was opened for `group` alone.
+    pub fn is_only_for(&self, group: &str) -> bool {
+        self.only_group.as_deref() == Some(group)
+    }
+
+    /// Checks that the node can serve in a group with these settings.
+    pub(crate) fn check_supports(&self, settings: &GroupSettings) -> Result<(), RouteRejection> {
+        if !self.modes.contains(&settings.mode) {
+            return Err(RouteRejection::UnsupportedMode(settings.mode));
+        }
+        if settings.lease_ttl > self.session_ttl {
+            return Err(RouteRejection::LeaseOutlastsSession(settings.lease_ttl));
+        }
+        Ok(())
+    }
+}
+
+/// A node that can store replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct NodeRow {
+    /// Node name, which is the name of its session.
+    pub name: String,
+    /// Session under which the node is registered; `None` after the session has ended.
+    pub session: Option<SessionId>,
+    /// What the node declared when it last registered.
+    pub spec: NodeSpec,
+    /// Administrative state.
+    pub state: NodeState,
+    /// Former groups whose data the node has yet to delete. The node cannot rejoin a group before
+    /// it has deleted that group's data.
+    pub drops: Vec<String>,
+    /// Table revision at which the row last changed, ignoring changes to its callback errors.
+    pub rev: u64,
+}
+
+impl NodeRow {
+    /// Returns the node's zone.
+    pub fn zone(&self) -> Option<&str> {
+        self.spec.labels.get("zone").map(String::as_str).filter(|zone| !zone.is_empty())
+    }
+
+    /// Returns whether the node has yet to delete the data of its former replica of `group`.
+    pub fn is_dropping(&self, group: &str) -> bool {
+        self.drops.iter().any(|name| name == group)
+    }
+}

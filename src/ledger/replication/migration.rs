@@ -1,0 +1,337 @@
+//! Migrations, which move replicas between nodes or shards between groups: their rows, and the
+//! steps that both kinds share.
+
+use std::time::Duration;
+
+use serde::Serialize;
+
+use super::op::RouteOpResult;
+use super::state::RouteChange;
+use super::{
+    GroupId, GroupPhase, GroupReplica, GroupRow, MIGRATIONS_MAX, RouteOutcome, RouteRejection,
+    ShardRange,
+};
+use crate::base::codec::{Decode, Encode};
+use crate::base::{LedgerTime, Token};
+
+/// A change to the replicas of a group. Each string is the name of a node.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum ReplicaChange {
+    /// Adds a replica.
+    Add(String),
+    /// Removes a replica.
+    Remove(String),
+    /// Adds a replica, and removes another once the new one is in sync.
+    Replace {
+        /// The replica to remove.
+        old: String,
+        /// The replica to add.
+        new: String,
+    },
+}
+
+impl ReplicaChange {
+    /// Returns the node that receives a replica.
+    pub fn added(&self) -> Option<&str> {
+        match self {
+            ReplicaChange::Add(new) | ReplicaChange::Replace { new, .. } => Some(new),
+            ReplicaChange::Remove(_) => None,
+        }
+    }
+
+    /// Returns the node whose replica is removed.
+    pub fn removed(&self) -> Option<&str> {
+        match self {
+            ReplicaChange::Remove(old) | ReplicaChange::Replace { old, .. } => Some(old),
+            ReplicaChange::Add(_) => None,
+        }
+    }
+}
+
+/// What a migration moves.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum MigrationKind {
+    /// Shards move from one group to another. The migration copies the data, *fences* the shards
+    /// (pauses writes to them), and then *cuts over* (makes the target group their owner).
+    Shards {
+        /// The shards, in ascending order.
+        ranges: Vec<ShardRange>,
+        /// ID of the source group.
+        from: GroupId,
+        /// ID of the target group.
+        to: GroupId,
+    },
+    /// A replica is added, removed or replaced.
+    Replica {
+        /// Group ID.
+        group: GroupId,
+        /// The change.
+        change: ReplicaChange,
+    },
+}
+
+/// Current step of a migration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MigrationStep {
+    /// Shard migration: the data is being copied while the source still accepts writes.
+    Copy,
+    /// Shard migration: writes are paused while the remaining writes are copied.
+    Fence,
+    /// Shard migration: the target owns the shards, and the source is deleting its copy.
+    Cleanup,
+    /// Replica migration: the new replica is catching up.
+    CatchUp,
+    /// Replica migration: the new replica is in sync, and the old one is being removed.
+    Replace,
+    /// Replica migration: the migration was aborted after the new replica had joined the in-sync
+    /// set. The new replica is being removed again.
+    Rollback,
+}
+
+impl MigrationStep {
+    /// Returns the step's name as it appears in events and reports.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            MigrationStep::Copy => "copy",
+            MigrationStep::Fence => "fence",
+            MigrationStep::Cleanup => "cleanup",
+            MigrationStep::CatchUp => "catch_up",
+            MigrationStep::Replace => "replace",
+            MigrationStep::Rollback => "rollback",
+        }
+    }
+}
+
+/// A migration in progress.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Migration {
+    /// Migration ID. Later migrations have higher IDs.
+    pub id: u64,
+    /// What is being migrated.
+    pub kind: MigrationKind,
+    /// Current step.
+    pub step: MigrationStep,
+    /// Number of the current cutover attempt, starting at 0.
+    pub attempt: u32,
+    /// Epoch of the primary that last updated the row.
+    pub primary_epoch: Option<Token>,
+    /// Epoch of the target's primary that has acknowledged the current write pause.
+    pub target_epoch: Option<Token>,
+    /// Source log offset up to which the target had all writes at the cutover.
+    pub position: Option<u64>,
+    /// Amount of existing data copied so far, in the host's own unit.
+    pub copied: u64,
+    /// Estimated total amount of existing data, in the same unit.
+    pub total: u64,
+    /// Maximum write pause of the first cutover attempt. `None` selects the `pause` option of
+    /// the source group's primary.
+    pub max_pause: Option<Duration>,
+    /// Duration of the write pause at cutover.
+    pub pause: Option<Duration>,
+    /// Ledger time at which the migration started.
+    pub started_at: LedgerTime,
+    /// Ledger time of the last progress.
+    pub progress_at: LedgerTime,
+    /// Human-readable status from the primary.
+    pub note: Option<String>,
+    /// Table revision at which the row last changed.
+    pub rev: u64,
+}
+
+impl Migration {
+    /// Returns whether the migration can still be aborted: the source still owns the shards, or the
+    /// old replica has not been removed.
+    pub fn is_abortable(&self) -> bool {
+        self.step != MigrationStep::Cleanup
+    }
+
+    /// Returns the ID of the group whose primary drives the migration.
+    pub fn group(&self) -> GroupId {
+        match self.kind {
+            MigrationKind::Shards { from, .. } => from,
+            MigrationKind::Replica { group, .. } => group,
+        }
+    }
+
+    /// Returns the ID of the group that receives the shards or the replica.
+    pub fn target(&self) -> GroupId {
+        match self.kind {
+            MigrationKind::Shards { to, .. } => to,
+            MigrationKind::Replica { group, .. } => group,
+        }
+    }
+
+    /// Returns the change that a replica migration makes.
+    pub fn replica_change(&self) -> Option<&ReplicaChange> {
+        match &self.kind {
+            MigrationKind::Shards { .. } => None,
+            MigrationKind::Replica { change, .. } => Some(change),
+        }
+    }
+
+    /// Returns the node whose replica the current step removes.
+    pub fn departing(&self) -> Option<&str> {
+        match self.step {
+            MigrationStep::Replace => self.replica_change()?.removed(),
+            MigrationStep::Rollback => self.replica_change()?.added(),
+            _ => None,
+        }
+    }
+
+    /// Returns the migrating shards; empty for a replica migration.
+    pub fn ranges(&self) -> &[ShardRange] {
+        match &self.kind {
+            MigrationKind::Shards { ranges, .. } => ranges,
+            MigrationKind::Replica { .. } => &[],
+        }
+    }
+}
+
+/// Reason for aborting a migration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AbortReason {
+    /// A command aborted the migration.
+    Requested,
+    /// The migration made no progress for too long.
+    Stalled,
+    /// The target is unreachable or has no primary.
+    Unreachable,
+    /// The remaining writes could not be copied within the maximum pause: the write rate is too
+    /// high, or a single write takes too long.
+    PauseExceeded,
+    /// The host rejected the copy.
+    Rejected,
+}
+
+/// Outcome of a migration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MigrationOutcome {
+    /// The migration completed.
+    Done,
+    /// The migration was aborted and rolled back.
+    Aborted(AbortReason),
+}
+
+/// A finished migration.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct FinishedMigration {
+    /// Final state of the migration.
+    pub row: Migration,
+    /// Outcome.
+    pub end: MigrationOutcome,
+    /// Ledger time at which the migration finished.
+    pub ended_at: LedgerTime,
+}
+
+impl RouteChange<'_> {
+    pub(super) fn start_migration(
+        &mut self,
+        kind: MigrationKind,
+        step: MigrationStep,
+        id: u64,
+        max_pause: Option<Duration>,
+    ) -> RouteOpResult {
+        if self.table().migrations.len() >= MIGRATIONS_MAX {
+            return Err(RouteRejection::Full);
+        }
+        let now = self.now;
+        self.put_migration(Migration {
+            id,
+            kind,
+            step,
+            attempt: 0,
+            primary_epoch: None,
+            target_epoch: None,
+            position: None,
+            copied: 0,
+            total: 0,
+            max_pause,
+            pause: None,
+            started_at: now,
+            progress_at: now,
+            note: None,
+            rev: self.rev,
+        });
+        Ok(RouteOutcome::Migrating { id })
+    }
+
+    pub(super) fn abort(&mut self, id: u64) -> RouteOpResult {
+        let Some(row) = self.table().migrations.get(&id).cloned() else {
+            return match self.table().finished_migration(id).map(|finished| finished.end) {
+                Some(MigrationOutcome::Aborted(_)) => Ok(self.done()),
+                Some(MigrationOutcome::Done) => Err(RouteRejection::PastCutover),
+                None => Err(RouteRejection::Stale),
+            };
+        };
+        match row.step {
+            MigrationStep::Cleanup => Err(RouteRejection::PastCutover),
+            MigrationStep::Rollback => Ok(self.done()),
+            MigrationStep::Replace => {
+                if matches!(row.replica_change(), Some(ReplicaChange::Remove(_))) {
+                    self.finish_migration(row, MigrationOutcome::Aborted(AbortReason::Requested));
+                } else {
+                    // The new replica is in sync and may be primary by now, so it cannot simply be
+                    // removed here. The group's primary completes the rollback with
+                    // `RemoveReplica`.
+                    self.put_migration(Migration { step: MigrationStep::Rollback, ..row });
+                }
+                Ok(self.done())
+            }
+            MigrationStep::CatchUp if self.is_new_replica_elected(&row) => {
+                Err(RouteRejection::IsPrimary)
+            }
+            MigrationStep::Copy | MigrationStep::Fence | MigrationStep::CatchUp => {
+                self.roll_back(row, AbortReason::Requested);
+                Ok(self.done())
+            }
+        }
+    }
+
+    /// Returns whether an election has chosen the replica that a migration has added.
+    fn is_new_replica_elected(&self, row: &Migration) -> bool {
+        let phase = self.table().groups.get(&row.group()).map(|group| &group.phase);
+        let added = row.replica_change().and_then(ReplicaChange::added);
+        matches!(phase, Some(GroupPhase::Elected(elect)) if added == Some(&elect.node))
+    }
+
+    /// Aborts a migration that has not yet changed a shard's owner or the in-sync set, and removes
+    /// the replica that it added, if any.
+    pub(super) fn roll_back(&mut self, row: Migration, reason: AbortReason) {
+        if let MigrationKind::Replica { group, change } = &row.kind
+            && let Some(node) = change.added()
+            && let Some(mut group) = self.table().groups.get(group).cloned()
+        {
+            let is_removed = |r: &GroupReplica| r.node == *node && !r.in_sync;
+            if group.replicas.iter().any(is_removed) {
+                // In `async` mode, `set_replicas` overwrites `previous_members`. That is safe even
+                // if the membership change that added the replica is still in progress. Removing
+                // the replica restores the previous membership, so the two memberships merely trade
+                // places, and an election still needs reports from both.
+                let remaining = group.replicas.iter().filter(|r| !is_removed(r)).cloned();
+                group.set_replicas(remaining.collect());
+                self.put_group(group.clone());
+                self.release_replica(node, &group);
+                self.evaluate_election(group.id);
+            }
+        }
+        self.finish_migration(row, MigrationOutcome::Aborted(reason));
+    }
+
+    pub(super) fn put_progress(&mut self, row: Migration) {
+        let progress_at = self.now;
+        self.put_migration(Migration { progress_at, ..row });
+    }
+
+    /// Returns migration `id` if the primary of `group` drives that migration.
+    pub(super) fn owned_migration(
+        &self,
+        id: u64,
+        group: &GroupRow,
+    ) -> Result<Migration, RouteRejection> {
+        let row = self.table().migrations.get(&id).filter(|row| row.group() == group.id);
+        row.cloned().ok_or(RouteRejection::Stale)
+    }
+}

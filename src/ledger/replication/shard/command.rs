@@ -1,0 +1,128 @@
+//! The commands of `tenure shard`.
+
+use std::time::Duration;
+
+use crate::base::mutant::mutant;
+use crate::ledger::replication::op::RouteOpResult;
+use crate::ledger::replication::state::RouteChange;
+use crate::ledger::replication::{
+    AbortReason, GroupId, GroupReplica, GroupRow, Migration, MigrationKind, MigrationOutcome,
+    MigrationStep, NodeState, RouteOutcome, RouteRejection, ShardRange,
+};
+
+impl RouteChange<'_> {
+    pub(crate) fn define_shards(&mut self, shards: u32) -> RouteOpResult {
+        let existing = self.table().settings.shards;
+        if existing == shards {
+            return Ok(self.done());
+        }
+        if existing != 0 {
+            return Err(RouteRejection::AlreadyDefined);
+        }
+        self.define(shards);
+        Ok(self.done())
+    }
+
+    /// Assigns shards to the group that has their data, after a forced recovery. Aborts the
+    /// migrations of these shards, because the recovered table may not show how far the migrations
+    /// had progressed.
+    pub(crate) fn assign(&mut self, ranges: &[ShardRange], to: &str) -> RouteOpResult {
+        let group = self.find_shard_group(to)?.id;
+        if ranges.iter().any(|range| range.last >= self.table().settings.shards) {
+            return Err(RouteRejection::NoShard);
+        }
+        // Also abort migrations that are past cutover. The cleanup step of such a migration would
+        // delete the data at the source group, which may be the group that now receives the shards.
+        let overlaps =
+            |row: &&Migration| row.ranges().iter().any(|a| ranges.iter().any(|b| a.overlaps(*b)));
+        let overlapping: Vec<Migration> =
+            self.table().migrations.values().filter(overlaps).cloned().collect();
+        for row in overlapping {
+            self.finish_migration(row, MigrationOutcome::Aborted(AbortReason::Requested));
+        }
+        for range in ranges {
+            self.set_owner(*range, group);
+        }
+        Ok(self.done())
+    }
+
+    /// Returns a group that can own shards.
+    fn find_shard_group(&self, name: &str) -> Result<GroupRow, RouteRejection> {
+        let group = self.find_group(name)?;
+        if self.table().can_own_shards(&group) { Ok(group) } else { Err(RouteRejection::WrongHost) }
+    }
+
+    /// Returns the ID of the group that owns all these shards; `None` if they are unassigned.
+    pub(crate) fn owner_of(
+        &self,
+        ranges: &[ShardRange],
+    ) -> Result<Option<GroupId>, RouteRejection> {
+        let mut owner = None;
+        for (_, group) in self.table().parts(ranges) {
+            if *owner.get_or_insert(group) != group && !mutant!("shards-of-several-groups") {
+                return Err(RouteRejection::SeveralGroups);
+            }
+        }
+        if ranges.iter().any(|range| range.last >= self.table().settings.shards) {
+            return Err(RouteRejection::NoShard);
+        }
+        owner.ok_or(RouteRejection::NoShard)
+    }
+
+    pub(crate) fn migrate_shards(
+        &mut self,
+        ranges: &[ShardRange],
+        to: &str,
+        max_pause: Option<Duration>,
+        has_primary: bool,
+        next_id: &dyn Fn() -> u64,
+    ) -> RouteOpResult {
+        let to = self.find_shard_group(to)?;
+        let Some(from) = self.owner_of(ranges)? else {
+            // Unassigned shards need no migration.
+            for range in ranges {
+                self.set_owner(*range, to.id);
+            }
+            return Ok(self.done());
+        };
+        let kind = MigrationKind::Shards { ranges: ranges.to_vec(), from, to: to.id };
+        if let Some(active) = self.table().shard_migration(ranges)
+            && !mutant!("shard-migrated-twice")
+        {
+            let same = active.kind == kind && active.max_pause == max_pause;
+            let id = active.id;
+            return if same {
+                Ok(RouteOutcome::Migrating { id })
+            } else {
+                Err(RouteRejection::Busy { id })
+            };
+        }
+        if from == to.id {
+            return Ok(self.done());
+        }
+        let source = self.table().groups.get(&from).unwrap_or(&to);
+        let max = self.table().max_ranges(source).min(self.table().max_ranges(&to));
+        if ranges.len() > max {
+            return Err(RouteRejection::TooManyRanges { max: max as u32 });
+        }
+        if !has_primary {
+            return Err(RouteRejection::NoPrimary);
+        }
+        if to.in_sync() < to.settings.min_in_sync as usize {
+            return Err(RouteRejection::TooFewInSync);
+        }
+        let is_decommissioning = |replica: &GroupReplica| {
+            let node = self.table().nodes.get(&replica.node);
+            node.is_none_or(|node| {
+                matches!(node.state, NodeState::Decommissioning | NodeState::Decommissioned)
+            })
+        };
+        if to.replicas.iter().all(is_decommissioning) {
+            return Err(RouteRejection::NotActive);
+        }
+        let outcome = self.start_migration(kind, MigrationStep::Copy, next_id(), max_pause)?;
+        self.record_migrated(to.id, ranges);
+        self.record_migrated(from, ranges);
+        Ok(outcome)
+    }
+}

@@ -1,0 +1,149 @@
+//! The steps of a shard migration, which the primaries of its two groups propose.
+
+use crate::base::Token;
+use crate::base::mutant::mutant;
+use crate::ledger::component::LockHolder;
+use crate::ledger::replication::op::RouteOpResult;
+use crate::ledger::replication::state::RouteChange;
+use crate::ledger::replication::{
+    GroupRow, Migration, MigrationKind, MigrationOp, MigrationOutcome, MigrationStep,
+    RouteRejection,
+};
+
+impl RouteChange<'_> {
+    /// Applies a step that the primary of `group` proposes. For a cutover, `target` is the holder
+    /// of the target group's lock.
+    pub(crate) fn advance_migration(
+        &mut self,
+        id: u64,
+        step: &MigrationOp,
+        group: &GroupRow,
+        epoch: Token,
+        target: Option<LockHolder>,
+    ) -> RouteOpResult {
+        let primary_epoch = Some(epoch);
+        match step {
+            MigrationOp::AcknowledgeFence { attempt } => {
+                let is_fenced = |row: &&Migration| {
+                    (row.target(), row.step, row.attempt)
+                        == (group.id, MigrationStep::Fence, *attempt)
+                };
+                let row = self.table().migrations.get(&id).filter(is_fenced).cloned();
+                let row = row.ok_or(RouteRejection::Stale)?;
+                self.put_migration(Migration { target_epoch: primary_epoch, ..row });
+                Ok(self.done())
+            }
+            MigrationOp::Fence { attempt } => {
+                let row = self.owned_migration(id, group)?;
+                match row.step {
+                    MigrationStep::Copy if row.attempt == *attempt => {
+                        self.put_progress(Migration {
+                            step: MigrationStep::Fence,
+                            primary_epoch,
+                            ..row
+                        });
+                        Ok(self.done())
+                    }
+                    MigrationStep::Fence if row.attempt == *attempt => Ok(self.done()),
+                    _ => Err(RouteRejection::Stale),
+                }
+            }
+            MigrationOp::Unfence { attempt, note } => {
+                let row = self.owned_migration(id, group)?;
+                match row.step {
+                    MigrationStep::Fence if row.attempt == *attempt => {
+                        let step = MigrationStep::Copy;
+                        let attempt = attempt + 1;
+                        self.put_migration(Migration {
+                            step,
+                            attempt,
+                            primary_epoch,
+                            target_epoch: None,
+                            note: Some(note.clone()),
+                            ..row
+                        });
+                        Ok(self.done())
+                    }
+                    MigrationStep::Copy if row.attempt.checked_sub(1) == Some(*attempt) => {
+                        Ok(self.done())
+                    }
+                    _ => Err(RouteRejection::Stale),
+                }
+            }
+            MigrationOp::Cutover { attempt, target_epoch, position, pause } => {
+                let row = self.check_cutover(id, *attempt, *target_epoch, group, target)?;
+                let Some(mut row) = row else { return Ok(self.done()) };
+                let MigrationKind::Shards { ranges, to, .. } = &row.kind else {
+                    return Err(RouteRejection::Stale);
+                };
+                for range in ranges {
+                    self.set_owner(*range, *to);
+                }
+                row.position = Some(*position);
+                row.pause = Some(*pause);
+                row.primary_epoch = primary_epoch;
+                row.target_epoch = Some(*target_epoch);
+                self.put_progress(Migration { step: MigrationStep::Cleanup, ..row });
+                Ok(self.done())
+            }
+            MigrationOp::Progress { copied, total } => {
+                let row = self.owned_migration(id, group)?;
+                self.put_progress(Migration {
+                    copied: *copied,
+                    total: *total,
+                    note: None,
+                    primary_epoch,
+                    ..row
+                });
+                Ok(self.done())
+            }
+            MigrationOp::CleanupDone => {
+                let Ok(row) = self.owned_migration(id, group) else { return Ok(self.done()) };
+                if row.step != MigrationStep::Cleanup {
+                    return Err(RouteRejection::Stale);
+                }
+                self.finish_migration(row, MigrationOutcome::Done);
+                Ok(self.done())
+            }
+        }
+    }
+
+    /// Validates a cutover. Returns the migration, or `None` if the cutover has already happened.
+    fn check_cutover(
+        &self,
+        id: u64,
+        attempt: u32,
+        target_epoch: Token,
+        group: &GroupRow,
+        target: Option<LockHolder>,
+    ) -> Result<Option<Migration>, RouteRejection> {
+        let Ok(row) = self.owned_migration(id, group) else {
+            let finished = self.table().finished_migration(id);
+            return match finished.map(|finished| finished.end) {
+                Some(MigrationOutcome::Done) => Ok(None),
+                _ => Err(RouteRejection::Stale),
+            };
+        };
+        if row.attempt != attempt && !mutant!("stale-attempt-cuts-over") {
+            return Err(RouteRejection::Stale);
+        }
+        match row.step {
+            MigrationStep::Cleanup => return Ok(None),
+            MigrationStep::Fence => {}
+            _ => return Err(RouteRejection::Stale),
+        }
+        if self.table().inconsistency(&row).is_some() {
+            return Err(RouteRejection::SeveralGroups);
+        }
+        // The copy was confirmed by the target group's primary at `target_epoch`. If that group has
+        // failed over since, its new primary has not confirmed the copy.
+        let current = target.map(|primary| primary.token);
+        if current != Some(target_epoch) && !mutant!("cutover-with-stale-target-epoch") {
+            return Err(RouteRejection::NotPrimary { current });
+        }
+        if row.target_epoch != Some(target_epoch) && !mutant!("cutover-with-stale-target-epoch") {
+            return Err(RouteRejection::Stale);
+        }
+        Ok(Some(row))
+    }
+}

@@ -1,0 +1,135 @@
+//! The administration API. It has one method for each subcommand of `tenure group`, `tenure server`
+//! and `tenure shard`. The ledger validates the arguments, so every language rejects the same ones.
+
+use std::time::Duration;
+
+pub(super) mod errors;
+mod groups;
+mod servers;
+mod shards;
+
+pub use self::groups::Groups;
+pub(super) use self::groups::{choose_successor, switchover_result};
+pub use self::servers::Servers;
+pub use self::shards::{BalanceMode, PlanScenario, PlannedChange, ShardPlan};
+use super::core::outcome;
+use super::snapshot::RoutingSnapshot;
+use crate::base::{Error, Result, SessionId, Status, interrupt, thread};
+use crate::engine::Engine;
+use crate::ledger::replication::{
+    MigrationOutcome, RouteCommand, RouteOp, RouteOutcome, RouteTable,
+};
+use crate::node::Node;
+use crate::node::delivery::check_may_block;
+use crate::node::table_feed::read_progress;
+use crate::node::wake::Deadline;
+use crate::replication::{ExplainSubject, Explanation, TableView};
+
+/// First interval between the reads of a wait. The interval doubles up to [`MAX_POLL_INTERVAL`].
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(2);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Executes commands and reads the routing table, without a thread or a watch.
+#[derive(Clone, Debug)]
+struct Administrator(Node);
+
+impl Administrator {
+    fn engine(&self) -> Result<&Engine> {
+        check_may_block()?;
+        let context = &self.0.0.context;
+        context.check()?;
+        context.engine.check_can_store("replica groups")?;
+        Ok(&context.engine)
+    }
+
+    fn read(&self) -> Result<RoutingSnapshot> {
+        RoutingSnapshot::read(&self.0, self.engine()?)
+    }
+
+    /// Executes a command. Returns the ID of the migration that it has started.
+    fn execute(&self, command: RouteCommand) -> Result<Option<u64>> {
+        match submit(self.engine()?, &command, None)? {
+            RouteOutcome::Done { .. } => Ok(None),
+            RouteOutcome::Migrating { id } => Ok(Some(id)),
+            RouteOutcome::Rejected(reason) => {
+                Err(errors::rejection_error(reason, Some(&command), &self.read()?.table))
+            }
+        }
+    }
+
+    /// Reads the table until `result` returns `Some`. The wait outlasts an outage of the cluster.
+    fn wait<R>(
+        &self,
+        subject: ExplainSubject<'_>,
+        timeout: Duration,
+        result: impl Fn(TableView<'_>) -> Option<Result<R>>,
+    ) -> Result<R> {
+        let deadline = Deadline::after(timeout);
+        let mut interval = FIRST_POLL_INTERVAL;
+        loop {
+            match self.read() {
+                Ok(snapshot) => {
+                    if let Some(result) = result(snapshot.view()) {
+                        return result;
+                    }
+                    if deadline.remaining().is_zero() {
+                        let page = read_progress(self.engine()?, &subject.groups(&snapshot.table))?;
+                        return Err(timeout_error(
+                            subject,
+                            snapshot.view().explain(subject, &page),
+                        ));
+                    }
+                }
+                Err(error) if !matches!(error.status(), Status::Unavailable | Status::Timeout) => {
+                    return Err(error);
+                }
+                Err(error) if deadline.remaining().is_zero() => {
+                    let message = format!("timed out waiting for {subject}: {}", error.message());
+                    return Err(Error::new(Status::Timeout, message));
+                }
+                Err(_) => {}
+            }
+            thread::sleep(interval.min(deadline.remaining()));
+            interrupt::check()?;
+            interval = (2 * interval).min(MAX_POLL_INTERVAL);
+        }
+    }
+}
+
+/// Submits a command. See [`RouteOp::Command`] for `expected`.
+pub(super) fn submit(
+    engine: &Engine,
+    command: &RouteCommand,
+    expected: Option<u64>,
+) -> Result<RouteOutcome> {
+    // A command belongs to no session.
+    let op = RouteOp::Command { command: command.clone(), expected };
+    outcome(engine.execute_op(SessionId::default(), op))
+}
+
+pub(super) fn timeout_error(subject: ExplainSubject<'_>, reasons: Vec<Explanation>) -> Error {
+    let reasons: Vec<String> = reasons.into_iter().map(|reason| reason.problem.message).collect();
+    Error::new(Status::Timeout, format!("timed out waiting for {subject}: {}", reasons.join("; ")))
+}
+
+/// Returns the result of a migration; `None` while it is in progress.
+fn migration_result(table: &RouteTable, id: u64) -> Option<Result<()>> {
+    if table.migrations.contains_key(&id) {
+        return None;
+    }
+    let Some(finished) = table.finished_migration(id) else {
+        let message = format_args!("no active or recent migration with ID {id}");
+        return Some(Err(Error::invalid("migration", message)));
+    };
+    // Also wait until the group's membership change is complete. Until then, the group would
+    // reject the caller's next replica migration.
+    if table.groups.get(&finished.row.group()).is_some_and(|g| g.previous_members.is_some()) {
+        return None;
+    }
+    let MigrationOutcome::Aborted(reason) = finished.end else { return Some(Ok(())) };
+    let mut message = format!("migration {id} was aborted ({})", errors::abort_reason_name(reason));
+    if let Some(note) = &finished.row.note {
+        message += &format!(": {note}");
+    }
+    Some(Err(Error::new(Status::Cancelled, message)))
+}
