@@ -285,7 +285,7 @@ extern "C" {
  * tenure_gate_campaign() or tenure_gate_heartbeat().
  *
  * @param node Node handle.
- * @param name Gate name: 1 to 64 printable ASCII characters.
+ * @param name Gate name: 1 to 64 printable ASCII characters. The prefix `g/` is reserved.
  * @param opts Options, or NULL for the defaults.
  * @param out_gate Receives the handle. Free it with tenure_gate_free().
  * @param err Receives error details. May be NULL.
@@ -336,8 +336,8 @@ int32_t tenure_gate_set_mode(struct tenure_gate gate, int32_t mode, tenure_error
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param out_epoch Receives the epoch; 0 if only an unsafe option admits writes. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_TIMEOUT, with the rejection reason in the message. Otherwise #TENURE_OK or a
- *   common error.
+ * @return #TENURE_ERR_TIMEOUT, with the rejection reason in the message; #TENURE_ERR_MISUSE if
+ *   tenure_gate_hold() was rejected. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_gate_wait(struct tenure_gate gate,
@@ -423,6 +423,10 @@ int32_t tenure_gate_reset(struct tenure_gate gate, tenure_error *err);
  * open while the lock is held, and uses its fencing token as the epoch. The campaign continues
  * until tenure_gate_resign(), tenure_gate_reset() or tenure_gate_close(). Returns immediately; see
  * tenure_gate_wait().
+ *
+ * A lease that has a handover record requires tenure_gate_campaign(), and rejects this call with
+ * #TENURE_ERR_MISUSE. The record may be found only after the call has returned. The gate then
+ * stops campaigning without having opened, logs the error, and returns it from tenure_gate_wait().
  *
  * @param gate Gate handle.
  * @param key Lease key, 1 to 1024 bytes.

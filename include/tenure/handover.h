@@ -42,7 +42,7 @@ extern "C" {
 /**
  * Like tenure_gate_hold(), but a grant does not open the gate. Receive the grant with
  * tenure_gate_wait_for_grant(), then accept or decline it. Every candidate for the lease must use
- * this function, because tenure_gate_hold() ignores the handover record.
+ * this function: a lease with a handover record rejects tenure_gate_hold().
  *
  * @param gate Gate handle.
  * @param key Lease key, 1 to 1024 bytes.

@@ -200,6 +200,10 @@ class Gate(NonCopyable):
 
         ``metadata``, up to 1024 bytes, is reported by :meth:`leader` on other nodes while this node
         holds the lease. A typical value is the service's address.
+
+        Raises ``MisuseError`` if the lease has a handover record; use :meth:`campaign` instead. The
+        record may be found only after the call has returned. The gate then stops campaigning
+        without having opened, logs the error, and raises it from :meth:`wait`.
         """
         self._core.hold(key, ttl, metadata, requires_accept=False)
 
@@ -211,7 +215,7 @@ class Gate(NonCopyable):
         grant. Receive the grant with :meth:`wait_for_grant`, compare the record with the local
         data, and call :meth:`accept` or :meth:`decline`.
 
-        Every candidate for ``key`` must use this method, because :meth:`hold` ignores the record.
+        Every candidate for ``key`` must use this method: a lease with a record rejects ``hold``.
         Raises ``UnsupportedError`` on a lock service other than etcd.
         """
         self._core.hold(key, ttl, metadata, requires_accept=True)

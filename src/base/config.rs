@@ -217,7 +217,8 @@ pub const SETTINGS: &[Setting] = &[
         value_type: SettingType::Choice(&["disabled", "log-only", "block-write"]),
         default: "block-write",
         description: "How a closed gate treats writes. `block-write` rejects them. `disabled` and \
-                      `log-only` are unsafe options that admit every write.",
+                      `log-only` are unsafe options that admit every write. Replica groups \
+                      ignore this setting and the other unsafe gate options.",
     },
     Setting {
         name: "gate.on_expiry",

@@ -170,6 +170,25 @@ static void closed_while_campaigning(void) {
   tenure_node_free(node);
 }
 
+static void record_rejects_hold(void) {
+  const tenure_node node = open_node("session_ttl_ms", "60000", NULL);
+  tenure_pending_grant *grant;
+  tenure_gate gate;
+  OK(tenure_gate_open(node, text("writes"), NULL, &gate, err));
+  OK(tenure_gate_campaign(gate, text("lease"), 60000, NO_BYTES, err));
+  OK(tenure_gate_wait_for_grant(gate, wait_limit_ms(), &grant, err));
+  OK(tenure_gate_accept(gate, grant->epoch, text("timeline 1"), err));
+  tenure_free(grant);
+  OK(tenure_gate_resign(gate, wait_limit_ms(), err));
+  /* A node with a disk reads the record in the background. */
+  const int32_t status = tenure_gate_hold(gate, text("lease"), 60000, NO_BYTES, NULL);
+  CHECK(status == TENURE_ERR_MISUSE || status == TENURE_OK);
+  CHECK_STATUS(TENURE_ERR_MISUSE, tenure_gate_wait(gate, wait_limit_ms(), NULL, err));
+  tenure_gate_free(gate);
+  OK(tenure_node_close(node, TENURE_FOREVER, err));
+  tenure_node_free(node);
+}
+
 int main(int argc, char **argv) {
   if (argc > 1) data_root = argv[1];
   tenure_node node = open_node("node_id", "gates", NULL);
@@ -177,6 +196,7 @@ int main(int argc, char **argv) {
   held_lease(node);
   standby(node);
   closed_while_campaigning();
+  record_rejects_hold();
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   tenure_node_free(node);
   return 0;

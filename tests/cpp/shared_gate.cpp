@@ -169,6 +169,9 @@ void host_decides_on_each_grant() {
   const tenure::PendingGrant next = *owner.gate.wait_for_grant(LIMIT).value();
   CHECK(next.record == final_record && owner.gate.decline(next.epoch));
   CHECK(owner.gate.record().value() == final_record);
+  CHECK(owner.gate.reset());
+  const auto held = owner.gate.hold("primary", 10s);
+  CHECK(!held && held.error().status() == tenure::Status::Misuse && !owner.gate.check());
 }
 
 }  // namespace

@@ -309,6 +309,24 @@ impl LockServiceEngine {
 pub struct HandoverCalls<'a>(&'a LockServiceEngine);
 
 impl HandoverCalls<'_> {
+    /// Reads a lease's handover record on a pool thread, and passes the result to `done`.
+    ///
+    /// # Errors
+    /// The pool's error, in which case `done` is not called.
+    pub fn record_async(
+        &self,
+        key: Key,
+        done: impl FnOnce(Result<Vec<u8>>) + Send + 'static,
+    ) -> Result<()> {
+        let service = self.0.core.service.clone();
+        let timeout = self.0.core.timeout;
+        let read = move || {
+            let handover = service.handover().ok_or_else(|| unsupported("handover"))?;
+            handover.record(key.as_bytes(), timeout)
+        };
+        self.0.core.pools.submit(CallKind::Calls, Box::new(move || done(catch_panic(read))))
+    }
+
     /// Runs `call` with the service, the lock's key and the timeout.
     ///
     /// # Errors

@@ -17,8 +17,12 @@ use crate::gate::GatePhase;
 use crate::node::session::Session;
 use crate::node::wake::Deadline;
 
+/// The name of a group's gate is this prefix, followed by the group's name.
+pub(in crate::node) const GROUP_GATE_PREFIX: &str = "g/";
+
 impl Gate {
-    /// Creates the gate of a replica group. The gate starts closed.
+    /// Creates the gate of a replica group. The gate starts closed. It ignores the node's unsafe
+    /// gate settings, because an election assumes that only the primary has acknowledged writes.
     ///
     /// # Errors
     /// See [`crate::node::Node::gate`].
@@ -27,7 +31,12 @@ impl Gate {
         session: &Session,
         group: &str,
     ) -> Result<Gate> {
-        let gate = Gate::open(registry, session, &format!("g/{group}"), &Config::new())?;
+        let mut safe = Config::new();
+        safe.set("gate.mode", "block-write")?;
+        safe.set("gate.clock", "boottime")?;
+        safe.set("gate.start_open", "false")?;
+        safe.set("gate.trust_receipt", "false")?;
+        let gate = Gate::open(registry, session, &format!("{GROUP_GATE_PREFIX}{group}"), &safe)?;
         gate.state.is_managed.store(true, SeqCst);
         Ok(gate)
     }

@@ -32,7 +32,7 @@ pub(in crate::node) type ElectedCallback = Arc<dyn Fn(Token) + Send + Sync>;
 /// What a campaign does with a grant.
 #[derive(Clone)]
 pub(super) enum OnGrant {
-    /// Opens the gate as soon as the epoch is durable.
+    /// Opens the gate as soon as the epoch is durable, unless the lease has a handover record.
     Open,
     /// Keeps the grant pending until the host accepts or declines it (see `handover`).
     AskHost,
@@ -93,6 +93,11 @@ impl GateCampaign {
             }
             _ => None,
         }
+    }
+
+    /// Returns the campaign's ID if its grants open the gate automatically.
+    pub(super) fn hold_id(&self) -> Option<CampaignId> {
+        matches!(self.on_grant, OnGrant::Open).then(|| self.id.clone())
     }
 
     /// Returns whether `campaign_id` identifies the current campaign.

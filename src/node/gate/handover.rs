@@ -58,7 +58,7 @@ pub struct PendingGrant {
 impl Gate {
     /// Like [`Gate::hold_as`], but a grant does not open the gate. The host receives the grant from
     /// [`Gate::wait_for_grant`], and calls [`Gate::accept`] or [`Gate::decline`]. Every candidate
-    /// for `key` must campaign this way, because [`Gate::hold`] ignores the handover record.
+    /// for `key` must campaign this way: a lease with a handover record rejects [`Gate::hold`].
     ///
     /// # Errors
     /// See [`Gate::hold_as`]. [`Status::Unsupported`] on a lock service other than etcd.

@@ -16,6 +16,7 @@ mod drain;
 mod epoch_writer;
 mod grace;
 mod handover;
+mod hold;
 mod registry;
 mod state;
 mod switchover;
@@ -23,6 +24,7 @@ mod switchover;
 mod tests;
 mod watchdog;
 
+pub(super) use self::activation::GROUP_GATE_PREFIX;
 pub use self::handover::PendingGrant;
 pub(crate) use self::registry::GateRegistry;
 pub(super) use self::switchover::{commands, execute_gate_op};
@@ -159,7 +161,7 @@ impl Gate {
     ///
     /// # Errors
     /// [`Status::Timeout`], naming the reason why the gate is closed; [`Status::WouldDeadlock`]
-    /// inside a callback; and the common errors.
+    /// inside a callback; [`Status::Misuse`] if [`Gate::hold`] was rejected; and the common errors.
     pub fn wait(&self, timeout: Duration) -> Result<u64> {
         /// Bounds the delay in noticing an interrupt.
         const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -169,6 +171,7 @@ impl Gate {
             self.context.check()?;
             match self.check() {
                 Err(error) if error.status() == Status::Denied => {
+                    self.state.check_hold()?;
                     if deadline.remaining().is_zero() || is_interrupted() {
                         let text = format!("timed out waiting for the gate: {}", error.message());
                         return Err(Error::new(Status::Timeout, text));
@@ -323,7 +326,10 @@ impl Gate {
     /// gate events report the outcome.
     ///
     /// # Errors
-    /// - [`Status::Misuse`] if the gate is already campaigning.
+    /// - [`Status::Misuse`] if the gate is already campaigning, or if the lease has a handover
+    ///   record, which requires [`Gate::campaign`]. The record may be found only after this call
+    ///   has returned. The gate then stops campaigning without having opened, logs the error, and
+    ///   returns it from [`Gate::wait`].
     /// - [`Status::InvalidArgument`] if `key` or `ttl` is not valid for a lock, or `ttl` exceeds
     ///   the session's TTL.
     /// - [`Status::Unsupported`] on a lock service without fencing tokens, unless
@@ -341,7 +347,9 @@ impl Gate {
     pub fn hold_as(&self, key: &[u8], ttl: Duration, metadata: &[u8]) -> Result<()> {
         self.context.check()?;
         self.state.session.check_lease_ttl("ttl", ttl)?;
-        self.start_campaign(Key::for_host(key)?, ttl, metadata, OnGrant::Open)
+        self.start_campaign(Key::for_host(key)?, ttl, metadata, OnGrant::Open)?;
+        self.state.look_for_record(None);
+        self.state.check_hold()
     }
 
     /// Returns the lease TTL to use if the host specifies none: the default lock TTL, or the
@@ -389,6 +397,7 @@ impl Gate {
                 ));
             }
             *slot = Some(campaign);
+            *lock(&self.state.hold_rejection) = None;
             *lock(&self.state.leader_view) = view;
         }
         self.context.wake.raise();

@@ -50,9 +50,11 @@ pub(in crate::node) struct GateState {
     pub(super) granted: Condvar,
     /// Numbers the updates of the handover record, so that the ledger can ignore a delayed update.
     pub(super) record_sequence: AtomicU64,
+    /// Why the last `hold` was rejected. Changed only with the `campaign` mutex held.
+    pub(super) hold_rejection: Mutex<Option<Error>>,
     /// Shared by all gates of the node.
     leases: Arc<GateLeaseIndex>,
-    epoch_writer: Arc<EpochWriter>,
+    pub(super) epoch_writer: Arc<EpochWriter>,
     pub(super) session: Session,
     /// Tracks the holder of the lease most recently campaigned for.
     pub(super) leader_view: Mutex<Option<LeaderView>>,
@@ -113,6 +115,7 @@ impl GateState {
             campaign: Mutex::default(),
             granted: Condvar::default(),
             record_sequence: AtomicU64::new(0),
+            hold_rejection: Mutex::default(),
             leases: registry.leases.clone(),
             epoch_writer: registry.epoch_writer.clone(),
             leader_view: Mutex::default(),
@@ -467,13 +470,9 @@ impl GateState {
             return false;
         }
         match campaign.record_grant(entry) {
-            OnGrant::Open if self.context.epochs.is_on_disk() => {
-                drop(slot);
-                self.epoch_writer.submit(self, token);
-            }
             OnGrant::Open => {
                 drop(slot);
-                self.open_with_stored_epoch(token, &Ok(()));
+                self.look_for_record(Some(token));
             }
             OnGrant::AskHost => self.granted.notify_all(),
             OnGrant::Notify(on_elected) => {
@@ -512,7 +511,7 @@ impl GateState {
             return;
         };
         if let Err(error) = stored {
-            tracing::warn!(gate = self.name, %error, "cannot store the epoch");
+            tracing::warn!(gate = self.name, %error, "cannot open the gate");
         }
         if stored.is_ok() && !self.is_watchdog_expired() && self.extend(token) {
             return campaign.activate();
@@ -671,6 +670,7 @@ impl GateState {
     fn stop_campaign(&self, close_gate: impl FnOnce(&mut Publisher, &mut Vec<GateEvent>)) {
         // Hold the mutex, so that a concurrent caller cannot return before the gate is closed.
         let mut campaign = lock(&self.campaign);
+        *lock(&self.hold_rejection) = None;
         let until_ns = self.step(|publisher, now, events| {
             let remaining_ns = publisher.remaining_ns(now.moment);
             close_gate(publisher, events);

@@ -60,6 +60,36 @@ def test_planned_handover_carries_the_final_position(candidate):
     open_gate(new, b"timeline 2")
 
 
+def test_lease_with_a_record_rejects_hold(candidate):
+    open_gate(candidate("current"), b"timeline 1")
+    plain = candidate("plain")
+    plain.reset()
+    with pytest.raises(tenure.MisuseError, match="handover record"):
+        plain.hold(KEY)
+        plain.wait(timeout=LIMIT)
+
+
+def test_record_stored_after_hold_keeps_the_gate_closed(candidate):
+    current = candidate("current")
+    current.wait_for_grant(timeout=LIMIT)
+    plain = candidate("plain")
+    plain.reset()
+    plain.hold(KEY)
+    assert not plain.wait(timeout=0.2)
+    open_gate(current, b"timeline 1")
+    current.resign(timeout=LIMIT)
+    with pytest.raises(tenure.MisuseError, match="handover record"):
+        plain.wait(timeout=LIMIT)
+    assert plain.status()["grants"] == 0
+
+    # The rejected gate has released the lease, and may hold it once the record is deleted.
+    current.campaign(KEY)
+    open_gate(current, b"")
+    current.resign(timeout=LIMIT)
+    plain.hold(KEY)
+    assert plain.wait(timeout=LIMIT)
+
+
 def test_declined_grant_leaves_the_record_and_frees_the_lease(candidate):
     current = candidate("current")
     open_gate(current, b"timeline 2")
