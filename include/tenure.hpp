@@ -15,6 +15,7 @@
 #include "tenure/future.hpp"
 #include "tenure/gate.hpp"
 #include "tenure/granter.hpp"
+#include "tenure/group_permit.hpp"
 #include "tenure/lock.hpp"
 #include "tenure/lock_service.hpp"
 #include "tenure/node.hpp"

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use tenure::base::clock::{Clock, Moment, SystemClock};
-use tenure::base::{Config, Error, Status};
+use tenure::base::{Config, Error, Status, Token};
 use tenure::gate::{
     ClockReading, GateCell, GateEvent, GateOptions, GateRef, GateSetup, MemoryEpochs, Publisher,
     RouteCells, RoutePublisher, RouteState, SharedGate,
@@ -75,7 +75,8 @@ pub extern "C" fn bench_gate_open(clock: u32, mode: u32) -> *const GateCell {
     std::ptr::null()
 }
 
-/// Creates a routing table of `shards` open shards behind this gate. Returns NULL on failure.
+/// Creates a routing table of `shards` open shards behind this gate, which then acts as the gate of
+/// an `async` group. Returns NULL on failure.
 ///
 /// # Safety
 /// `cell` is the result of [`bench_gate_open`].
@@ -90,6 +91,7 @@ pub unsafe extern "C" fn bench_routes_open(
     if publisher.set_gate(0, gate).is_err() {
         return std::ptr::null();
     }
+    gate.set_async_epoch(gate.check().ok().map(Token));
     publisher.publish((0..shards).map(|_| (RouteState::Open, 0)));
     publisher.routes().as_ptr()
 }

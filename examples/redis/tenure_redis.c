@@ -36,10 +36,10 @@
 
 static tenure_node node;
 static tenure_replica replica;
-static const tenure_gate_cell* gate;
+static tenure_group_gate gate;
 
 // State of the main thread.
-static tenure_gate_permit permit;
+static tenure_group_permit permit;
 static bool has_permit, is_primary, is_paused, is_disconnected;
 static uint64_t log_epoch;
 static int32_t log_kind = TENURE_POSITION_KIND_AT;
@@ -82,13 +82,16 @@ static void disconnect_all(RedisModuleCtx* ctx) {
 
 static void release_permit(RedisModuleCtx* ctx) {
   is_disconnected = false;  // Clients may have connected since.
-  if (has_permit && tenure_gate_finish(&permit) != TENURE_VERDICT_HELD) disconnect_all(ctx);
+  // Reading the offset in every iteration would be too slow, so pass an upper bound. No replica
+  // ever confirms it, so this could not acknowledge an unreplicated write even in a `sync` group.
+  if (has_permit && tenure_group_finish_at(&permit, UINT64_MAX, 0) != TENURE_VERDICT_HELD)
+    disconnect_all(ctx);
   has_permit = false;
 }
 
 static void renew_permit(RedisModuleCtx* ctx) {
   release_permit(ctx);
-  has_permit = is_primary && tenure_gate_enter(gate, &permit) == TENURE_REASON_NONE;
+  has_permit = is_primary && tenure_group_enter(gate, &permit) == TENURE_REASON_NONE;
   const bool must_pause = is_primary && !has_permit;
   // The pause is repeated, because any client can cancel it.
   if (must_pause) CALL(ctx, "CLIENT", "ccc", "PAUSE", PAUSE_MS, "WRITE");
@@ -100,8 +103,7 @@ static void renew_permit(RedisModuleCtx* ctx) {
 // full, and in Redis 7.0 those of commands that were pipelined behind a blocking command. So the
 // lease is also checked after each change to a key.
 static int on_key_change(RedisModuleCtx* ctx, int type, const char* event, RedisModuleString* key) {
-  if (is_primary && !(has_permit && tenure_gate_precommit(&permit) == TENURE_VERDICT_HELD))
-    disconnect_all(ctx);
+  if (is_primary && !(has_permit && tenure_group_may_commit(&permit))) disconnect_all(ctx);
   return REDISMODULE_OK;
 }
 

@@ -1,6 +1,7 @@
 /**
  * @file
  * The write path: inline functions that decide whether this process may acknowledge a write.
+ * Replica groups use tenure/group_permit.h instead.
  *
  * Guarantee. If the host acknowledges a write only after tenure_gate_finish() returns
  * #TENURE_VERDICT_HELD, every acknowledged write completed while the lease was provably valid. A
@@ -52,7 +53,8 @@ extern "C" {
    selects the clock that the fast path reads (CLOCK_BOOTTIME or the CPU's TSC), or marks a special
    state such as disabled or wiped (zeroed by a fork). */
 
-/* Increment this version after any change to the layout here or in tenure/route.h. */
+/* Increment this version after any change to the layout here, in tenure/group_permit.h or in
+   tenure/route.h. */
 #define TENURE_GATE_LAYOUT 2
 #define TENURE_GATE_SLOTS 1024u
 #define TENURE_GATE_SLOTS_OFFSET 4096u
@@ -98,6 +100,7 @@ typedef struct tenure_gate_cell {
   uint64_t injected;
   uint64_t epoch_seen;
   uint32_t shared_slots;
+  uint64_t async_epoch;
 } tenure_gate_cell;
 
 /* One thread's permit counters during one grace period: the time between two flips of the cell's

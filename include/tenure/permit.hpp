@@ -1,5 +1,6 @@
 /// @file
-/// The write path of a gate: GateRef, Permit and Scope.
+/// The write path of a gate: GateRef, Permit and Scope. Replica groups use
+/// tenure/group_permit.hpp instead.
 ///
 /// This header uses no C++ standard header, so files on the write path compile quickly. Nothing
 /// here allocates, throws or blocks.
@@ -9,15 +10,7 @@
 #include "enums.hpp"
 #include "permit.h"
 
-struct tenure_routes;
-
 namespace tenure {
-
-class RouteRef;
-
-namespace detail {
-struct WriteFinisher;
-}
 
 /// Returns the stable name of a reason, such as "expired".
 inline const char* to_string(DenialReason reason) noexcept {
@@ -76,11 +69,8 @@ class Permit {
 
  private:
   friend class GateRef;
-  friend class RoutePermit;
   friend class Scope;
-  friend class Shards;
   friend class SharedGate;
-  friend struct detail::WriteFinisher;
   // Creates a rejected permit, as a placeholder in a scope that shares another scope's permit.
   Permit() noexcept : raw_{}, reason_(TENURE_REASON_CLOSED) {}
   explicit Permit(const tenure_gate_cell* cell) noexcept : reason_(tenure_gate_enter(cell, &raw_)) {
@@ -94,8 +84,6 @@ class Permit {
       : reason_(tenure_shared_gate_enter(shared_memory, slot, &raw_)) {
     if (!*this) raw_.epoch = 0;
   }
-  // Defined in tenure/route.hpp.
-  inline Permit(const tenure_routes* routes, uint32_t shard) noexcept;
 
   tenure_gate_permit raw_;
   int32_t reason_;
@@ -177,14 +165,6 @@ class GateRef {
 /// Bootstrap permits do not require the lease, so under such a permit that nested scope takes its
 /// own permit and gets its own verdict.
 ///
-/// With shards, the outermost scope names every shard that the command may write. Neither a
-/// switchover nor a cutover can then interrupt the command. A nested scope for any other shard is
-/// rejected if a cutover has already paused writes to that shard. If the shards are not known in
-/// advance, use Shards::scope_all().
-///
-/// In a replica group, finish the outermost scope with Replica::finish_at() or Shards::finish_at(),
-/// which wait for replicas.
-///
 /// A scope lives on one thread's stack. Do not keep a scope while waiting for a client, or in
 /// fibers or coroutines that can change threads; pass a Permit instead.
 class Scope {
@@ -195,18 +175,11 @@ class Scope {
   /// requests a permit of `write_class`.
   explicit Scope(GateRef gate, WriteClass write_class) noexcept
       : Scope(gate, write_class, find_leased(gate.cell())) {}
-  /// If an enclosing scope has a permit for the shard's group, shares that permit. Otherwise
-  /// requests a permit for a client write to the shard. Nested scopes that are created from the
-  /// group's gate share the permit too. Requires tenure/route.hpp.
-  inline Scope(RouteRef routes, uint32_t shard) noexcept;
-  /// Like the previous constructor, for `count` shards of one group. The array must outlive the
-  /// scope. Without any shard, the scope behaves like an empty batch().
-  inline Scope(RouteRef routes, const uint32_t* shards, size_t count) noexcept;
   /// Like `Scope(gate)`, for a batch or a transaction that may be empty or read-only. If `writes`
   /// is 0, the scope is admitted even on a replica, and its verdict is Verdict::Held. It then has
   /// no permit to share, so a nested write is still checked.
   static Scope batch(GateRef gate, size_t writes) noexcept {
-    return writes != 0 ? Scope(gate) : Scope(gate.enter_batch(0), nullptr, nullptr);
+    return writes != 0 ? Scope(gate) : Scope(gate.enter_batch(0));
   }
   Scope(const Scope&) = delete;
   Scope& operator=(const Scope&) = delete;
@@ -235,46 +208,17 @@ class Scope {
   }
 
  private:
-  friend class Shards;
-  friend struct detail::WriteFinisher;
-  // The shards that were passed to the constructor, if it took a RouteRef. `shards` is unused
-  // unless `count` is above 1.
-  struct Routed {
-    const tenure_routes* routes;
-    const uint32_t* shards;
-    size_t count;
-    uint32_t first;
-  };
-
   Scope(GateRef gate, WriteClass write_class, Scope* outer) noexcept
       : outer_(outer),
         cell_(gate.cell()),
         own_(outer != nullptr ? Permit() : gate.enter(write_class)),
         requires_lease_(write_class == WriteClass::Client ||
                         write_class == WriteClass::Deferrable) {
-    routed_.routes = nullptr;
     if (outer == nullptr) link();
   }
-  // Shares the permit of `outer` if `outer` is not null. Otherwise the scope owns the permit `own`,
-  // which covers all shards of the group whose gate is `cell`. If `cell` is null, `own` covers
-  // nothing.
-  Scope(Permit own, const tenure_gate_cell* cell, Scope* outer) noexcept
-      : outer_(outer),
-        cell_(cell),
-        own_(static_cast<Permit&&>(own)),
-        requires_lease_(true),
-        covers_all_shards_(true),
-        routed_{} {
-    if (outer == nullptr && cell != nullptr) link();
-  }
-  // Defined in tenure/route.hpp.
-  inline Scope(const tenure_routes* routes, uint32_t first, const uint32_t* shards,
-               size_t count) noexcept;
-  // Finds the innermost scope that has named the shard or was rejected. If that scope shares an
-  // outer scope's permit, returns the outer scope. Otherwise returns the scope that was found.
-  static inline Scope* find_routed_by_name(const tenure_routes* routes, uint32_t shard) noexcept;
-  // Returns the scope whose permit or rejection covers the shard.
-  static inline Scope* find_routed(const tenure_routes* routes, uint32_t shard) noexcept;
+  // Creates the scope of an empty batch, which nested scopes do not find.
+  explicit Scope(Permit own) noexcept
+      : outer_(nullptr), cell_(nullptr), own_(static_cast<Permit&&>(own)), requires_lease_(false) {}
 
   void link() noexcept {
     below_ = top_;
@@ -299,15 +243,13 @@ class Scope {
     }
   }
 
-  // This thread's scopes that own a permit or name shards, innermost first.
+  // This thread's scopes that own a permit, innermost first.
   static inline thread_local Scope* top_ TENURE_GATE_TLS = nullptr;
   Scope* outer_;
   Scope* below_ = nullptr;
   const tenure_gate_cell* cell_;
   Permit own_;
   const bool requires_lease_;
-  bool covers_all_shards_ = false;
-  Routed routed_;
 };
 
 }  // namespace tenure

@@ -4,18 +4,18 @@
  * Automatic failover for a database that replicates its own log.
  *
  * A group is a primary and its replicas. The host implements three callbacks, and admits client
- * writes through the group's gate (tenure/permit.h). Tenure elects the replica with the most
+ * writes through the group's gate (tenure/group_permit.h). Tenure elects the replica with the most
  * complete log, and makes the other replicas follow the new primary.
  *
  * @code
  *   tenure_replica_open(node, group, &host, &opts, &replica, &err);
- *   tenure_replica_gate(replica, &cell, &err);
+ *   tenure_replica_gate(replica, &gate, &err);
  *   tenure_replica_start(replica, &err);
  *   // Once per group: tenure_replica_create_group(), or the command `tenure group create`.
  *
- *   if (tenure_gate_enter(cell, &permit) != TENURE_REASON_NONE) return redirect(client);
+ *   if (tenure_group_enter(gate, &permit) != TENURE_REASON_NONE) return redirect(client);
  *   uint64_t offset = write(batch, permit.epoch);
- *   if (tenure_replica_finish_at(replica, &permit, offset, 5000, NULL) == TENURE_OK)
+ *   if (tenure_group_finish_at(&permit, offset, 5000) == TENURE_VERDICT_HELD)
  *     acknowledge(client);
  *   else report_unknown_outcome(client);
  * @endcode
@@ -28,8 +28,8 @@
 #ifndef TENURE_REPLICA_H
 #define TENURE_REPLICA_H
 
+#include "group_permit.h"
 #include "node.h"
-#include "permit.h"
 
 /**
  * When a group acknowledges a write.
@@ -410,14 +410,6 @@ typedef struct tenure_log_position {
   uint64_t offset;
 } tenure_log_position;
 
-/**
- * Receives the #tenure_verdict of a write, exactly once and with no library lock held. The
- * callback runs inside the call that finishes the write, inside the call that records a replica's
- * confirmation, or on a library thread. It should not block, and must not call longjmp or exit its
- * thread.
- */
-typedef void (*tenure_write_fn)(void *user, int32_t verdict);
-
 #ifdef __cplusplus
 extern "C" {
 #endif // __cplusplus
@@ -471,21 +463,21 @@ int32_t tenure_replica_create_group(struct tenure_replica replica,
                                     tenure_error *err);
 
 /**
- * Returns the cell of the group's gate: the block of memory that the inline functions of
- * tenure/permit.h use. The gate admits writes only while this node is the primary.
+ * Returns the group's gate, for the inline functions of tenure/group_permit.h. The gate admits
+ * writes only while this node is the primary.
  *
  * Call it through the macro tenure_replica_gate(), which supplies the first argument.
  *
  * @param gate_layout TENURE_GATE_LAYOUT_ID.
  * @param replica Replica handle.
- * @param out_cell Receives the cell, which remains readable for the lifetime of the process.
+ * @param out_gate Receives the gate, which remains usable for the lifetime of the process.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_ABI_MISMATCH. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and non-blocking. May be called from a callback.
  */
 int32_t tenure_replica_gate_abi(uint64_t gate_layout,
                                 struct tenure_replica replica,
-                                const tenure_gate_cell **out_cell,
+                                tenure_group_gate *out_gate,
                                 tenure_error *err);
 
 /**
@@ -589,49 +581,6 @@ int32_t tenure_replica_confirmed(struct tenure_replica replica,
                                  uint64_t replica_id,
                                  struct tenure_log_position position,
                                  tenure_error *err);
-
-/**
- * Finishes a write; call it instead of tenure_gate_finish(). The write must already be in the
- * local log. In a durable group, the write must also be on disk. In `sync` mode, this call waits
- * until all in-sync replicas have confirmed the write. In `async` mode the call does not wait.
- * Call it even if the host replicates asynchronously: groups are `sync` by default, and a failover
- * can lose any write that ended with tenure_gate_finish().
- *
- * @param replica Replica handle.
- * @param permit A permit of the group's gate. It is released even if the call fails.
- * @param offset End of the write in the local log.
- * @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_OK if the write may be acknowledged; #TENURE_ERR_UNCERTAIN after the timeout, or
- *   if the lease was lost; or a common error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_replica_finish_at(struct tenure_replica replica,
-                                 tenure_gate_permit *permit,
-                                 uint64_t offset,
-                                 uint64_t timeout_ms,
-                                 tenure_error *err);
-
-/**
- * Like tenure_replica_finish_at(), but passes the verdict to a callback instead of waiting.
- *
- * @param replica Replica handle.
- * @param permit A permit of the group's gate. It is released even if the call fails.
- * @param offset End of the write in the local log.
- * @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
- * @param done Receives the verdict. It is not called if this function fails.
- * @param user Passed to the callback.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
- * @note Thread-safe and non-blocking. May be called from a callback.
- */
-int32_t tenure_replica_finish_at_async(struct tenure_replica replica,
-                                       tenure_gate_permit *permit,
-                                       uint64_t offset,
-                                       uint64_t timeout_ms,
-                                       tenure_write_fn done,
-                                       void *user,
-                                       tenure_error *err);
 
 #ifdef __cplusplus
 }  // extern "C"

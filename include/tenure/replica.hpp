@@ -5,16 +5,17 @@
 ///     auto replica = tenure::Replica::open(node, "db", host, options).value();
 ///     replica.start().value();
 ///     ...
-///     tenure::Scope scope(replica.gate());
-///     if (!scope) return redirect(client, replica.primary());
-///     const uint64_t offset = log.append(batch, scope.epoch());
-///     if (replica.finish_at(scope, offset, 5s) == tenure::Verdict::Held) acknowledge(client);
+///     tenure::GroupPermit permit = replica.gate().enter();
+///     if (!permit) return redirect(client, replica.primary());
+///     const uint64_t offset = log.append(batch, permit.epoch());
+///     if (permit.finish_at(offset, 5s) == tenure::Verdict::Held) acknowledge(client);
 ///     else report_unknown_outcome(client);
 ///
 /// @warning Experimental: this API may change in any release.
 #ifndef TENURE_REPLICA_HPP
 #define TENURE_REPLICA_HPP
 
+#include "group_permit.hpp"
 #include "node.hpp"
 #include "replica.h"
 
@@ -157,57 +158,6 @@ struct ReplicaHostCalls {
   }
 };
 
-// Calls `start` with a C callback and its argument. `done` runs exactly once, even if `start`
-// fails.
-template <class F, class Start>
-void with_write_callback(F done, Start start) {
-  const tenure_write_fn deliver = [](void* user, int32_t verdict) {
-    run_detached([&] {
-      (*std::unique_ptr<F>(static_cast<F*>(user)))(static_cast<Verdict>(verdict));
-    });
-  };
-  F* const user = new F(std::move(done));
-  if (start(deliver, user) != TENURE_OK) deliver(user, TENURE_VERDICT_UNCERTAIN);
-}
-
-inline Verdict verdict_of(int32_t status) noexcept {
-  return status == TENURE_OK ? Verdict::Held : Verdict::Uncertain;
-}
-
-// Passes a Permit or a Scope to the C functions that consume a permit.
-struct WriteFinisher {
-  // Returns the C permit, or null if the write need not wait for replicas. After null, the caller
-  // gets the verdict from finish().
-  static tenure_gate_permit* take(Permit& permit) noexcept {
-    if (!permit || permit.epoch() == 0) return nullptr;
-    permit.reason_ = TENURE_REASON_CLOSED;
-    return &permit.raw_;
-  }
-  static tenure_gate_permit* take(Scope& scope) noexcept {
-    if (scope.nested()) return nullptr;
-    scope.unlink();
-    return take(scope.own_);
-  }
-
-  template <class Function, class H, class Write>
-  static Verdict wait(Function function, H handle, Write& write, uint64_t offset,
-                      milliseconds timeout) noexcept {
-    tenure_gate_permit* const permit = take(write);
-    if (permit == nullptr) return write.finish();
-    return verdict_of(function(handle, permit, offset, ms(timeout), nullptr));
-  }
-  template <class Function, class H, class Write, class F>
-  static void notify(Function function, H handle, Write& write, uint64_t offset,
-                     milliseconds timeout, F done) {
-    with_write_callback(std::move(done), [&](tenure_write_fn deliver, void* user) -> int32_t {
-      if (tenure_gate_permit* const permit = take(write))
-        return function(handle, permit, offset, ms(timeout), deliver, user, nullptr);
-      deliver(user, static_cast<int32_t>(write.finish()));
-      return TENURE_OK;
-    });
-  }
-};
-
 }  // namespace detail
 
 /// This node's replica of one group. Destroy it before its node.
@@ -237,7 +187,7 @@ class Replica {
     if (!opened) return opened.error();
     Replica replica(handle);
     const auto found =
-        detail::call(tenure_replica_gate_abi, TENURE_GATE_LAYOUT_ID, handle, &replica.cell_);
+        detail::call(tenure_replica_gate_abi, TENURE_GATE_LAYOUT_ID, handle, &replica.gate_);
     if (!found) return found.error();
     return replica;
   }
@@ -258,28 +208,11 @@ class Replica {
     return detail::call(tenure_replica_create_group, get(), &opts);
   }
   /// Returns the group's gate, which admits writes only while this node is the primary.
-  GateRef gate() const noexcept { return GateRef(cell_); }
+  GroupGate gate() const noexcept { return GroupGate(gate_); }
 
   /// Records that a replica holds the log up to `position`. See tenure_replica_confirmed().
   void confirmed(uint64_t replica_id, LogPosition position) const noexcept {
     tenure_replica_confirmed(get(), replica_id, detail::position_to_c(position), nullptr);
-  }
-  /// Replaces `write.finish()`. In `sync` mode, it first waits until all in-sync replicas have
-  /// confirmed the write. Acknowledge the write only after Verdict::Held.
-  /// @param write A Permit or a Scope. A nested scope does not wait; its outermost scope does.
-  /// @param offset End of the write in the local log.
-  /// @param timeout Maximum wait, after which the verdict is Verdict::Uncertain.
-  template <class Write>
-  [[nodiscard]] Verdict finish_at(Write&& write, uint64_t offset,
-                                  milliseconds timeout) const noexcept {
-    return detail::WriteFinisher::wait(tenure_replica_finish_at, get(), write, offset, timeout);
-  }
-  /// Like finish_at(), but returns at once. Calls `done(Verdict)` exactly once, possibly before
-  /// this function returns. See #tenure_write_fn.
-  template <class Write, class F>
-  void finish_at_async(Write&& write, uint64_t offset, milliseconds timeout, F done) const {
-    detail::WriteFinisher::notify(tenure_replica_finish_at_async, get(), write, offset, timeout,
-                                  std::move(done));
   }
 
   /// Returns the primary, if one is known. The result may be stale: use it only to redirect
@@ -305,7 +238,7 @@ class Replica {
   detail::Handle<tenure_replica,
                  detail::close_and_free<tenure_replica, tenure_replica_close, tenure_replica_free>>
       handle_;
-  const tenure_gate_cell* cell_ = nullptr;
+  tenure_group_gate gate_{};
 };
 
 }  // namespace tenure

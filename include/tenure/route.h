@@ -11,21 +11,21 @@
  *   tenure_route_permit permit;
  *   int reason = tenure_route_enter(routes, shard, &permit);
  *   if (reason != TENURE_REASON_NONE) return hold_or_redirect(client);  // tenure_shards_redirect()
- *   uint64_t offset = write(batch, permit.gate.epoch);
- *   if (tenure_shards_finish_at(shards, &permit.gate, offset, 5000, NULL) == TENURE_OK)
+ *   uint64_t offset = write(batch, permit.group.epoch);
+ *   if (tenure_group_finish_at(&permit.group, offset, 5000) == TENURE_VERDICT_HELD)
  *     acknowledge(client);
  *   else report_unknown_outcome(client);
  * @endcode
  *
  * The library owns the routing table, which remains readable for the lifetime of the process. The
- * rules of tenure/permit.h for permits, threads and fork() apply.
+ * rules of tenure/group_permit.h for permits, threads and fork() apply.
  *
  * @warning Experimental: this API may change in any release.
  */
 #ifndef TENURE_ROUTE_H
 #define TENURE_ROUTE_H
 
-#include "permit.h"
+#include "group_permit.h"
 
 #ifdef __cplusplus
 extern "C" {
@@ -58,10 +58,12 @@ typedef struct tenure_routes {
     offsetof(tenure_routes, shards) << 16 | offsetof(tenure_routes, words) << 8 |               \
     offsetof(tenure_routes, gates)))
 
-/** Permission for a write to shards of one group. Only `gate` is public. */
+/** Permission for a write to shards of one group. Only `group` is public. */
 typedef struct tenure_route_permit {
-  tenure_gate_permit gate;
+  /** End it with the functions of tenure/group_permit.h. */
+  tenure_group_permit group;
   const tenure_routes *routes;
+  uint32_t shard;
 } tenure_route_permit;
 
 /* Returns the rejection reason for a shard that is not open. */
@@ -86,27 +88,42 @@ TENURE_GATE_INLINE uint64_t tenure_route_word(const tenure_routes *routes, uint3
   return 0;
 }
 
-TENURE_GATE_INLINE const tenure_gate_cell *tenure_route_gate(const tenure_routes *routes,
-                                                             uint64_t word) {
-  return __atomic_load_n(&routes->gates[(uint32_t)word & TENURE_ROUTE_GATE_MASK], __ATOMIC_ACQUIRE);
+TENURE_GATE_INLINE tenure_group_gate tenure_route_gate(const tenure_routes *routes, uint64_t word) {
+  const tenure_group_gate gate = {
+      __atomic_load_n(&routes->gates[(uint32_t)word & TENURE_ROUTE_GATE_MASK], __ATOMIC_ACQUIRE)};
+  return gate;
 }
 
-/* Like tenure_route_enter(), but fills in a plain tenure_gate_permit. */
-TENURE_GATE_INLINE int tenure_route_enter_gate(const tenure_routes *routes, uint32_t shard,
-                                               tenure_gate_permit *permit) {
+/* Like tenure_route_enter(), but fills in a tenure_group_permit. */
+TENURE_GATE_INLINE int tenure_route_enter_group(const tenure_routes *routes, uint32_t shard,
+                                                tenure_group_permit *permit) {
   int reason = TENURE_REASON_UNKNOWN_SHARD;
   for (;;) {
     const uint64_t word = tenure_route_word(routes, shard, &reason);
-    if (TENURE_GATE_UNLIKELY(word == 0)) return reason;
-    reason = tenure_gate_enter(tenure_route_gate(routes, word), permit);
+    if (TENURE_GATE_UNLIKELY(word == 0)) return tenure_group_reject(permit, reason);
+    reason = tenure_group_enter(tenure_route_gate(routes, word), permit);
     if (TENURE_GATE_UNLIKELY(reason != TENURE_REASON_NONE)) return reason;
     /* Count the write before rereading the entry. Then either a cutover sees the count and waits
        for this write, or this thread sees the changed entry and retries. */
     __atomic_signal_fence(__ATOMIC_SEQ_CST);
     if (TENURE_GATE_LIKELY(__atomic_load_n(&routes->words[shard], __ATOMIC_ACQUIRE) == word))
       return TENURE_REASON_NONE;
-    tenure_gate_leave(permit);
+    tenure_group_nothing_written(permit);
   }
+}
+
+/* Like tenure_route_extend(), for a shard that the permit does not cover yet. */
+TENURE_GATE_INLINE int tenure_route_extend_group(const tenure_routes *routes, uint32_t shard,
+                                                 const tenure_group_permit *permit) {
+  int reason = TENURE_REASON_UNKNOWN_SHARD;
+  const uint64_t word = tenure_route_word(routes, shard, &reason);
+  if (TENURE_GATE_UNLIKELY(word == 0)) {
+    TENURE_GATE_REQUIRE_LAYOUT();
+    return reason;
+  }
+  if (tenure_route_gate(routes, word).private_cell != permit->private_lease.cell)
+    return TENURE_REASON_AWAY;
+  return TENURE_REASON_NONE;
 }
 
 /**
@@ -121,12 +138,14 @@ TENURE_GATE_INLINE int tenure_route_enter_gate(const tenure_routes *routes, uint
 TENURE_GATE_INLINE int tenure_route_enter(const tenure_routes *routes, uint32_t shard,
                                           tenure_route_permit *permit) {
   permit->routes = routes;
-  return tenure_route_enter_gate(routes, shard, &permit->gate);
+  permit->shard = shard;
+  return tenure_route_enter_group(routes, shard, &permit->group);
 }
 
 /**
  * Extends a permit to another shard of the same group. The permit stays valid even if the new shard
- * is rejected.
+ * is rejected. The shard for which the permit was issued is admitted even while it is frozen,
+ * because its cutover waits for this permit.
  *
  * @param permit The permit.
  * @param shard Shard number.
@@ -134,34 +153,9 @@ TENURE_GATE_INLINE int tenure_route_enter(const tenure_routes *routes, uint32_t 
  *   yields #TENURE_REASON_AWAY.
  */
 TENURE_GATE_INLINE int tenure_route_extend(const tenure_route_permit *permit, uint32_t shard) {
-  int reason = TENURE_REASON_UNKNOWN_SHARD;
-  const uint64_t word = tenure_route_word(permit->routes, shard, &reason);
-  if (TENURE_GATE_UNLIKELY(word == 0)) {
-    TENURE_GATE_REQUIRE_LAYOUT();
-    return reason;
-  }
-  return tenure_route_gate(permit->routes, word) == permit->gate.cell ? TENURE_REASON_NONE
-                                                                      : TENURE_REASON_AWAY;
-}
-
-/**
- * Releases a permit, like tenure_gate_finish(). It does not wait for replicas, so in a `sync` group
- * use tenure_shards_finish_at() instead.
- *
- * @param permit The permit.
- * @return A #tenure_verdict.
- */
-TENURE_GATE_INLINE int tenure_route_finish(tenure_route_permit *permit) {
-  return tenure_gate_finish(&permit->gate);
-}
-
-/**
- * Releases the permit of an abandoned write, which must not be acknowledged.
- *
- * @param permit The permit.
- */
-TENURE_GATE_INLINE void tenure_route_leave(tenure_route_permit *permit) {
-  tenure_gate_leave(&permit->gate);
+  if (permit->group.private_lease.mode == TENURE_CELL_MODE_WIPED) return TENURE_REASON_CLOSED;
+  if (shard == permit->shard) return TENURE_REASON_NONE;
+  return tenure_route_extend_group(permit->routes, shard, &permit->group);
 }
 
 /**
@@ -180,7 +174,7 @@ TENURE_GATE_INLINE int tenure_route_check(const tenure_routes *routes, uint32_t 
   uint64_t epoch = 0;
   const uint64_t word = tenure_route_word(routes, shard, &reason);
   if (TENURE_GATE_UNLIKELY(word == 0)) return reason;
-  reason = tenure_gate_check(tenure_route_gate(routes, word), &epoch);
+  reason = tenure_group_check(tenure_route_gate(routes, word), &epoch);
   /* Include the epoch, because the lease may be lost and regained while the entry is unchanged. */
   *out_stamp = epoch << TENURE_ROUTE_STAMP_BITS |
                ((word >> 32) & ((1u << TENURE_ROUTE_STAMP_BITS) - 1u));

@@ -1,34 +1,33 @@
 /// @file
-/// The routed write path: RouteRef, RoutePermit, and the constructors of Scope that take shards.
-///
-/// Like tenure/permit.hpp, this header uses no C++ standard header, and nothing here allocates,
-/// throws or blocks.
+/// The routed write path: RouteRef, RoutePermit, and the constructors of GroupScope that take
+/// shards. The rules of tenure/group_permit.hpp apply.
 ///
 /// @warning Experimental: this API may change in any release.
 #ifndef TENURE_ROUTE_HPP
 #define TENURE_ROUTE_HPP
 
-#include "permit.hpp"
+#include "group_permit.hpp"
 #include "route.h"
 
 namespace tenure {
 
-/// Permission for one write to shards of one group. A cutover waits until the permit is finished or
-/// destroyed. Finish the permit with Shards::finish_at(): finish() does not wait for replicas.
-class RoutePermit : public Permit {
+/// Permission for one write to shards of one group. A cutover waits until the permit has ended.
+class RoutePermit : public GroupPermit {
  public:
   /// Extends the permit to another shard of the same group. Returns DenialReason::None on success.
+  /// See tenure_route_extend().
   DenialReason extend(uint32_t shard) const noexcept {
     if (!*this) return reason();
-    const tenure_route_permit permit{raw_, routes_};
+    const tenure_route_permit permit{raw_, routes_, shard_};
     return static_cast<DenialReason>(tenure_route_extend(&permit, shard));
   }
 
  private:
   friend class RouteRef;
   RoutePermit(const tenure_routes* routes, uint32_t shard) noexcept
-      : Permit(routes, shard), routes_(routes) {}
+      : GroupPermit(routes, shard), routes_(routes), shard_(shard) {}
   const tenure_routes* routes_;
+  uint32_t shard_;
 };
 
 namespace detail {
@@ -61,44 +60,38 @@ class RouteRef {
   const tenure_routes* table_;
 };
 
-inline Permit::Permit(const tenure_routes* routes, uint32_t shard) noexcept
-    : reason_(tenure_route_enter_gate(routes, shard, &raw_)) {
-  if (!*this) raw_.epoch = 0;
-}
+inline GroupPermit::GroupPermit(const tenure_routes* routes, uint32_t shard) noexcept
+    : reason_(tenure_route_enter_group(routes, shard, &raw_)) {}
 
-inline Scope::Scope(RouteRef routes, uint32_t shard) noexcept
-    : Scope(routes.table(), shard, nullptr, 1) {}
+inline GroupScope::GroupScope(RouteRef routes, uint32_t shard) noexcept
+    : GroupScope(routes.table(), shard, nullptr, 1) {}
 
-inline Scope::Scope(RouteRef routes, const uint32_t* shards, size_t count) noexcept
-    : Scope(routes.table(), count != 0 ? shards[0] : 0, shards, count) {}
+inline GroupScope::GroupScope(RouteRef routes, const uint32_t* shards, size_t count) noexcept
+    : GroupScope(routes.table(), count != 0 ? shards[0] : 0, shards, count) {}
 
-inline Scope::Scope(const tenure_routes* routes, uint32_t first, const uint32_t* shards,
-                    size_t count) noexcept
+inline GroupScope::GroupScope(const tenure_routes* routes, uint32_t first, const uint32_t* shards,
+                              size_t count) noexcept
     : outer_(count != 0 && top_ != nullptr ? find_routed(routes, first) : nullptr),
-      cell_(nullptr),
-      own_(count == 0          ? GateRef().enter_batch(0)
-           : outer_ != nullptr ? Permit()
-                               : Permit(routes, first)),
-      requires_lease_(true),
+      own_(count == 0 || outer_ != nullptr ? GroupPermit() : GroupPermit(routes, first)),
+      is_empty_(count == 0),
       routed_{routes, shards, count, first} {
   if (count == 0) return;
   for (size_t i = 1; i < count && *this; i++) {
-    if (outer_ != nullptr && find_routed_by_name(routes, shards[i]) == outer_) continue;
-    const tenure_route_permit extended{permit().raw_, routes};
-    const int reason = tenure_route_extend(&extended, shards[i]);
+    if (outer_ != nullptr && find_named(routes, shards[i]) == outer_) continue;
+    const int reason = tenure_route_extend_group(routes, shards[i], &permit().raw_);
     if (reason == TENURE_REASON_NONE) continue;
     // Reject only this scope. An enclosing scope keeps its permit.
-    if (own_) tenure_gate_leave(&own_.raw_);
+    own_.release();
     own_.reason_ = reason;
     own_.raw_.epoch = 0;
     outer_ = nullptr;
   }
-  if (own_) cell_ = own_.raw_.cell;
-  link();
+  if (own_) cell_ = own_.cell();
+  open();
 }
 
-inline Scope* Scope::find_routed_by_name(const tenure_routes* routes, uint32_t shard) noexcept {
-  for (Scope* scope = top_; scope != nullptr; scope = scope->below_) {
+inline GroupScope* GroupScope::find_named(const tenure_routes* routes, uint32_t shard) noexcept {
+  for (GroupScope* scope = top_; scope != nullptr; scope = scope->below_) {
     const Routed& routed = scope->routed_;
     if (routed.routes != routes) continue;
     bool matches = !*scope || routed.first == shard;
@@ -108,14 +101,14 @@ inline Scope* Scope::find_routed_by_name(const tenure_routes* routes, uint32_t s
   return nullptr;
 }
 
-inline Scope* Scope::find_routed(const tenure_routes* routes, uint32_t shard) noexcept {
+inline GroupScope* GroupScope::find_routed(const tenure_routes* routes, uint32_t shard) noexcept {
   // A shard that an enclosing scope has named stays writable even after a cutover has paused new
   // writes to it, because that cutover waits for the scope's permit. Any other shard must be open
   // now, because its cutover might not wait for this permit.
-  if (Scope* const named = find_routed_by_name(routes, shard)) return named;
+  if (GroupScope* const named = find_named(routes, shard)) return named;
   int reason = TENURE_REASON_NONE;
   const uint64_t word = tenure_route_word(routes, shard, &reason);
-  return word != 0 ? find_leased(tenure_route_gate(routes, word)) : nullptr;
+  return word != 0 ? find(GroupGate(tenure_route_gate(routes, word))) : nullptr;
 }
 
 }  // namespace tenure

@@ -815,9 +815,8 @@ int32_t tenure_shards_routes_abi(uint64_t route_layout,
                                  tenure_error *err);
 
 /**
- * Returns the cell of a group's gate: the memory that the inline permit functions check. Use the
- * cell to take permits for writes to shards that the group does not own, such as deleting their
- * data. Request those permits with #TENURE_WRITE_CLASS_DEFERRABLE. Client writes use
+ * Returns a group's gate, for the inline functions of tenure/group_permit.h. Use it for writes to
+ * shards that the group does not own, such as deleting their data. Client writes use
  * tenure_route_enter(), and incoming copies use tenure_shards_enter_copy().
  *
  * Call it through the macro tenure_shards_gate(), which supplies the first argument.
@@ -825,7 +824,7 @@ int32_t tenure_shards_routes_abi(uint64_t route_layout,
  * @param gate_layout TENURE_GATE_LAYOUT_ID.
  * @param shards Shards handle.
  * @param group Group name.
- * @param out_cell Receives the cell. See tenure_gate_cell_of().
+ * @param out_gate Receives the gate, which remains usable for the lifetime of the process.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_ABI_MISMATCH; #TENURE_ERR_INVALID_ARGUMENT if this node has no replica of
  *   the group, or has not learned of its replica yet. Otherwise #TENURE_OK or a common error.
@@ -834,7 +833,7 @@ int32_t tenure_shards_routes_abi(uint64_t route_layout,
 int32_t tenure_shards_gate_abi(uint64_t gate_layout,
                                struct tenure_shards shards,
                                tenure_bytes group,
-                               const tenure_gate_cell **out_cell,
+                               tenure_group_gate *out_gate,
                                tenure_error *err);
 
 /**
@@ -1035,46 +1034,6 @@ int32_t tenure_shards_confirmed(struct tenure_shards shards,
                                 tenure_error *err);
 
 /**
- * Finishes a write, and waits until it may be acknowledged. This is tenure_replica_finish_at() for
- * any of the node's groups. For a #tenure_route_permit, pass its `gate` field.
- *
- * @param shards Shards handle.
- * @param permit A permit of the group's gate. It is released even if the call fails.
- * @param offset End of the write in the local log.
- * @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_OK if the write may be acknowledged; #TENURE_ERR_UNCERTAIN after the timeout, or
- *   if the lease was lost; or a common error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_shards_finish_at(struct tenure_shards shards,
-                                tenure_gate_permit *permit,
-                                uint64_t offset,
-                                uint64_t timeout_ms,
-                                tenure_error *err);
-
-/**
- * Like tenure_shards_finish_at(), but passes the verdict to a callback instead of waiting.
- *
- * @param shards Shards handle.
- * @param permit A permit of the group's gate. It is released even if the call fails.
- * @param offset End of the write in the local log.
- * @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
- * @param done Receives the verdict. It is not called if this function fails.
- * @param user Passed to the callback.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
- * @note Thread-safe and non-blocking. May be called from a callback.
- */
-int32_t tenure_shards_finish_at_async(struct tenure_shards shards,
-                                      tenure_gate_permit *permit,
-                                      uint64_t offset,
-                                      uint64_t timeout_ms,
-                                      tenure_write_fn done,
-                                      void *user,
-                                      tenure_error *err);
-
-/**
  * Requests a permit for a client write to all shards of a group, such as `FLUSHALL`. Unlike
  * tenure_route_enter(), this function locks a mutex.
  *
@@ -1091,7 +1050,7 @@ int32_t tenure_shards_finish_at_async(struct tenure_shards shards,
  */
 int32_t tenure_shards_enter_all(struct tenure_shards shards,
                                 tenure_bytes group,
-                                tenure_gate_permit *out_permit,
+                                tenure_group_permit *out_permit,
                                 int32_t *out_reason,
                                 tenure_error *err);
 
@@ -1174,6 +1133,18 @@ int32_t tenure_copy_permit_finish_at_async(struct tenure_copy_permit permit,
                                            tenure_write_fn done,
                                            void *user,
                                            tenure_error *err);
+
+/**
+ * Releases the permit of a batch that the host's storage could not write. See
+ * tenure_group_storage_failed().
+ *
+ * @param permit Permit handle. It must still be freed.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_MISUSE if the permit has been finished. Otherwise #TENURE_OK or a common
+ *   error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_copy_permit_storage_failed(struct tenure_copy_permit permit, tenure_error *err);
 
 /**
  * Frees the handle. An unfinished permit is released, and its batch must not be confirmed.

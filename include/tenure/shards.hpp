@@ -127,17 +127,20 @@ class CopyPermit {
   /// Ends the batch, and waits until the batch would survive a failover. `offset` is the end of the
   /// batch in the local log. Confirm the batch to the source only after Verdict::Held.
   [[nodiscard]] Verdict finish_at(uint64_t offset, milliseconds timeout) noexcept {
-    return detail::verdict_of(
-        tenure_copy_permit_finish_at(handle_.get(), offset, detail::ms(timeout), nullptr));
+    const int32_t status =
+        tenure_copy_permit_finish_at(handle_.get(), offset, detail::ms(timeout), nullptr);
+    return status == TENURE_OK ? Verdict::Held : Verdict::Uncertain;
   }
   /// Like finish_at(), but returns at once. Calls `done(Verdict)` exactly once.
   template <class F>
   void finish_at_async(uint64_t offset, milliseconds timeout, F done) {
-    detail::with_write_callback(std::move(done), [&](tenure_write_fn deliver, void* user) {
-      return tenure_copy_permit_finish_at_async(handle_.get(), offset, detail::ms(timeout), deliver,
-                                                user, nullptr);
-    });
+    F* const user = new F(std::move(done));
+    const int32_t status = tenure_copy_permit_finish_at_async(
+        handle_.get(), offset, detail::ms(timeout), &detail::deliver_verdict<F>, user, nullptr);
+    if (status != TENURE_OK) detail::deliver_verdict<F>(user, TENURE_VERDICT_UNCERTAIN);
   }
+  /// See GroupPermit::storage_failed().
+  void storage_failed() noexcept { tenure_copy_permit_storage_failed(handle_.get(), nullptr); }
 
  private:
   friend class Shards;
@@ -266,31 +269,32 @@ class Shards {
   /// @name Writes
   /// @{
 
-  /// Returns the routing table, for `Scope(routes, shard)`. The reference is null if open() was
-  /// called without a host.
+  /// Returns the routing table, for `GroupScope(routes, shard)`. The reference is null if open()
+  /// was called without a host.
   RouteRef routes() const noexcept { return routes_; }
   /// Requests a permit for a client write to a shard.
   RoutePermit enter(uint32_t shard) const noexcept { return routes_.enter(shard); }
   /// Requests a permit for a client write to all shards of a group, such as `FLUSHALL`. It is
   /// rejected with DenialReason::Migrating while shards migrate from or to the group.
-  Permit enter_all(std::string_view group) const noexcept {
-    Permit permit;
+  GroupPermit enter_all(std::string_view group) const noexcept {
+    GroupPermit permit;
     tenure_shards_enter_all(get(), detail::bytes(group), &permit.raw_, &permit.reason_, nullptr);
     return permit;
   }
-  /// Like enter_all(), but returns a Scope. A nested scope for any shard of the group shares that
-  /// scope's permit.
-  Scope scope_all(std::string_view group) const noexcept {
+  /// Like enter_all(), but returns a GroupScope. A nested scope for any shard of the group shares
+  /// that scope's permit.
+  GroupScope scope_all(std::string_view group) const noexcept {
     const auto found = gate(group);
-    const tenure_gate_cell* const cell = found ? found->cell() : nullptr;
-    Scope* const outer = found ? Scope::find_leased(cell) : nullptr;
-    if (outer != nullptr && outer->covers_all_shards_) return Scope(Permit(), cell, outer);
-    Permit permit = enter_all(group);
-    if (outer == nullptr || !permit) return Scope(std::move(permit), cell, nullptr);
+    const GroupGate group_gate = found ? *found : GroupGate();
+    GroupScope* const outer = GroupScope::find(group_gate);
+    if (outer != nullptr && outer->covers_all_shards_)
+      return GroupScope(GroupPermit(), group_gate, outer);
+    GroupPermit permit = enter_all(group);
+    if (outer == nullptr || !permit) return GroupScope(std::move(permit), group_gate, nullptr);
     // enter_all() succeeded, so no shard is migrating. A migration that starts later waits for the
     // outer permit. That permit can therefore cover all shards, and the new permit is not needed.
     outer->covers_all_shards_ = true;
-    return Scope(Permit(), cell, outer);
+    return GroupScope(GroupPermit(), group_gate, outer);
   }
   /// Requests a permit for a batch of copied data. Call it on the target of a migration, with the
   /// ShardCopy::id and ShardCopy::epoch that the source has sent with the batch. See
@@ -308,27 +312,15 @@ class Shards {
     return permit;
   }
   /// Returns a group's gate, for writes to shards that the group does not own, such as deleting
-  /// their data. Request those permits with WriteClass::Deferrable.
-  Result<GateRef> gate(std::string_view group) const {
-    return detail::get<GateRef, const tenure_gate_cell*>(
+  /// their data.
+  Result<GroupGate> gate(std::string_view group) const {
+    return detail::get<GroupGate, tenure_group_gate>(
         tenure_shards_gate_abi, TENURE_GATE_LAYOUT_ID, get(), group);
   }
   /// See Replica::confirmed().
   void confirmed(std::string_view group, uint64_t replica_id, LogPosition position) const noexcept {
     tenure_shards_confirmed(get(), detail::bytes(group), replica_id,
                             detail::position_to_c(position), nullptr);
-  }
-  /// See Replica::finish_at().
-  template <class Write>
-  [[nodiscard]] Verdict finish_at(Write&& write, uint64_t offset,
-                                  milliseconds timeout) const noexcept {
-    return detail::WriteFinisher::wait(tenure_shards_finish_at, get(), write, offset, timeout);
-  }
-  /// See Replica::finish_at_async().
-  template <class Write, class F>
-  void finish_at_async(Write&& write, uint64_t offset, milliseconds timeout, F done) const {
-    detail::WriteFinisher::notify(tenure_shards_finish_at_async, get(), write, offset, timeout,
-                                  std::move(done));
   }
   /// @}
 

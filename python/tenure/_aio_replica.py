@@ -12,7 +12,6 @@ from collections.abc import Iterable
 from tenure import _permits
 from tenure._aio_catalog import as_blocking
 from tenure._aio_threads import to_thread, wait_for_event
-from tenure._core import Verdict
 from tenure._noncopyable import NonCopyable
 from tenure._threads import seconds
 from tenure._typing import Self
@@ -32,7 +31,7 @@ class Host:
 
 
 class BasePermit(NonCopyable):
-    """Permission for one write. The caller must end it with ``finish_at`` or ``leave``."""
+    """Permission for one write, which only ``finish_at`` allows to be acknowledged."""
 
     def __init__(self, permit: _permits.BasePermit) -> None:
         self._sync = permit
@@ -48,7 +47,7 @@ class BasePermit(NonCopyable):
         """Ends the write, and waits until it may be acknowledged. The wait occupies no thread.
 
         If the call is cancelled, the write must not be acknowledged. See
-        :meth:`tenure.replica.WritePermit.finish_at`.
+        :meth:`tenure.replica.GroupPermit.finish_at`.
         """
         loop, arrived = asyncio.get_running_loop(), asyncio.Event()
         errors: list[Error] = []
@@ -67,9 +66,16 @@ class BasePermit(NonCopyable):
         if errors:
             raise errors.pop()
 
-    def leave(self) -> None:
-        """Releases the permit without a verdict. Use it if nothing was written."""
-        self._sync.leave()
+    def nothing_written(self) -> None:
+        """Ends the permit of a request that has added nothing to the log."""
+        self._sync.nothing_written()
+
+    def storage_failed(self) -> None:
+        """Ends a write that storage could not complete.
+
+        See :meth:`tenure.replica.GroupPermit.storage_failed`.
+        """
+        self._sync.storage_failed()
 
     def __enter__(self) -> Self:
         self._sync.__enter__()
@@ -85,25 +91,23 @@ class BasePermit(NonCopyable):
         self.__exit__(kind)
 
 
-class WritePermit(BasePermit):
+class GroupPermit(BasePermit):
     """Permission for one write to a replica group. Use it with ``with`` or ``async with``.
 
     Call ``await permit.finish_at(offset)`` inside the block. See
-    :class:`tenure.replica.WritePermit`.
+    :class:`tenure.replica.GroupPermit`.
     """
 
-    _sync: _permits.WritePermit
+    _sync: _permits.GroupPermit
 
-    def precommit(self) -> Verdict:
+    @property
+    def nested(self) -> bool:
+        """Whether an enclosing block owns the permit. Only that block may acknowledge the write."""
+        return self._sync.nested
+
+    def precommit(self) -> bool:
         """Returns whether the lease is still valid. Call it before the first irreversible step."""
         return self._sync.precommit()
-
-    def finish_local(self) -> None:
-        """Ends the write without waiting for any replica, so a failover may lose it.
-
-        See :meth:`tenure.replica.WritePermit.finish_local`.
-        """
-        self._sync.finish_local()
 
 
 class CopyPermit(BasePermit):
@@ -138,12 +142,12 @@ class Replica(NonCopyable):
         """Registers the node and starts calling the host. No callback runs before this."""
         self._sync.start()
 
-    def write(self, *, empty: bool = False) -> WritePermit:
+    def write(self, *, empty: bool = False) -> GroupPermit:
         """Admits a client's write: ``with replica.write() as permit:``.
 
         The block may contain ``await``. See :meth:`tenure.replica.Replica.write`.
         """
-        return WritePermit(self._sync.write(empty=empty))
+        return GroupPermit(self._sync.write(empty=empty))
 
     def check(self) -> bool:
         """Returns whether a write would be admitted now. It takes no permit."""

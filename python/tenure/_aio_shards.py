@@ -13,12 +13,12 @@ from functools import partial
 from typing import Any
 
 from tenure._aio_grant import on_loop
-from tenure._aio_replica import CopyPermit, WritePermit
+from tenure._aio_replica import CopyPermit, GroupPermit
 from tenure._aio_threads import open_in_thread, to_thread, wait_for_event
 from tenure._noncopyable import NonCopyable
 from tenure._settings import milliseconds
 from tenure._typing import Self
-from tenure.enums import EventKind, WriteClass
+from tenure.enums import EventKind
 from tenure.node import Node as _SyncNode
 from tenure.replica import GroupStatus, Position
 from tenure.shards import SLOTS, ReadDecision, Routing, ShardLocation, ShardRead
@@ -46,28 +46,26 @@ class Shards(NonCopyable):
         """Registers the node and starts calling the host. No callback runs before this."""
         self._sync.start()
 
-    def enter(self, *shards: int) -> WritePermit:
+    def enter(self, *shards: int) -> GroupPermit:
         """Admits a client's write to shards of one group: ``with shards.enter(shard) as permit:``.
 
         The block may contain ``await``. See :meth:`tenure.shards.Shards.enter`.
         """
-        return WritePermit(self._sync.enter(*shards))
+        return GroupPermit(self._sync.enter(*shards))
 
-    def enter_all(self, group: str) -> WritePermit:
+    def enter_all(self, group: str) -> GroupPermit:
         """Admits a client's write to all shards of a group, such as ``FLUSHALL``.
 
         See :meth:`tenure.shards.Shards.enter_all`.
         """
-        return WritePermit(self._sync.enter_all(group))
+        return GroupPermit(self._sync.enter_all(group))
 
-    def enter_group(
-        self, group: str, write_class: WriteClass | str = WriteClass.DEFERRABLE
-    ) -> WritePermit:
+    def enter_group(self, group: str) -> GroupPermit:
         """Admits an internal write to a group, such as the deletions of ``drop_shards``.
 
         See :meth:`tenure.shards.Shards.enter_group`.
         """
-        return WritePermit(self._sync.enter_group(group, write_class))
+        return GroupPermit(self._sync.enter_group(group))
 
     async def enter_copy(
         self, migration: int, epoch: int, *, timeout: Duration = 10.0
@@ -77,7 +75,7 @@ class Shards(NonCopyable):
         See :meth:`tenure.shards.Shards.enter_copy`.
         """
         enter = partial(self._sync.enter_copy, migration, epoch, timeout=timeout)
-        return CopyPermit(await open_in_thread(enter, lambda permit: permit.leave()))
+        return CopyPermit(await open_in_thread(enter, lambda permit: permit.nothing_written()))
 
     def confirmed(self, group: str, replica_id: int, position: Position) -> None:
         """Records that a replica has the log up to ``position``.

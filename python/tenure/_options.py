@@ -118,7 +118,8 @@ class NodeOptions(TypedDict, total=False):
     """
     gate_mode: Literal["disabled", "log-only", "block-write"] | None
     """How a closed gate treats writes. `block-write` rejects them. `disabled` and `log-only` are
-    unsafe options that admit every write.
+    unsafe options that admit every write. Replica groups ignore this setting and the other
+    unsafe gate options.
     """
     gate_on_expiry: Literal["none", "abort", "abort-always"] | None
     """Action when a lease expires without a switchover. `abort` terminates the process with

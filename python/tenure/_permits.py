@@ -10,7 +10,6 @@ import sys
 from collections.abc import Iterator
 
 from tenure import _core
-from tenure._core import Verdict
 from tenure._inbox import Completion, inbox
 from tenure._noncopyable import NonCopyable
 from tenure._threads import Flag, current_owner, greenlets, seconds
@@ -20,7 +19,7 @@ from tenure.types import Duration
 
 FINISH_TIMEOUT_S = 10.0
 
-_innermost: contextvars.ContextVar[WritePermit | None] = contextvars.ContextVar(
+_innermost: contextvars.ContextVar[GroupPermit | None] = contextvars.ContextVar(
     "tenure_scope", default=None
 )
 """The permit of the innermost ``with`` block that nested writes may share."""
@@ -36,7 +35,7 @@ def _caller() -> object:
         return current_owner()
 
 
-def enclosing_scopes(shards: _core.Shards) -> Iterator[WritePermit]:
+def enclosing_scopes(shards: _core.Shards) -> Iterator[GroupPermit]:
     """Yields the unfinished permits of the caller's enclosing ``with`` blocks, innermost first."""
     scope = _innermost.get()
     # A task inherits its creator's context, but may outlive the creator's block. The task must
@@ -49,15 +48,14 @@ def enclosing_scopes(shards: _core.Shards) -> Iterator[WritePermit]:
 
 
 class BasePermit(NonCopyable):
-    """Permission for one write. The caller must end it with ``finish_at`` or ``leave``."""
+    """Permission for one write, which only ``finish_at`` allows to be acknowledged."""
 
-    def __init__(
-        self, shards: _core.Shards, core: _core.Permit | _core.CopyPermit | None, epoch: int
-    ) -> None:
+    def __init__(self, shards: _core.Shards, core: _core.GroupPermit | None, epoch: int) -> None:
         self._shards = shards
         self._core = core
         self._epoch = epoch
         self._has_ended = False
+        self._has_failed = False
 
     @property
     def epoch(self) -> int:
@@ -73,40 +71,70 @@ class BasePermit(NonCopyable):
         if the write is a batch copied by a migration.
 
         Raises ``UncertainError`` after ``timeout``, or if the lease was lost. The write may then
-        have taken effect, but must not be acknowledged. Raises ``MisuseError`` on a second call.
+        have taken effect, but must not be acknowledged. Raises ``MisuseError`` if the permit
+        has ended, or is that of an empty transaction.
         """
         if greenlets():
             self._finish_cooperatively(offset, timeout)
         elif (write := self._end_at(offset)) is not None:
             self._shards.finish_at(*write, timeout)
 
-    def leave(self) -> None:
-        """Releases the permit without a verdict. Use it if nothing was written."""
-        self._has_ended = True
+    def nothing_written(self) -> None:
+        """Ends the permit of a request that has added nothing to the log.
+
+        Raises ``MisuseError`` if the permit has ended, or if a nested write relies on it.
+        """
+        self._end()
+        self._release()
+
+    def storage_failed(self) -> None:
+        """Ends a write that storage could not complete. The gate counts and logs the failure.
+
+        The write must not be acknowledged. Unless the block raises another exception, it therefore
+        raises ``UncertainError`` when it ends. Raises ``MisuseError`` if the permit has ended.
+        """
+        self._end()
+        self._has_failed = True
         if self._core is not None:
-            self._core.leave()
+            self._core.storage_failed()
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        is_forgotten = kind is None and not self._has_ended and self._epoch != 0
-        self.leave()
+        is_forgotten = kind is None and not self._has_ended and self._core is not None
+        self._release()
         if is_forgotten:
             raise MisuseError(
                 "cannot acknowledge the write: the block ended without waiting for the replicas; "
-                "call permit.finish_at(offset) inside it, or permit.leave() if nothing was written"
+                "call permit.finish_at(offset) inside it, or permit.nothing_written()"
             )
+        if kind is None and self._has_failed:
+            raise self._uncertain("storage has failed")
+
+    def _release(self) -> None:
+        self._has_ended = True
+        if self._core is not None:
+            self._core.release()
+
+    def _uncertain(self, cause: str) -> UncertainError:
+        message = f"cannot acknowledge the write: {cause}; it may still take effect"
+        return UncertainError(message, token=self._epoch)
 
     def _end(self) -> None:
         if self._has_ended:
             raise MisuseError("cannot finish the permit: it is already finished or released")
         self._has_ended = True
 
-    def _end_at(self, offset: int) -> tuple[_core.Permit | _core.CopyPermit, int] | None:
+    def _end_at(self, offset: int) -> tuple[_core.GroupPermit, int] | None:
         """Ends the write. Returns the permit and the offset to wait for, if any."""
         self._end()
-        return None if self._core is None else (self._core, offset)
+        if self._core is None:
+            raise MisuseError(
+                "cannot acknowledge the write: its transaction was admitted as empty; request a "
+                "permit for the write"
+            )
+        return self._core, offset
 
     def _submit(self, offset: int, timeout: Duration, done: Completion) -> bool:
         """Starts ``finish_at`` without blocking. Returns true if there is nothing to wait for.
@@ -129,11 +157,7 @@ class BasePermit(NonCopyable):
 
         The caller raises this error itself, because the core notices the timeout only later.
         """
-        message = (
-            "cannot acknowledge the write: the replicas did not confirm it in time; it may still "
-            "take effect"
-        )
-        return UncertainError(message, token=self._epoch)
+        return self._uncertain("the replicas did not confirm it in time")
 
     def _finish_cooperatively(self, offset: int, timeout: Duration) -> None:
         # Wait in Python: a wait in the core would also block the gevent or eventlet greenlet
@@ -152,54 +176,61 @@ class BasePermit(NonCopyable):
             raise errors.pop()
 
 
-class WritePermit(BasePermit):
+class GroupPermit(BasePermit):
     """Permission for one write to a replica group. Any thread may finish it.
 
     Call :meth:`finish_at` inside the permit's ``with`` block, and acknowledge the write only after
-    it has returned. A block that ends normally without :meth:`finish_at`, :meth:`finish_local` or
-    :meth:`leave` raises ``MisuseError``, because the write may not have reached any replica.
+    it has returned. A block that ends normally without :meth:`finish_at`, :meth:`nothing_written`
+    or :meth:`storage_failed` raises ``MisuseError``.
 
     A client write to the same group that starts inside the block, on the same thread or task, is
     *nested* and shares the permit. A switchover therefore cannot reject the second half of a
     transaction. A nested :meth:`finish_at` does not wait. The outermost :meth:`finish_at` waits for
-    the nested write's offset too.
+    the nested write's offset too. It raises ``UncertainError`` if a nested write has failed or has
+    not ended, because that write's offset is then unknown.
     """
 
     def __init__(
         self,
         shards: _core.Shards,
-        core: _core.Permit | None,
+        core: _core.GroupPermit | None,
         *,
         covered: set[int] | None = None,
-        outer: WritePermit | None = None,
+        outer: GroupPermit | None = None,
     ) -> None:
-        shared = core if outer is None else outer._permit
-        super().__init__(shards, core, 0 if shared is None else shared.epoch)
-        self._permit: _core.Permit | None = shared
+        super().__init__(shards, core, 0 if core is None else core.epoch)
         self._outer = outer
         # The shards that have been admitted so far; None if nested writes may not share the permit.
         self._covered = covered
-        # The highest offset that nested writes have passed to `finish_at`. This permit's own
-        # `finish_at` includes that offset in its wait, and resets the field.
+        # The highest offset that nested writes have passed to `finish_at`.
         self._nested_offset: int | None = None
-        self._enclosing: WritePermit | None = None
+        self._open_nested = 0
+        self._enclosing: GroupPermit | None = None
         self._caller: object = None
 
-    def precommit(self) -> Verdict:
+    @property
+    def nested(self) -> bool:
+        """Whether an enclosing block owns the permit. Only that block may acknowledge the write."""
+        return self._outer is not None
+
+    def precommit(self) -> bool:
         """Returns whether the lease is still valid. Call it before the first irreversible step."""
-        if self._has_ended:
-            return Verdict.UNCERTAIN
-        return Verdict.HELD if self._permit is None else self._permit.precommit()
+        return not self._has_ended and (self._core is None or self._core.precommit())
 
-    def finish_local(self) -> None:
-        """Ends the write without waiting for any replica, so a failover may lose it.
+    def nothing_written(self) -> None:
+        super().nothing_written()
+        if self._outer is not None:
+            self._outer._open_nested -= 1
+        elif self._nested_offset is not None or self._open_nested:
+            raise MisuseError(
+                "cannot acknowledge the write: a nested write relies on this block to wait for the "
+                "replicas; end the block with permit.finish_at(offset)"
+            )
 
-        In an ``async`` group this equals :meth:`finish_at`, but needs no offset. In a ``sync``
-        group, never use it for a client's write. Raises ``UncertainError`` if the lease was lost.
-        """
-        verdict = self.precommit()
-        self._end()
-        self._require(self._core.finish() if isinstance(self._core, _core.Permit) else verdict)
+    def storage_failed(self) -> None:
+        super().storage_failed()
+        if self._outer is not None:
+            self._outer._has_failed = True
 
     def __enter__(self) -> Self:
         if self._covered is not None and self._caller is None:
@@ -215,42 +246,42 @@ class WritePermit(BasePermit):
         if _innermost.get() is self:
             _innermost.set(self._enclosing)
         super().__exit__(kind)
-        if kind is None and self._outer is None and self._nested_offset is not None:
-            raise MisuseError(
-                "cannot acknowledge the write: a nested write relies on this block to wait for the "
-                "replicas; end the block with permit.finish_at(offset)"
-            )
 
-    def _nest(self, shards: tuple[int, ...] = ()) -> WritePermit | None:
+    def _release(self) -> None:
+        self._has_ended = True
+        if self._outer is None:
+            super()._release()
+
+    def _nest(self, shards: tuple[int, ...] = ()) -> GroupPermit | None:
         """Returns a permit for a nested write, which shares this permit.
 
         Returns ``None`` if this permit cannot be shared, or if another group owns the shards.
         """
-        if self._permit is None or self._covered is None:
+        if self._core is None or self._covered is None:
             return None
+        if self._has_failed:
+            raise self._uncertain("storage has failed")
         # Check only the shards that the permit does not cover yet. The covered shards stay
         # writable, because a cutover waits for this permit.
         added = [shard for shard in shards if shard not in self._covered]
-        if added and not self._shards.extend(self._permit, added):
+        if added and not self._shards.extend(self._core, added):
             return None
         self._covered.update(added)
-        return WritePermit(self._shards, None, outer=self)
+        self._open_nested += 1
+        return GroupPermit(self._shards, self._core, outer=self)
 
-    def _end_at(self, offset: int) -> tuple[_core.Permit | _core.CopyPermit, int] | None:
-        offset, self._nested_offset = max(offset, self._nested_offset or 0), None
-        if self._outer is not None:
-            self._outer._nested_offset = max(offset, self._outer._nested_offset or 0)
-            self.finish_local()
-            return None
-        return super()._end_at(offset)
-
-    def _require(self, verdict: Verdict) -> None:
-        if not verdict:
-            message = (
-                "outcome unknown: the lease expired, was lost or changed during the write; "
-                "the write may still take effect, but do not acknowledge it"
-            )
-            raise UncertainError(message, token=self._epoch)
+    def _end_at(self, offset: int) -> tuple[_core.GroupPermit, int] | None:
+        write = super()._end_at(max(offset, self._nested_offset or 0))
+        if self._open_nested:
+            self._release()
+            raise self._uncertain("a nested write has failed or has not ended")
+        if self._outer is None:
+            return write
+        if not self._outer.precommit():
+            raise self._uncertain("the lease was lost, or the enclosing write has ended")
+        self._outer._nested_offset = max(offset, self._outer._nested_offset or 0)
+        self._outer._open_nested -= 1
+        return None
 
 
 class CopyPermit(BasePermit):
@@ -261,9 +292,9 @@ class CopyPermit(BasePermit):
     only then confirm the batch to the source.
     """
 
-    def __init__(self, shards: _core.Shards, core: _core.CopyPermit) -> None:
+    def __init__(self, shards: _core.Shards, core: _core.GroupPermit, group: str) -> None:
         super().__init__(shards, core, core.epoch)
-        self._group = core.group
+        self._group = group
 
     @property
     def group(self) -> str:

@@ -23,7 +23,7 @@ from tenure._aio_grant import Grant, Grants, Lost, on_loop
 from tenure._aio_granter import Granter
 from tenure._aio_locks import Lock
 from tenure._aio_orchestrator import Orchestrator, Task
-from tenure._aio_replica import CopyPermit, Host, Replica, WritePermit
+from tenure._aio_replica import CopyPermit, GroupPermit, Host, Replica
 from tenure._aio_shards import Shards
 from tenure._aio_threads import current_task_owner, open_in_thread, to_thread
 from tenure._aio_watch import LeaderWatch, PeerWatch, Watch
@@ -79,6 +79,7 @@ __all__ = [
     "Grant",
     "Granter",
     "Grants",
+    "GroupPermit",
     "LeaderWatch",
     "Leadership",
     "Lock",
@@ -94,7 +95,6 @@ __all__ = [
     "Task",
     "Verdict",
     "Watch",
-    "WritePermit",
     "connect",
 ]
 

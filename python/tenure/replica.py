@@ -34,7 +34,7 @@ from tenure import _core
 from tenure._grant import BaseNode, keep_open, mark_closed
 from tenure._host import OPTION_DURATIONS, HostRunner, to_json
 from tenure._noncopyable import NonCopyable
-from tenure._permits import WritePermit, enclosing_scopes
+from tenure._permits import GroupPermit, enclosing_scopes
 from tenure._typing import Self, Unpack
 from tenure.types import Duration
 
@@ -43,6 +43,7 @@ __all__ = [
     "RESYNCING",
     "UNKNOWN",
     "CallbackError",
+    "GroupPermit",
     "GroupStatus",
     "NoPosition",
     "Position",
@@ -53,7 +54,6 @@ __all__ = [
     "ReplicaStatus",
     "ShardLocation",
     "Upstream",
-    "WritePermit",
 ]
 
 
@@ -298,21 +298,21 @@ class Replica(NonCopyable):
         """Registers the node and starts calling the host. No callback runs before this call."""
         self._shards.start()
 
-    def write(self, *, empty: bool = False) -> WritePermit:
+    def write(self, *, empty: bool = False) -> GroupPermit:
         """Admits a client's write: ``with replica.write() as permit:``. It never blocks.
 
         Store ``permit.epoch`` with the write, and call ``permit.finish_at(offset)`` inside the
         block. Raises ``DeniedError`` unless this node is the primary; see :meth:`primary`.
 
         Pass ``empty=True`` for a transaction that writes nothing. It is admitted on any replica,
-        and finishing it is optional and never waits.
+        and its permit needs no ending. ``finish_at`` on that permit raises ``MisuseError``.
         """
         if empty:
-            return WritePermit(self._shards, None)
+            return GroupPermit(self._shards, None)
         for scope in enclosing_scopes(self._shards):
             if nested := scope._nest():
                 return nested
-        return WritePermit(self._shards, self._core.enter(), covered=set())
+        return GroupPermit(self._shards, self._core.enter(), covered=set())
 
     def check(self) -> bool:
         """Returns whether a write would be admitted now. It takes no permit."""

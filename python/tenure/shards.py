@@ -32,12 +32,12 @@ from tenure import _core
 from tenure._grant import BaseNode, keep_open, mark_closed
 from tenure._host import OPTION_DURATIONS, HostRunner, to_json
 from tenure._noncopyable import NonCopyable
-from tenure._permits import CopyPermit, WritePermit, enclosing_scopes
+from tenure._permits import CopyPermit, GroupPermit, enclosing_scopes
 from tenure._schedule import EPOCH
 from tenure._settings import milliseconds
 from tenure._threads import now
 from tenure._typing import Self, Unpack
-from tenure.enums import CopyOutcome, WriteClass
+from tenure.enums import CopyOutcome
 from tenure.replica import (
     REPLICA_METHODS,
     GroupStatus,
@@ -336,45 +336,43 @@ class Shards(NonCopyable):
         """
         self._core.start()
 
-    def enter(self, *shards: int) -> WritePermit:
+    def enter(self, *shards: int) -> GroupPermit:
         """Admits a client's write to shards of one group: ``with shards.enter(shard) as permit:``.
 
         Store ``permit.epoch`` with the write, and call ``permit.finish_at(offset)`` inside the
-        block; see :class:`tenure.replica.WritePermit`. This method never blocks.
+        block; see :class:`tenure.replica.GroupPermit`. This method never blocks.
 
         Without any shard, the transaction is empty or read-only. It is admitted on any node, and
-        finishing it is optional and never waits.
+        its permit needs no ending. ``finish_at`` on that permit raises ``MisuseError``.
 
         Raises ``DeniedError`` if the write is rejected. Its ``reason`` is ``away`` if another group
         owns a shard, ``frozen`` during a cutover, ``unknown_shard``, or the reason why the group's
         gate is closed. Call :meth:`redirect` to decide what to do with the request.
         """
         if not shards:
-            return WritePermit(self._core, None)
+            return GroupPermit(self._core, None)
         for scope in enclosing_scopes(self._core):
             if nested := scope._nest(shards):
                 return nested
         permit = self._core.enter(shards[0], list(shards[1:]))
-        return WritePermit(self._core, permit, covered=set(shards))
+        return GroupPermit(self._core, permit, covered=set(shards))
 
-    def enter_all(self, group: str) -> WritePermit:
+    def enter_all(self, group: str) -> GroupPermit:
         """Admits a client's write to all shards of a group, such as ``FLUSHALL``.
 
         Raises ``DeniedError``. Its ``reason`` is ``migrating`` while shards migrate from or to the
         group, ``away`` if this node has no replica of it, or the reason why its gate is closed.
         """
-        return WritePermit(self._core, self._core.enter_all(group), covered=set())
+        return GroupPermit(self._core, self._core.enter_all(group), covered=set())
 
-    def enter_group(
-        self, group: str, write_class: WriteClass | str = WriteClass.DEFERRABLE
-    ) -> WritePermit:
+    def enter_group(self, group: str) -> GroupPermit:
         """Admits an internal write to a group, such as the deletions of ``drop_shards``.
 
         It does not check shard ownership, so never use it for a client's write or for copied data.
         Raises ``InvalidArgumentError`` if this node has no replica of the group, and the same
         exceptions as :meth:`tenure.Gate.write`.
         """
-        return WritePermit(self._core, self._core.enter_group(group, write_class))
+        return GroupPermit(self._core, self._core.enter_group(group))
 
     def enter_copy(self, migration: int, epoch: int, *, timeout: Duration = 10.0) -> CopyPermit:
         """Admits a batch of copied data, on the target of a migration.
@@ -385,7 +383,7 @@ class Shards(NonCopyable):
         primary, or the migration has cut over or finished. Raises ``AgainError`` if the batch still
         cannot be written after ``timeout``, and the same exceptions as :meth:`tenure.Gate.write`.
         """
-        return CopyPermit(self._core, self._core.enter_copy(migration, epoch, timeout))
+        return CopyPermit(self._core, *self._core.enter_copy(migration, epoch, timeout))
 
     def confirmed(self, group: str, replica_id: int, position: Position) -> None:
         """Records that a replica has confirmed the log up to ``position``.

@@ -66,6 +66,8 @@ class GateStatus(TypedDict):
     """Writes admitted only because the gate is in log-only mode."""
     passed_recent: int
     uncertain: int
+    storage_failures: int
+    """Writes to a replica group that ended with ``storage_failed()``."""
     round_trip_us: int | None
     min_remaining_us: int | None
     recent_min_remaining_us: int | None

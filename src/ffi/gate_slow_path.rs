@@ -82,7 +82,8 @@ pub extern "C" fn tenure_gate_clock_slow_v2() -> u64 {
 pub unsafe extern "C" fn tenure_gate_finish_slow_v2(permit: *mut RawPermit) -> i32 {
     catch_panic(UNCERTAIN, || {
         // SAFETY: the permit is NULL or used only by the calling thread.
-        unsafe { permit.as_mut() }.map_or(UNCERTAIN, |permit| code(gate::finish_slow(permit)))
+        unsafe { permit.as_mut() }
+            .map_or(UNCERTAIN, |permit| verdict_to_c(gate::finish_slow(permit)))
     })
 }
 
@@ -90,7 +91,8 @@ pub unsafe extern "C" fn tenure_gate_finish_slow_v2(permit: *mut RawPermit) -> i
 pub unsafe extern "C" fn tenure_gate_precommit_slow_v2(permit: *const RawPermit) -> i32 {
     catch_panic(UNCERTAIN, || {
         // SAFETY: guaranteed by the caller.
-        unsafe { permit.as_ref() }.map_or(UNCERTAIN, |permit| code(gate::precommit_slow(permit)))
+        unsafe { permit.as_ref() }
+            .map_or(UNCERTAIN, |permit| verdict_to_c(gate::precommit_slow(permit)))
     })
 }
 
@@ -155,7 +157,7 @@ fn catch_panic<R>(fallback: R, body: impl FnOnce() -> R) -> R {
     })
 }
 
-fn code(verdict: Verdict) -> i32 {
+pub(super) fn verdict_to_c(verdict: Verdict) -> i32 {
     match verdict {
         Verdict::Held => HELD,
         Verdict::Uncertain => UNCERTAIN,

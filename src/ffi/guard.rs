@@ -91,6 +91,22 @@ pub(super) fn guard_or<R>(fallback: R, body: impl FnOnce() -> R) -> R {
     })
 }
 
+/// Like [`guard_or`], but passes the message of a panic to `poison`.
+pub(super) fn guard_or_poison<R>(
+    fallback: R,
+    poison: impl FnOnce(&str),
+    body: impl FnOnce() -> R,
+) -> R {
+    let run = AssertUnwindSafe(|| {
+        inject::call();
+        body()
+    });
+    catch_unwind(run).unwrap_or_else(|payload| {
+        catch_and_discard(|| poison(panicked(payload).message()));
+        fallback
+    })
+}
+
 /// Runs `body` and discards any panic.
 pub(super) fn catch_and_discard(body: impl FnOnce()) {
     if let Err(payload) = catch_unwind(AssertUnwindSafe(body)) {

@@ -27,11 +27,11 @@ mod foreign;
 mod gate;
 mod gate_slow_path;
 mod granter;
+mod group_slow_path;
 mod guard;
 mod handover;
 mod hazard;
 mod holders;
-#[cfg(feature = "cluster")]
 mod host_slot;
 mod inject;
 mod lock;

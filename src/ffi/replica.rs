@@ -1,18 +1,18 @@
 //! Automatic failover for a database that replicates its own log.
 //!
 //! A group is a primary and its replicas. The host implements three callbacks, and admits client
-//! writes through the group's gate (tenure/permit.h). Tenure elects the replica with the most
+//! writes through the group's gate (tenure/group_permit.h). Tenure elects the replica with the most
 //! complete log, and makes the other replicas follow the new primary.
 //!
 //! @code
 //!   tenure_replica_open(node, group, &host, &opts, &replica, &err);
-//!   tenure_replica_gate(replica, &cell, &err);
+//!   tenure_replica_gate(replica, &gate, &err);
 //!   tenure_replica_start(replica, &err);
 //!   // Once per group: tenure_replica_create_group(), or the command `tenure group create`.
 //!
-//!   if (tenure_gate_enter(cell, &permit) != TENURE_REASON_NONE) return redirect(client);
+//!   if (tenure_group_enter(gate, &permit) != TENURE_REASON_NONE) return redirect(client);
 //!   uint64_t offset = write(batch, permit.epoch);
-//!   if (tenure_replica_finish_at(replica, &permit, offset, 5000, NULL) == TENURE_OK)
+//!   if (tenure_group_finish_at(&permit, offset, 5000) == TENURE_VERDICT_HELD)
 //!     acknowledge(client);
 //!   else report_unknown_outcome(client);
 //! @endcode
@@ -38,7 +38,7 @@ use super::schedule::{map_from_c, string_from_c, strings_from_c};
 use super::shards::{NAME_MAX, close_and_release};
 use super::table::{self, HandleObject};
 use crate::base::{Error, Result};
-use crate::gate::GateCell;
+use crate::gate::RawGroupGate;
 use crate::replication::{
     GroupSpec, Replica, ReplicationMode, RouteCommand, ShardLocation, ShardOptions,
 };
@@ -249,14 +249,14 @@ pub unsafe extern "C" fn tenure_replica_create_group(
     })
 }
 
-/// Returns the cell of the group's gate: the block of memory that the inline functions of
-/// tenure/permit.h use. The gate admits writes only while this node is the primary.
+/// Returns the group's gate, for the inline functions of tenure/group_permit.h. The gate admits
+/// writes only while this node is the primary.
 ///
 /// Call it through the macro tenure_replica_gate(), which supplies the first argument.
 ///
 /// @param gate_layout TENURE_GATE_LAYOUT_ID.
 /// @param replica Replica handle.
-/// @param out_cell Receives the cell, which remains readable for the lifetime of the process.
+/// @param out_gate Receives the gate, which remains usable for the lifetime of the process.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_ABI_MISMATCH. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and non-blocking. May be called from a callback.
@@ -264,14 +264,14 @@ pub unsafe extern "C" fn tenure_replica_create_group(
 pub unsafe extern "C" fn tenure_replica_gate_abi(
     gate_layout: u64,
     replica: tenure_replica,
-    out_cell: *mut *const GateCell,
+    out_gate: *mut RawGroupGate,
     err: *mut tenure_error,
 ) -> i32 {
     guard_on(replica.id, err, |r: &ReplicaObject| {
         check_abi("gate layout", gate_layout, GATE_LAYOUT_ID)?;
-        let out = OutParameter::required(out_cell, "out_cell")?;
+        let out = OutParameter::required(out_gate, "out_gate")?;
         // SAFETY: guaranteed by the caller.
-        unsafe { out.set(r.replica.gate().as_ptr()) };
+        unsafe { out.set(r.replica.gate().into()) };
         Ok(())
     })
 }

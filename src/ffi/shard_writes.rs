@@ -1,4 +1,4 @@
-//! Writes that wait for replicas, and the permits for writes that are not routed by shard.
+//! Confirmations from replicas, and the permits for writes that are not routed by shard.
 
 use std::ffi::{c_char, c_void};
 use std::sync::{Arc, Mutex};
@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use super::args::{OutParameter, text};
 use super::base::{tenure_bytes, tenure_error};
+use super::group_slow_path::{VerdictDelivery, tenure_write_fn};
 use super::guard::{guard_blocking, guard_clone, guard_free, guard_on};
 use super::log::check_may_block;
 use super::owned::TextOut;
 use super::reason::tenure_reason;
 use super::replica_host::tenure_log_position;
-use super::replica_writes::{require_held, take_permit, tenure_write_fn, write_callback};
 use super::shards::{NAME_MAX, ShardsObject, tenure_shards};
 use super::table::{self, HandleObject};
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
-use crate::gate::RawPermit;
+use crate::gate::{RawGroupPermit, Verdict};
 use crate::replication::{CopyPermit, Shards};
 
 #[derive(Clone)]
@@ -37,6 +37,17 @@ impl HandleObject for CopyPermitObject {
 impl CopyPermitObject {
     fn take(&self) -> Result<CopyPermit> {
         lock(&self.permit).take().ok_or_else(finished_error)
+    }
+}
+
+fn require_held(verdict: Verdict) -> Result<()> {
+    match verdict {
+        Verdict::Held => Ok(()),
+        Verdict::Uncertain => Err(Error::new(
+            Status::Uncertain,
+            "cannot acknowledge the write: the lease was lost, or a replica did not confirm it in \
+             time; report its outcome as unknown",
+        )),
     }
 }
 
@@ -79,62 +90,6 @@ pub unsafe extern "C" fn tenure_shards_confirmed(
     })
 }
 
-/// Finishes a write, and waits until it may be acknowledged. This is tenure_replica_finish_at() for
-/// any of the node's groups. For a #tenure_route_permit, pass its `gate` field.
-///
-/// @param shards Shards handle.
-/// @param permit A permit of the group's gate. It is released even if the call fails.
-/// @param offset End of the write in the local log.
-/// @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK if the write may be acknowledged; #TENURE_ERR_UNCERTAIN after the timeout, or
-///   if the lease was lost; or a common error.
-/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_finish_at(
-    shards: tenure_shards,
-    permit: *mut RawPermit,
-    offset: u64,
-    timeout_ms: u64,
-    err: *mut tenure_error,
-) -> i32 {
-    // SAFETY: guaranteed by the caller.
-    let permit = unsafe { take_permit(permit) };
-    guard_blocking(shards.id, err, |s: ShardsObject| {
-        require_held(s.0.finish_at(permit?, offset, Duration::from_millis(timeout_ms)))
-    })
-}
-
-/// Like tenure_shards_finish_at(), but passes the verdict to a callback instead of waiting.
-///
-/// @param shards Shards handle.
-/// @param permit A permit of the group's gate. It is released even if the call fails.
-/// @param offset End of the write in the local log.
-/// @param timeout_ms Maximum wait for replicas in ms, or TENURE_FOREVER.
-/// @param done Receives the verdict. It is not called if this function fails.
-/// @param user Passed to the callback.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
-/// @note Thread-safe and non-blocking. May be called from a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_finish_at_async(
-    shards: tenure_shards,
-    permit: *mut RawPermit,
-    offset: u64,
-    timeout_ms: u64,
-    done: tenure_write_fn,
-    user: *mut c_void,
-    err: *mut tenure_error,
-) -> i32 {
-    // SAFETY: guaranteed by the caller.
-    let permit = unsafe { take_permit(permit) };
-    guard_clone(shards.id, err, |s: ShardsObject| {
-        let timeout = Duration::from_millis(timeout_ms);
-        s.0.finish_at_async(permit?, offset, timeout, write_callback(done, user)?);
-        Ok(())
-    })
-}
-
 /// Requests a permit for a client write to all shards of a group, such as `FLUSHALL`. Unlike
 /// tenure_route_enter(), this function locks a mutex.
 ///
@@ -152,7 +107,7 @@ pub unsafe extern "C" fn tenure_shards_finish_at_async(
 pub unsafe extern "C" fn tenure_shards_enter_all(
     shards: tenure_shards,
     group: tenure_bytes,
-    out_permit: *mut RawPermit,
+    out_permit: *mut RawGroupPermit,
     out_reason: *mut i32,
     err: *mut tenure_error,
 ) -> i32 {
@@ -161,8 +116,8 @@ pub unsafe extern "C" fn tenure_shards_enter_all(
         let out_reason = OutParameter::required(out_reason, "out_reason")?;
         // SAFETY: guaranteed by the caller.
         let (permit, reason) = match s.0.enter_all(unsafe { text(group, "group", NAME_MAX)? }) {
-            Ok(permit) => (permit.into_raw(), tenure_reason::None as i32),
-            Err(denial) => (RawPermit::default(), denial.code()),
+            Ok(permit) => (permit.into(), tenure_reason::None as i32),
+            Err(denial) => (RawGroupPermit::default(), denial.code()),
         };
         // SAFETY: guaranteed by the caller.
         unsafe {
@@ -287,10 +242,31 @@ pub unsafe extern "C" fn tenure_copy_permit_finish_at_async(
     err: *mut tenure_error,
 ) -> i32 {
     guard_clone(permit.id, err, |p: CopyPermitObject| {
-        let done = write_callback(done, user)?;
-        p.take()?.finish_at_async(offset, Duration::from_millis(timeout_ms), done);
+        if done.is_none() {
+            return Err(Error::invalid("done", "is NULL"));
+        }
+        let permit = p.take()?;
+        let delivery = VerdictDelivery::new(done, user)?;
+        let done = Box::new(|verdict| delivery.send(verdict));
+        permit.finish_at_async(offset, Duration::from_millis(timeout_ms), done);
         Ok(())
     })
+}
+
+/// Releases the permit of a batch that the host's storage could not write. See
+/// tenure_group_storage_failed().
+///
+/// @param permit Permit handle. It must still be freed.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_MISUSE if the permit has been finished. Otherwise #TENURE_OK or a common
+///   error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_copy_permit_storage_failed(
+    permit: tenure_copy_permit,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_clone(permit.id, err, |p: CopyPermitObject| p.take().map(CopyPermit::storage_failed))
 }
 
 /// Frees the handle. An unfinished permit is released, and its batch must not be confirmed.

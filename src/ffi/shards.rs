@@ -26,7 +26,7 @@ use super::shard_host::{SHARD_HOST_MIN_SIZE, require_shard_callbacks, tenure_sha
 use super::table;
 use super::table::HandleObject;
 use crate::base::Result;
-use crate::gate::{GateCell, ROUTE_GATE_BITS, RouteCells, RouteState};
+use crate::gate::{ROUTE_GATE_BITS, RawGroupGate, RouteCells, RouteState};
 use crate::replication::{LoadWeights, ShardHost, ShardOptions, Shards};
 
 /// Size of `tenure_shards_opts` in its first release.
@@ -247,9 +247,8 @@ pub unsafe extern "C" fn tenure_shards_routes_abi(
     })
 }
 
-/// Returns the cell of a group's gate: the memory that the inline permit functions check. Use the
-/// cell to take permits for writes to shards that the group does not own, such as deleting their
-/// data. Request those permits with #TENURE_WRITE_CLASS_DEFERRABLE. Client writes use
+/// Returns a group's gate, for the inline functions of tenure/group_permit.h. Use it for writes to
+/// shards that the group does not own, such as deleting their data. Client writes use
 /// tenure_route_enter(), and incoming copies use tenure_shards_enter_copy().
 ///
 /// Call it through the macro tenure_shards_gate(), which supplies the first argument.
@@ -257,7 +256,7 @@ pub unsafe extern "C" fn tenure_shards_routes_abi(
 /// @param gate_layout TENURE_GATE_LAYOUT_ID.
 /// @param shards Shards handle.
 /// @param group Group name.
-/// @param out_cell Receives the cell. See tenure_gate_cell_of().
+/// @param out_gate Receives the gate, which remains usable for the lifetime of the process.
 /// @param err Receives error details. May be NULL.
 /// @return #TENURE_ERR_ABI_MISMATCH; #TENURE_ERR_INVALID_ARGUMENT if this node has no replica of
 ///   the group, or has not learned of its replica yet. Otherwise #TENURE_OK or a common error.
@@ -267,16 +266,16 @@ pub unsafe extern "C" fn tenure_shards_gate_abi(
     gate_layout: u64,
     shards: tenure_shards,
     group: tenure_bytes,
-    out_cell: *mut *const GateCell,
+    out_gate: *mut RawGroupGate,
     err: *mut tenure_error,
 ) -> i32 {
     guard_on(shards.id, err, |s: &ShardsObject| {
         check_abi("gate layout", gate_layout, GATE_LAYOUT_ID)?;
-        let out = OutParameter::required(out_cell, "out_cell")?;
+        let out = OutParameter::required(out_gate, "out_gate")?;
         // SAFETY: guaranteed by the caller.
         let gate = s.0.gate(unsafe { name(group, "group")? })?;
         // SAFETY: guaranteed by the caller.
-        unsafe { out.set(gate.as_ptr()) };
+        unsafe { out.set(gate.into()) };
         Ok(())
     })
 }

@@ -236,6 +236,8 @@ pub struct GateCell<P: Platform = NativePlatform> {
     pub epoch_seen: P::U64,
     /// Number of slots of a [`super::SharedGate`], or 0 in a process's own cell.
     pub shared_slots: P::U32,
+    /// The epoch in which this node is the primary of an `async` group, or 0.
+    pub async_epoch: P::U64,
     /// Rejected writes, indexed by [`DenialReason`].
     pub rejected: [P::U64; 16],
     /// Writes admitted only because the gate is in log-only mode.
@@ -247,6 +249,10 @@ pub struct GateCell<P: Platform = NativePlatform> {
     pub attached: P::U64,
     /// In a shared gate, the PID namespace (high half) and PID (low half) of its owner, or 0.
     pub owner: P::U64,
+    /// Writes that ended with [`super::GroupPermit::storage_failed`].
+    pub storage_failures: P::U64,
+    /// In a process's own cell, the address of the gate's entry in the list of all gates.
+    pub list_node: P::U64,
 }
 
 /// One of a thread's two sets of permit counters. The sets are called *phases*; see
@@ -302,11 +308,14 @@ impl<P: Platform> GateCell<P> {
             injected: P::U64::new(0),
             epoch_seen: P::U64::new(0),
             shared_slots: P::U32::new(0),
+            async_epoch: P::U64::new(0),
             rejected: std::array::from_fn(|_| P::U64::new(0)),
             passed: P::U64::new(0),
             uncertain: P::U64::new(0),
             attached: P::U64::new(0),
             owner: P::U64::new(0),
+            storage_failures: P::U64::new(0),
+            list_node: P::U64::new(0),
         }
     }
 }

@@ -69,6 +69,8 @@ pub struct RejectionCounts {
     pub passed: u64,
     /// Writes that finished without a provably valid lease.
     pub uncertain: u64,
+    /// Writes to a replica group that the host's storage could not complete.
+    pub storage_failures: u64,
 }
 
 impl RejectionCounts {
@@ -94,6 +96,7 @@ impl GateEvent {
             GateEvent::Rejected(counts) => {
                 counts.passed != 0
                     || counts.uncertain != 0
+                    || counts.storage_failures != 0
                     || counts.by_reason.iter().any(|(reason, _)| *reason == DenialReason::Clock)
             }
         }
@@ -131,6 +134,7 @@ impl fmt::Display for GateEvent {
                 let unsafe_writes = [
                     ("writes admitted without a lease", counts.passed),
                     ("writes that may have outlived the lease", counts.uncertain),
+                    ("writes that failed in storage", counts.storage_failures),
                 ];
                 let unsafe_writes = unsafe_writes.into_iter().filter(|(_, n)| *n != 0);
                 let parts = denied.chain(unsafe_writes.map(|(what, n)| format!("{what}: {n}")));

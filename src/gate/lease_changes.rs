@@ -422,6 +422,7 @@ impl Publisher {
             passed: rejections.passed,
             passed_recent: counters.recent_passed.within(1, rejections.passed, now_ns),
             uncertain: rejections.uncertain,
+            storage_failures: rejections.storage_failures,
             round_trip_us: self.counters.round_trip_ns.map(|ns| ns / 1_000),
             min_remaining_us: self.counters.min_remaining_ns.map(|ns| ns / 1_000),
             recent_min_remaining_us: counters.recent_remaining_ns.get(now_ns).map(|ns| ns / 1_000),

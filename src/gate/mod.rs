@@ -16,7 +16,7 @@
 //!
 //! Rust writers use [`GateRef`]; C and C++ writers use `include/tenure/permit.h`. For a planned
 //! switchover, a drain stops admission and waits for all outstanding permits. A [`SharedGate`]
-//! extends a gate to writers in other processes.
+//! extends a gate to writers in other processes. The writers of a replica group use [`GroupGate`].
 //!
 //! # Why it is safe
 //! - The holder starts its TTL timer before the lease's issuer (the ledger or a controller) does,
@@ -40,6 +40,7 @@ mod cell;
 mod drain;
 mod epochs;
 mod event;
+mod group;
 mod lease;
 mod lease_changes;
 mod nonces;
@@ -65,6 +66,8 @@ pub use cell::{
 };
 pub use epochs::{EpochStore, MemoryEpochs};
 pub use event::{GateEvent, RejectionCounts};
+pub use group::{GroupGate, GroupPermit, RawGroupGate, RawGroupPermit, WriteCallback};
+pub(crate) use group::{ReplicaWaiter, wait_for_verdict};
 pub use lease::{GrantReply, Heartbeat, HeartbeatRejection, HeartbeatReply};
 pub use options::{ClockPolicy, GateMode, GateOptions, OnExpiry};
 pub use permit::{GateRef, Permit, RawPermit, Verdict};

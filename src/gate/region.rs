@@ -17,9 +17,10 @@ use std::sync::atomic::{
     AtomicBool, AtomicPtr,
     Ordering::{Acquire, Relaxed, Release},
 };
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use super::cell::{CounterSlot, GateCell, PermitCounters, SLOTS, SLOTS_OFFSET, STRIPES};
+use super::group::ReplicaWaiter;
 use super::permit::GateRef;
 use crate::base::platform::{self, ClockFn};
 use crate::base::{Clock, Error, Result};
@@ -69,6 +70,15 @@ pub(super) fn map() -> Result<GateRef> {
 struct GateListNode {
     cell: *mut GateCell,
     next: *mut GateListNode,
+    waiter: OnceLock<Weak<dyn ReplicaWaiter>>,
+}
+
+/// Returns the place that holds a gate's [`ReplicaWaiter`]. Returns `None` in a forked child, where
+/// another thread may have held the waiter's mutex during the fork.
+pub(super) fn waiter(cell: GateRef) -> Option<&'static OnceLock<Weak<dyn ReplicaWaiter>>> {
+    let entry = cell.fields().list_node.load(Relaxed) as usize as *const GateListNode;
+    // SAFETY: a nonzero address came from `register`, whose entries are never freed.
+    unsafe { entry.as_ref() }.map(|entry| &entry.waiter)
 }
 
 /// Set if MADV_WIPEONFORK has failed for any gate.
@@ -84,7 +94,10 @@ static LIST: AtomicPtr<GateListNode> = AtomicPtr::new(std::ptr::null_mut());
 
 /// Registers a gate with [`wipe_all`]. Like the gate's memory, the entry is never freed.
 fn register(cell: *mut GateCell) {
-    let entry = Box::into_raw(Box::new(GateListNode { cell, next: LIST.load(Relaxed) }));
+    let node = GateListNode { cell, next: LIST.load(Relaxed), waiter: OnceLock::new() };
+    let entry = Box::into_raw(Box::new(node));
+    // SAFETY: the caller has initialised the cell.
+    unsafe { &*cell }.list_node.store(entry as u64, Relaxed);
     // SAFETY: this thread has exclusive access to the entry until the exchange succeeds.
     while let Err(first) =
         LIST.compare_exchange_weak(unsafe { (*entry).next }, entry, Release, Relaxed)

@@ -17,9 +17,11 @@
 use std::ptr::NonNull;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicPtr, AtomicU32, AtomicU64};
+use std::time::Duration;
 
 use super::cell::{DenialReason, GateCell};
-use super::permit::{GateRef, Permit, Verdict};
+use super::group::{GroupGate, GroupPermit};
+use super::permit::{GateRef, Verdict};
 use crate::base::{Error, Result, Status};
 
 /// Maximum number of gates in a routing table.
@@ -159,7 +161,7 @@ impl RouteRef {
     }
 
     /// Decodes a routing entry, and returns its gate if the shard is open.
-    fn decode(self, word: u64) -> std::result::Result<GateRef, RouteDenial> {
+    fn decode(self, word: u64) -> std::result::Result<GroupGate, RouteDenial> {
         match (word >> ROUTE_GATE_BITS) & 3 {
             1 => return Err(RouteDenial::Away),
             2 => {}
@@ -170,7 +172,7 @@ impl RouteRef {
         // SAFETY: `gates` has `ROUTED_GATES` items, each of which is NULL or a gate's cell.
         let gate = unsafe { (*self.cells().gates.add(index)).load(Acquire) };
         // SAFETY: as above.
-        unsafe { GateRef::from_raw(gate) }.ok_or(RouteDenial::Away)
+        unsafe { GateRef::from_raw(gate) }.map(GroupGate).ok_or(RouteDenial::Away)
     }
 
     /// Requests a permit for a client write to `shard`.
@@ -186,7 +188,7 @@ impl RouteRef {
             // If the entry changed, a grace period may have missed this permit. Drop the permit and
             // retry.
             if atomic.load(Acquire) == word {
-                return Ok(RoutePermit { permit, routes: self, gate });
+                return Ok(RoutePermit { permit, routes: self, gate, shard });
             }
         }
     }
@@ -196,7 +198,7 @@ impl RouteRef {
     ///
     /// # Errors
     /// The reason why the routing entry rejects writes.
-    pub fn gate(self, shard: u32) -> std::result::Result<GateRef, RouteDenial> {
+    pub fn gate(self, shard: u32) -> std::result::Result<GroupGate, RouteDenial> {
         self.decode(self.entry(shard).ok_or(RouteDenial::Unknown)?.load(Acquire))
     }
 
@@ -224,9 +226,10 @@ fn stamp(word: u64, epoch: u64) -> u64 {
 #[derive(Debug)]
 #[must_use = "a permit is counted as a write in flight until it is finished or dropped"]
 pub struct RoutePermit {
-    permit: Permit,
+    permit: GroupPermit,
     routes: RouteRef,
-    gate: GateRef,
+    gate: GroupGate,
+    shard: u32,
 }
 
 impl RoutePermit {
@@ -235,22 +238,28 @@ impl RoutePermit {
         self.permit.epoch()
     }
 
-    /// Extends the permit to another shard of the same group.
+    /// Extends the permit to another shard of the same group. The shard for which the permit was
+    /// issued is admitted even while it is frozen, because its cutover waits for this permit.
     ///
     /// # Errors
     /// Same as [`RouteRef::enter`]; [`RouteDenial::Away`] if the shard belongs to another group.
     pub fn extend(&self, shard: u32) -> std::result::Result<(), RouteDenial> {
-        if self.routes.gate(shard)? == self.gate { Ok(()) } else { Err(RouteDenial::Away) }
+        if shard == self.shard || self.routes.gate(shard)? == self.gate {
+            Ok(())
+        } else {
+            Err(RouteDenial::Away)
+        }
     }
 
-    /// Converts to a plain gate permit, which covers the same shards but cannot be extended.
-    pub fn into_gate_permit(self) -> Permit {
+    /// Converts to a permit that covers the same shards but cannot be extended.
+    pub fn into_group_permit(self) -> GroupPermit {
         self.permit
     }
 
-    /// Releases the permit and returns the verdict. See [`Permit::finish`].
-    pub fn finish(self) -> Verdict {
-        self.permit.finish()
+    /// See [`GroupPermit::finish_at`]. For the other endings, call
+    /// [`RoutePermit::into_group_permit`].
+    pub fn finish_at(self, offset: u64, timeout: Duration) -> Verdict {
+        self.permit.finish_at(offset, timeout)
     }
 }
 

@@ -98,6 +98,8 @@ pub struct GateStatus {
     pub passed_recent: u64,
     /// Writes that finished without a provably valid lease (their outcome is uncertain).
     pub uncertain: u64,
+    /// Writes to a replica group that the host's storage could not complete.
+    pub storage_failures: u64,
     /// Latency of the last renewal in microseconds, from sending the request (or issuing the
     /// heartbeat's nonce) to acceptance. This much of the TTL had already elapsed when the renewal
     /// arrived.
@@ -162,6 +164,7 @@ pub(super) fn rejections(cell: GateRef) -> RejectionCounts {
         by_reason: DenialReason::ALL.into_iter().map(count).filter(|(_, n)| *n != 0).collect(),
         passed: sum(&|fields| fields.passed.load(Relaxed)),
         uncertain: sum(&|fields| fields.uncertain.load(Acquire)),
+        storage_failures: sum(&|fields| fields.storage_failures.load(Relaxed)),
     }
 }
 
@@ -178,5 +181,6 @@ pub(super) fn since(old: &RejectionCounts, new: &RejectionCounts) -> RejectionCo
             .collect(),
         passed: new.passed - old.passed,
         uncertain: new.uncertain - old.uncertain,
+        storage_failures: new.storage_failures - old.storage_failures,
     }
 }

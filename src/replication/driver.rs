@@ -255,14 +255,11 @@ impl ShardDriver {
     }
 
     /// Returns what this node's writes to a group must wait for.
-    pub fn ack_rule(&self, group: &str) -> AckRule {
-        let rule = || {
-            let row = self.table.group(group)?;
-            let primary = self.groups.get(group)?.primary()?;
-            let floor = self.progress.get(&row.id).and_then(|(_, progress)| progress.floor);
-            Some(primary.ack_rule(row, floor))
-        };
-        rule().unwrap_or_default()
+    pub fn ack_rule(&self, group: &str) -> Option<AckRule> {
+        let row = self.table.group(group)?;
+        let primary = self.groups.get(group)?.primary()?;
+        let floor = self.progress.get(&row.id).and_then(|(_, progress)| progress.floor);
+        Some(primary.ack_rule(row, floor))
     }
 
     /// Admits a batch of copied data for migration `id`. This node must be the target group's

@@ -19,6 +19,7 @@
     <elf-symbol name='abi_tenure_copy_permit_finish_at_async' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_copy_permit_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_copy_permit_group' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_copy_permit_storage_failed' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_election_campaign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_election_leader' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_election_proclaim' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -74,7 +75,11 @@
     <elf-symbol name='abi_tenure_granter_promote' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_granter_resign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_granter_term' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_group_finish_at_async_slow_v2' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_group_finish_at_slow_v2' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_group_storage_failed_slow_v2' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_log_set' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_log_warn' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_acl' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_client_usage' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_close' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -139,8 +144,6 @@
     <elf-symbol name='abi_tenure_replica_close' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_confirmed' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_create_group' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_replica_finish_at' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_replica_finish_at_async' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_gate_abi' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_open' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -180,8 +183,6 @@
     <elf-symbol name='abi_tenure_shards_enter_copy' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_execute' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_explain' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_finish_at' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_finish_at_async' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_gate_abi' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_groups' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -223,6 +224,7 @@
     <elf-symbol name='abi_tenure_task_progress' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_task_save_checkpoint' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_task_stop_reason' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_themis_create' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_themis_job' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_themis_jobs' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_themis_patch' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -261,7 +263,9 @@
     <elf-symbol name='abi_type_tenure_gate_window' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_grant' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_granter' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_type_tenure_group_gate' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_group_opts' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_type_tenure_group_permit' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_heartbeat' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_heartbeat_reply' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_holder' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -636,7 +640,7 @@
         <var-decl name='id' type-id='9c313c2d' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_gate_cell' size-in-bits='1152' is-struct='yes' visibility='default' id='7fda2e15'>
+    <class-decl name='tenure_gate_cell' size-in-bits='1216' is-struct='yes' visibility='default' id='7fda2e15'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='mode' type-id='8f92235e' visibility='default'/>
       </data-member>
@@ -684,6 +688,9 @@
       </data-member>
       <data-member access='public' layout-offset-in-bits='1088'>
         <var-decl name='shared_slots' type-id='8f92235e' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='1152'>
+        <var-decl name='async_epoch' type-id='9c313c2d' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_gate_counters' size-in-bits='512' is-struct='yes' visibility='default' id='639ad550'>
@@ -810,6 +817,11 @@
         <var-decl name='id' type-id='9c313c2d' visibility='default'/>
       </data-member>
     </class-decl>
+    <class-decl name='tenure_group_gate' size-in-bits='64' is-struct='yes' visibility='default' id='ae70f10c'>
+      <data-member access='public' layout-offset-in-bits='0'>
+        <var-decl name='private_cell' type-id='e268e1b2' visibility='default'/>
+      </data-member>
+    </class-decl>
     <class-decl name='tenure_group_opts' size-in-bits='448' is-struct='yes' visibility='default' id='e82cfa59'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
@@ -837,6 +849,17 @@
       </data-member>
       <data-member access='public' layout-offset-in-bits='416'>
         <var-decl name='reserved' type-id='8f92235e' visibility='default'/>
+      </data-member>
+    </class-decl>
+    <class-decl name='tenure_group_permit' size-in-bits='384' is-struct='yes' visibility='default' id='3b074a30'>
+      <data-member access='public' layout-offset-in-bits='0'>
+        <var-decl name='epoch' type-id='9c313c2d' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='64'>
+        <var-decl name='private_zero' type-id='6f6d70c7' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='192'>
+        <var-decl name='private_lease' type-id='caebad63' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_heartbeat' size-in-bits='512' is-struct='yes' visibility='default' id='ff5c85b5'>
@@ -1333,12 +1356,15 @@
         <var-decl name='replica_count' type-id='b59d7dce' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_route_permit' size-in-bits='256' is-struct='yes' visibility='default' id='be8e9a0a'>
+    <class-decl name='tenure_route_permit' size-in-bits='512' is-struct='yes' visibility='default' id='be8e9a0a'>
       <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='gate' type-id='caebad63' visibility='default'/>
+        <var-decl name='group' type-id='48c935b7' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='192'>
+      <data-member access='public' layout-offset-in-bits='384'>
         <var-decl name='routes' type-id='63dae4c8' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='448'>
+        <var-decl name='shard' type-id='8f92235e' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_route_range' size-in-bits='128' is-struct='yes' visibility='default' id='667e406e'>
@@ -1993,7 +2019,9 @@
     <typedef-decl name='tenure_gate_window' type-id='079fae3d' id='a6d589cc'/>
     <typedef-decl name='tenure_grant' type-id='fc1cc0c7' id='ee715f1e'/>
     <typedef-decl name='tenure_granter' type-id='16dce39c' id='06f71629'/>
+    <typedef-decl name='tenure_group_gate' type-id='ae70f10c' id='565805ab'/>
     <typedef-decl name='tenure_group_opts' type-id='e82cfa59' id='7192611a'/>
+    <typedef-decl name='tenure_group_permit' type-id='3b074a30' id='48c935b7'/>
     <typedef-decl name='tenure_heartbeat' type-id='ff5c85b5' id='e4aed968'/>
     <typedef-decl name='tenure_heartbeat_reply' type-id='3c832e82' id='aec891b7'/>
     <typedef-decl name='tenure_holder' type-id='1803de71' id='028d9246'/>
@@ -2058,6 +2086,9 @@
     <typedef-decl name='uint32_t' type-id='62f1140c' id='8f92235e'/>
     <typedef-decl name='uint64_t' type-id='8910171f' id='9c313c2d'/>
     <typedef-decl name='uint8_t' type-id='c51d6389' id='b96825af'/>
+    <array-type-def dimensions='1' type-id='8f92235e' size-in-bits='128' id='6f6d70c7'>
+      <subrange length='4' type-id='f0981eeb' id='16fe7105'/>
+    </array-type-def>
     <array-type-def dimensions='1' type-id='9c313c2d' size-in-bits='128' id='c1c22e6c'>
       <subrange length='2' type-id='f0981eeb' id='52efc4ef'/>
     </array-type-def>
@@ -2226,7 +2257,9 @@
     <pointer-type-def type-id='778629df' size-in-bits='64' id='1d340caf'/>
     <pointer-type-def type-id='16dce39c' size-in-bits='64' id='54cd204a'/>
     <pointer-type-def type-id='06f71629' size-in-bits='64' id='54cd204b'/>
+    <pointer-type-def type-id='565805ab' size-in-bits='64' id='5b3defba'/>
     <pointer-type-def type-id='7192611a' size-in-bits='64' id='1e2ba241'/>
+    <pointer-type-def type-id='48c935b7' size-in-bits='64' id='c0555c96'/>
     <pointer-type-def type-id='e4aed968' size-in-bits='64' id='ff7be975'/>
     <pointer-type-def type-id='3c832e82' size-in-bits='64' id='c36dc4d0'/>
     <pointer-type-def type-id='aec891b7' size-in-bits='64' id='c36dc4d1'/>
@@ -2313,6 +2346,7 @@
     <pointer-type-def type-id='c9f9a9d7' size-in-bits='64' id='83e9b5e3'/>
     <pointer-type-def type-id='d33b1217' size-in-bits='64' id='177368ab'/>
     <pointer-type-def type-id='5962fdb1' size-in-bits='64' id='0d69eead'/>
+    <pointer-type-def type-id='6870396a' size-in-bits='64' id='aafa889c'/>
     <pointer-type-def type-id='0a46595c' size-in-bits='64' id='f2f3eb06'/>
     <pointer-type-def type-id='de5e7bd4' size-in-bits='64' id='87b1d4b6'/>
     <pointer-type-def type-id='ce708144' size-in-bits='64' id='29d9e24e'/>
@@ -2323,6 +2357,7 @@
     <pointer-type-def type-id='154d1374' size-in-bits='64' id='0e4095fe'/>
     <pointer-type-def type-id='8ea2ab5e' size-in-bits='64' id='5db77d78'/>
     <pointer-type-def type-id='8f90259a' size-in-bits='64' id='c9b8d434'/>
+    <pointer-type-def type-id='03c861dc' size-in-bits='64' id='379264a6'/>
     <pointer-type-def type-id='0e5131f4' size-in-bits='64' id='f8c03d4e'/>
     <pointer-type-def type-id='2cde6602' size-in-bits='64' id='aafc7084'/>
     <pointer-type-def type-id='98a730ca' size-in-bits='64' id='a8696b44'/>
@@ -2375,8 +2410,6 @@
     <pointer-type-def type-id='8df3e025' size-in-bits='64' id='06e7e709'/>
     <pointer-type-def type-id='d864dc24' size-in-bits='64' id='c25c7776'/>
     <pointer-type-def type-id='a4a295e1' size-in-bits='64' id='6bd7ddfd'/>
-    <pointer-type-def type-id='cc82a38e' size-in-bits='64' id='0a6a1a00'/>
-    <pointer-type-def type-id='4b636a58' size-in-bits='64' id='0e5ca152'/>
     <pointer-type-def type-id='be591972' size-in-bits='64' id='106b3a9c'/>
     <pointer-type-def type-id='67750cd6' size-in-bits='64' id='172556e8'/>
     <pointer-type-def type-id='1836e29b' size-in-bits='64' id='8a3b213f'/>
@@ -2389,12 +2422,10 @@
     <pointer-type-def type-id='eeca2644' size-in-bits='64' id='6ecfb4ee'/>
     <pointer-type-def type-id='b2802f03' size-in-bits='64' id='df504cdf'/>
     <pointer-type-def type-id='d95753c0' size-in-bits='64' id='b8fc5a6a'/>
-    <pointer-type-def type-id='92eecda9' size-in-bits='64' id='36ce277d'/>
-    <pointer-type-def type-id='fbb0993d' size-in-bits='64' id='e5c761b1'/>
     <pointer-type-def type-id='2f30ac4a' size-in-bits='64' id='23896aac'/>
     <pointer-type-def type-id='46ee77ff' size-in-bits='64' id='f592caeb'/>
     <pointer-type-def type-id='651bb197' size-in-bits='64' id='ed8466d3'/>
-    <pointer-type-def type-id='81ddae77' size-in-bits='64' id='b5863f43'/>
+    <pointer-type-def type-id='816e5c53' size-in-bits='64' id='c5015f4f'/>
     <pointer-type-def type-id='e5a21f89' size-in-bits='64' id='1ecafd3d'/>
     <pointer-type-def type-id='c0773eec' size-in-bits='64' id='cb20b056'/>
     <pointer-type-def type-id='83019e1d' size-in-bits='64' id='bb82cdd9'/>
@@ -2416,8 +2447,9 @@
     <pointer-type-def type-id='d4e9f795' size-in-bits='64' id='630cae89'/>
     <pointer-type-def type-id='57cd366f' size-in-bits='64' id='aabd1253'/>
     <pointer-type-def type-id='31f499b0' size-in-bits='64' id='540d3ca2'/>
+    <pointer-type-def type-id='bbb152a8' size-in-bits='64' id='86cac4e2'/>
     <pointer-type-def type-id='7e87dafe' size-in-bits='64' id='fa5c5ad0'/>
-    <pointer-type-def type-id='6870396a' size-in-bits='64' id='aafa889c'/>
+    <pointer-type-def type-id='6870396b' size-in-bits='64' id='aafa889d'/>
     <pointer-type-def type-id='bcb61765' size-in-bits='64' id='47c54201'/>
     <pointer-type-def type-id='e7e05dc5' size-in-bits='64' id='2155a301'/>
     <pointer-type-def type-id='d124d56d' size-in-bits='64' id='dc958e91'/>
@@ -2471,9 +2503,9 @@
     <pointer-type-def type-id='d36ddc54' size-in-bits='64' id='962a0596'/>
     <pointer-type-def type-id='7542de59' size-in-bits='64' id='b99ca065'/>
     <pointer-type-def type-id='0f32dd29' size-in-bits='64' id='d699ad95'/>
-    <pointer-type-def type-id='b34d6f96' size-in-bits='64' id='9f739850'/>
+    <pointer-type-def type-id='e0ed7a3c' size-in-bits='64' id='04be8966'/>
     <pointer-type-def type-id='a282a881' size-in-bits='64' id='0c87930d'/>
-    <pointer-type-def type-id='f601a8cc' size-in-bits='64' id='698d50fe'/>
+    <pointer-type-def type-id='d8719946' size-in-bits='64' id='1fd71f88'/>
     <pointer-type-def type-id='b90a8758' size-in-bits='64' id='580c6822'/>
     <pointer-type-def type-id='addcfbca' size-in-bits='64' id='bea5fb84'/>
     <pointer-type-def type-id='8f906a7d' size-in-bits='64' id='f641b569'/>
@@ -2519,6 +2551,8 @@
     <pointer-type-def type-id='9b9cd0ae' size-in-bits='64' id='0d9eb078'/>
     <pointer-type-def type-id='eb60bb0b' size-in-bits='64' id='cf7cf50f'/>
     <pointer-type-def type-id='1f2e6581' size-in-bits='64' id='01cad475'/>
+    <pointer-type-def type-id='44242c1b' size-in-bits='64' id='550b694f'/>
+    <pointer-type-def type-id='c7043293' size-in-bits='64' id='7f6b871f'/>
     <pointer-type-def type-id='8b9ae9fd' size-in-bits='64' id='dc18ef91'/>
     <pointer-type-def type-id='c5c76c9c' size-in-bits='64' id='b7f9d8e6'/>
     <pointer-type-def type-id='92663839' size-in-bits='64' id='3a3de49d'/>
@@ -2535,6 +2569,7 @@
     <var-decl name='abi_tenure_status_text' type-id='36b5e028' mangled-name='abi_tenure_status_text' visibility='default' elf-symbol-id='abi_tenure_status_text'/>
     <var-decl name='abi_tenure_status_is' type-id='5fc4a617' mangled-name='abi_tenure_status_is' visibility='default' elf-symbol-id='abi_tenure_status_is'/>
     <var-decl name='abi_tenure_free' type-id='b7f9d8e6' mangled-name='abi_tenure_free' visibility='default' elf-symbol-id='abi_tenure_free'/>
+    <var-decl name='abi_tenure_log_warn' type-id='aafa889c' mangled-name='abi_tenure_log_warn' visibility='default' elf-symbol-id='abi_tenure_log_warn'/>
     <var-decl name='abi_tenure_log_set' type-id='fa5c5ad0' mangled-name='abi_tenure_log_set' visibility='default' elf-symbol-id='abi_tenure_log_set'/>
     <var-decl name='abi_tenure_node_open_abi' type-id='174c4d2d' mangled-name='abi_tenure_node_open_abi' visibility='default' elf-symbol-id='abi_tenure_node_open_abi'/>
     <var-decl name='abi_tenure_connect_abi' type-id='962a0596' mangled-name='abi_tenure_connect_abi' visibility='default' elf-symbol-id='abi_tenure_connect_abi'/>
@@ -2582,7 +2617,7 @@
     <var-decl name='abi_tenure_statements_free' type-id='0d9eb078' mangled-name='abi_tenure_statements_free' visibility='default' elf-symbol-id='abi_tenure_statements_free'/>
     <var-decl name='abi_tenure_epoch_admit' type-id='47c54201' mangled-name='abi_tenure_epoch_admit' visibility='default' elf-symbol-id='abi_tenure_epoch_admit'/>
     <var-decl name='abi_tenure_epoch_read' type-id='2155a301' mangled-name='abi_tenure_epoch_read' visibility='default' elf-symbol-id='abi_tenure_epoch_read'/>
-    <var-decl name='abi_tenure_epoch_fence_create' type-id='aafa889c' mangled-name='abi_tenure_epoch_fence_create' visibility='default' elf-symbol-id='abi_tenure_epoch_fence_create'/>
+    <var-decl name='abi_tenure_epoch_fence_create' type-id='aafa889d' mangled-name='abi_tenure_epoch_fence_create' visibility='default' elf-symbol-id='abi_tenure_epoch_fence_create'/>
     <var-decl name='abi_tenure_epoch_fence_open_abi' type-id='b99ca065' mangled-name='abi_tenure_epoch_fence_open_abi' visibility='default' elf-symbol-id='abi_tenure_epoch_fence_open_abi'/>
     <var-decl name='abi_tenure_epoch_fence_highest' type-id='2fcd4cea' mangled-name='abi_tenure_epoch_fence_highest' visibility='default' elf-symbol-id='abi_tenure_epoch_fence_highest'/>
     <var-decl name='abi_tenure_epoch_fence_enter' type-id='a8696b44' mangled-name='abi_tenure_epoch_fence_enter' visibility='default' elf-symbol-id='abi_tenure_epoch_fence_enter'/>
@@ -2625,6 +2660,9 @@
     <var-decl name='abi_tenure_granter_resign' type-id='2ba073a2' mangled-name='abi_tenure_granter_resign' visibility='default' elf-symbol-id='abi_tenure_granter_resign'/>
     <var-decl name='abi_tenure_granter_free' type-id='2e10c40d' mangled-name='abi_tenure_granter_free' visibility='default' elf-symbol-id='abi_tenure_granter_free'/>
     <var-decl name='abi_tenure_node_issued_leases' type-id='816bae24' mangled-name='abi_tenure_node_issued_leases' visibility='default' elf-symbol-id='abi_tenure_node_issued_leases'/>
+    <var-decl name='abi_tenure_group_finish_at_slow_v2' type-id='86cac4e2' mangled-name='abi_tenure_group_finish_at_slow_v2' visibility='default' elf-symbol-id='abi_tenure_group_finish_at_slow_v2'/>
+    <var-decl name='abi_tenure_group_finish_at_async_slow_v2' type-id='7f6b871f' mangled-name='abi_tenure_group_finish_at_async_slow_v2' visibility='default' elf-symbol-id='abi_tenure_group_finish_at_async_slow_v2'/>
+    <var-decl name='abi_tenure_group_storage_failed_slow_v2' type-id='550b694f' mangled-name='abi_tenure_group_storage_failed_slow_v2' visibility='default' elf-symbol-id='abi_tenure_group_storage_failed_slow_v2'/>
     <var-decl name='abi_tenure_gate_campaign' type-id='e642636a' mangled-name='abi_tenure_gate_campaign' visibility='default' elf-symbol-id='abi_tenure_gate_campaign'/>
     <var-decl name='abi_tenure_gate_wait_for_grant' type-id='ea11d1ec' mangled-name='abi_tenure_gate_wait_for_grant' visibility='default' elf-symbol-id='abi_tenure_gate_wait_for_grant'/>
     <var-decl name='abi_tenure_gate_accept' type-id='a25d3a4b' mangled-name='abi_tenure_gate_accept' visibility='default' elf-symbol-id='abi_tenure_gate_accept'/>
@@ -2704,21 +2742,19 @@
     <var-decl name='abi_tenure_replica_open' type-id='a76ce46c' mangled-name='abi_tenure_replica_open' visibility='default' elf-symbol-id='abi_tenure_replica_open'/>
     <var-decl name='abi_tenure_replica_start' type-id='6bd7ddfd' mangled-name='abi_tenure_replica_start' visibility='default' elf-symbol-id='abi_tenure_replica_start'/>
     <var-decl name='abi_tenure_replica_create_group' type-id='c25c7776' mangled-name='abi_tenure_replica_create_group' visibility='default' elf-symbol-id='abi_tenure_replica_create_group'/>
-    <var-decl name='abi_tenure_replica_gate_abi' type-id='9f739850' mangled-name='abi_tenure_replica_gate_abi' visibility='default' elf-symbol-id='abi_tenure_replica_gate_abi'/>
+    <var-decl name='abi_tenure_replica_gate_abi' type-id='04be8966' mangled-name='abi_tenure_replica_gate_abi' visibility='default' elf-symbol-id='abi_tenure_replica_gate_abi'/>
     <var-decl name='abi_tenure_replica_primary' type-id='106b3a9c' mangled-name='abi_tenure_replica_primary' visibility='default' elf-symbol-id='abi_tenure_replica_primary'/>
     <var-decl name='abi_tenure_replica_status' type-id='06e7e709' mangled-name='abi_tenure_replica_status' visibility='default' elf-symbol-id='abi_tenure_replica_status'/>
     <var-decl name='abi_tenure_replica_resign' type-id='172556e8' mangled-name='abi_tenure_replica_resign' visibility='default' elf-symbol-id='abi_tenure_replica_resign'/>
     <var-decl name='abi_tenure_replica_close' type-id='7ecb9e3b' mangled-name='abi_tenure_replica_close' visibility='default' elf-symbol-id='abi_tenure_replica_close'/>
     <var-decl name='abi_tenure_replica_free' type-id='9d376300' mangled-name='abi_tenure_replica_free' visibility='default' elf-symbol-id='abi_tenure_replica_free'/>
     <var-decl name='abi_tenure_replica_confirmed' type-id='8a3b213f' mangled-name='abi_tenure_replica_confirmed' visibility='default' elf-symbol-id='abi_tenure_replica_confirmed'/>
-    <var-decl name='abi_tenure_replica_finish_at' type-id='0a6a1a00' mangled-name='abi_tenure_replica_finish_at' visibility='default' elf-symbol-id='abi_tenure_replica_finish_at'/>
-    <var-decl name='abi_tenure_replica_finish_at_async' type-id='0e5ca152' mangled-name='abi_tenure_replica_finish_at_async' visibility='default' elf-symbol-id='abi_tenure_replica_finish_at_async'/>
     <var-decl name='abi_tenure_shards_open' type-id='23c1a81b' mangled-name='abi_tenure_shards_open' visibility='default' elf-symbol-id='abi_tenure_shards_open'/>
     <var-decl name='abi_tenure_shards_start' type-id='b8fc5a6a' mangled-name='abi_tenure_shards_start' visibility='default' elf-symbol-id='abi_tenure_shards_start'/>
     <var-decl name='abi_tenure_shards_close' type-id='944f80c8' mangled-name='abi_tenure_shards_close' visibility='default' elf-symbol-id='abi_tenure_shards_close'/>
     <var-decl name='abi_tenure_shards_free' type-id='4e297fdb' mangled-name='abi_tenure_shards_free' visibility='default' elf-symbol-id='abi_tenure_shards_free'/>
     <var-decl name='abi_tenure_shards_routes_abi' type-id='0c87930d' mangled-name='abi_tenure_shards_routes_abi' visibility='default' elf-symbol-id='abi_tenure_shards_routes_abi'/>
-    <var-decl name='abi_tenure_shards_gate_abi' type-id='698d50fe' mangled-name='abi_tenure_shards_gate_abi' visibility='default' elf-symbol-id='abi_tenure_shards_gate_abi'/>
+    <var-decl name='abi_tenure_shards_gate_abi' type-id='1fd71f88' mangled-name='abi_tenure_shards_gate_abi' visibility='default' elf-symbol-id='abi_tenure_shards_gate_abi'/>
     <var-decl name='abi_tenure_shards_wait' type-id='76d65242' mangled-name='abi_tenure_shards_wait' visibility='default' elf-symbol-id='abi_tenure_shards_wait'/>
     <var-decl name='abi_tenure_shards_wait_node' type-id='57608a4d' mangled-name='abi_tenure_shards_wait_node' visibility='default' elf-symbol-id='abi_tenure_shards_wait_node'/>
     <var-decl name='abi_tenure_shards_groups' type-id='3395fc98' mangled-name='abi_tenure_shards_groups' visibility='default' elf-symbol-id='abi_tenure_shards_groups'/>
@@ -2730,13 +2766,12 @@
     <var-decl name='abi_tenure_shards_resign' type-id='cb20b056' mangled-name='abi_tenure_shards_resign' visibility='default' elf-symbol-id='abi_tenure_shards_resign'/>
     <var-decl name='abi_tenure_shards_plan' type-id='40df45d9' mangled-name='abi_tenure_shards_plan' visibility='default' elf-symbol-id='abi_tenure_shards_plan'/>
     <var-decl name='abi_tenure_shards_confirmed' type-id='3c3a48f9' mangled-name='abi_tenure_shards_confirmed' visibility='default' elf-symbol-id='abi_tenure_shards_confirmed'/>
-    <var-decl name='abi_tenure_shards_finish_at' type-id='36ce277d' mangled-name='abi_tenure_shards_finish_at' visibility='default' elf-symbol-id='abi_tenure_shards_finish_at'/>
-    <var-decl name='abi_tenure_shards_finish_at_async' type-id='e5c761b1' mangled-name='abi_tenure_shards_finish_at_async' visibility='default' elf-symbol-id='abi_tenure_shards_finish_at_async'/>
-    <var-decl name='abi_tenure_shards_enter_all' type-id='b5863f43' mangled-name='abi_tenure_shards_enter_all' visibility='default' elf-symbol-id='abi_tenure_shards_enter_all'/>
+    <var-decl name='abi_tenure_shards_enter_all' type-id='c5015f4f' mangled-name='abi_tenure_shards_enter_all' visibility='default' elf-symbol-id='abi_tenure_shards_enter_all'/>
     <var-decl name='abi_tenure_shards_enter_copy' type-id='d235878e' mangled-name='abi_tenure_shards_enter_copy' visibility='default' elf-symbol-id='abi_tenure_shards_enter_copy'/>
     <var-decl name='abi_tenure_copy_permit_group' type-id='c9b8d434' mangled-name='abi_tenure_copy_permit_group' visibility='default' elf-symbol-id='abi_tenure_copy_permit_group'/>
     <var-decl name='abi_tenure_copy_permit_finish_at' type-id='f8c03d4e' mangled-name='abi_tenure_copy_permit_finish_at' visibility='default' elf-symbol-id='abi_tenure_copy_permit_finish_at'/>
     <var-decl name='abi_tenure_copy_permit_finish_at_async' type-id='aafc7084' mangled-name='abi_tenure_copy_permit_finish_at_async' visibility='default' elf-symbol-id='abi_tenure_copy_permit_finish_at_async'/>
+    <var-decl name='abi_tenure_copy_permit_storage_failed' type-id='379264a6' mangled-name='abi_tenure_copy_permit_storage_failed' visibility='default' elf-symbol-id='abi_tenure_copy_permit_storage_failed'/>
     <var-decl name='abi_tenure_copy_permit_free' type-id='5dc5f809' mangled-name='abi_tenure_copy_permit_free' visibility='default' elf-symbol-id='abi_tenure_copy_permit_free'/>
     <var-decl name='abi_tenure_shards_locate' type-id='a45d72a3' mangled-name='abi_tenure_shards_locate' visibility='default' elf-symbol-id='abi_tenure_shards_locate'/>
     <var-decl name='abi_tenure_shards_redirect' type-id='a45d72a3' mangled-name='abi_tenure_shards_redirect' visibility='default' elf-symbol-id='abi_tenure_shards_redirect'/>
@@ -2754,6 +2789,7 @@
     <var-decl name='abi_tenure_gate_share' type-id='6a8b46d6' mangled-name='abi_tenure_gate_share' visibility='default' elf-symbol-id='abi_tenure_gate_share'/>
     <var-decl name='abi_tenure_shared_gate_reap' type-id='b66c7013' mangled-name='abi_tenure_shared_gate_reap' visibility='default' elf-symbol-id='abi_tenure_shared_gate_reap'/>
     <var-decl name='abi_tenure_themis_put' type-id='2a3d8047' mangled-name='abi_tenure_themis_put' visibility='default' elf-symbol-id='abi_tenure_themis_put'/>
+    <var-decl name='abi_tenure_themis_create' type-id='4c8ea97e' mangled-name='abi_tenure_themis_create' visibility='default' elf-symbol-id='abi_tenure_themis_create'/>
     <var-decl name='abi_tenure_themis_replace' type-id='4c8ea97e' mangled-name='abi_tenure_themis_replace' visibility='default' elf-symbol-id='abi_tenure_themis_replace'/>
     <var-decl name='abi_tenure_themis_patch' type-id='4c8ea97e' mangled-name='abi_tenure_themis_patch' visibility='default' elf-symbol-id='abi_tenure_themis_patch'/>
     <var-decl name='abi_tenure_themis_schedule' type-id='407d3b0e' mangled-name='abi_tenure_themis_schedule' visibility='default' elf-symbol-id='abi_tenure_themis_schedule'/>
@@ -2796,6 +2832,8 @@
     <var-decl name='abi_type_tenure_granter' type-id='54cd204b' mangled-name='abi_type_tenure_granter' visibility='default' elf-symbol-id='abi_type_tenure_granter'/>
     <var-decl name='abi_type_tenure_lease_grant' type-id='84dbad09' mangled-name='abi_type_tenure_lease_grant' visibility='default' elf-symbol-id='abi_type_tenure_lease_grant'/>
     <var-decl name='abi_type_tenure_issued_lease' type-id='5c1b7830' mangled-name='abi_type_tenure_issued_lease' visibility='default' elf-symbol-id='abi_type_tenure_issued_lease'/>
+    <var-decl name='abi_type_tenure_group_gate' type-id='5b3defba' mangled-name='abi_type_tenure_group_gate' visibility='default' elf-symbol-id='abi_type_tenure_group_gate'/>
+    <var-decl name='abi_type_tenure_group_permit' type-id='c0555c96' mangled-name='abi_type_tenure_group_permit' visibility='default' elf-symbol-id='abi_type_tenure_group_permit'/>
     <var-decl name='abi_type_tenure_pending_grant' type-id='0be41cac' mangled-name='abi_type_tenure_pending_grant' visibility='default' elf-symbol-id='abi_type_tenure_pending_grant'/>
     <var-decl name='abi_type_tenure_session' type-id='66d89642' mangled-name='abi_type_tenure_session' visibility='default' elf-symbol-id='abi_type_tenure_session'/>
     <var-decl name='abi_type_tenure_grant' type-id='778629e0' mangled-name='abi_type_tenure_grant' visibility='default' elf-symbol-id='abi_type_tenure_grant'/>
@@ -2853,6 +2891,11 @@
       <return type-id='80f4b756'/>
     </function-type>
     <function-type size-in-bits='64' id='6870396a'>
+      <parameter type-id='0b2315ea'/>
+      <parameter type-id='45eeb267'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='6870396b'>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
@@ -2934,6 +2977,11 @@
       <parameter type-id='b0346878'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
+      <parameter type-id='45eeb268'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='03c861dc'>
+      <parameter type-id='b0346878'/>
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -3542,24 +3590,6 @@
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='cc82a38e'>
-      <parameter type-id='b91f6d4d'/>
-      <parameter type-id='d8667c1c'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='4b636a58'>
-      <parameter type-id='b91f6d4d'/>
-      <parameter type-id='d8667c1c'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='0ff4b12c'/>
-      <parameter type-id='eaa32e2f'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
     <function-type size-in-bits='64' id='be591972'>
       <parameter type-id='b91f6d4d'/>
       <parameter type-id='d4d002ac'/>
@@ -3778,10 +3808,10 @@
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='81ddae77'>
+    <function-type size-in-bits='64' id='816e5c53'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='f5c976c3'/>
-      <parameter type-id='d8667c1c'/>
+      <parameter type-id='c0555c96'/>
       <parameter type-id='4aafb922'/>
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
@@ -3851,24 +3881,6 @@
     </function-type>
     <function-type size-in-bits='64' id='d95753c0'>
       <parameter type-id='ab04536e'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='92eecda9'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='d8667c1c'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='fbb0993d'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='d8667c1c'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='0ff4b12c'/>
-      <parameter type-id='eaa32e2f'/>
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -4001,6 +4013,12 @@
       <parameter type-id='d8667c1c'/>
       <return type-id='3ff5601b'/>
     </function-type>
+    <function-type size-in-bits='64' id='bbb152a8'>
+      <parameter type-id='c0555c96'/>
+      <parameter type-id='9c313c2d'/>
+      <parameter type-id='9c313c2d'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
     <function-type size-in-bits='64' id='d36ddc54'>
       <parameter type-id='8f92235e'/>
       <parameter type-id='f5c976c3'/>
@@ -4023,18 +4041,18 @@
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='b34d6f96'>
+    <function-type size-in-bits='64' id='e0ed7a3c'>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='b91f6d4d'/>
-      <parameter type-id='031b2248'/>
+      <parameter type-id='5b3defba'/>
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='f601a8cc'>
+    <function-type size-in-bits='64' id='d8719946'>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='ab04536e'/>
       <parameter type-id='f5c976c3'/>
-      <parameter type-id='031b2248'/>
+      <parameter type-id='5b3defba'/>
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -4303,6 +4321,18 @@
     </function-type>
     <function-type size-in-bits='64' id='1f2e6581'>
       <parameter type-id='d8667c1c'/>
+      <return type-id='48b5725f'/>
+    </function-type>
+    <function-type size-in-bits='64' id='44242c1b'>
+      <parameter type-id='c0555c96'/>
+      <return type-id='48b5725f'/>
+    </function-type>
+    <function-type size-in-bits='64' id='c7043293'>
+      <parameter type-id='c0555c96'/>
+      <parameter type-id='9c313c2d'/>
+      <parameter type-id='9c313c2d'/>
+      <parameter type-id='0ff4b12c'/>
+      <parameter type-id='eaa32e2f'/>
       <return type-id='48b5725f'/>
     </function-type>
     <function-type size-in-bits='64' id='c5c76c9c'>

@@ -4,7 +4,7 @@
 
 static struct {
   tenure_replica replica;
-  const tenure_gate_cell *cell;
+  tenure_group_gate gate;
   tenure_location *primary;
   char *text;
   size_t length;
@@ -20,29 +20,29 @@ static struct {
 
 static void count_free(void *user) { ++*(int *)user; }
 
-static void never_called(void *user, int32_t verdict) {
-  (void)user, (void)verdict;
-  CHECK(!"a failed call ran its callback");
+static void count_uncertain(void *user, int32_t verdict) {
+  CHECK(verdict == TENURE_VERDICT_UNCERTAIN);
+  ++*(int *)user;
 }
 
-/* A failed call releases the permit, so that it cannot block a drain. */
-static void check_permit_is_released(tenure_node node) {
-  const tenure_replica none = {0};
-  tenure_gate_state state = TENURE_GATE_STATE_INIT;
-  const tenure_gate_cell *cell;
-  tenure_gate_permit first, second;
-  tenure_gate gate;
-  OK(tenure_gate_open(node, text("writes"), NULL, &gate, err));
-  OK(tenure_gate_cell_of(gate, &cell, err));
-  OK(tenure_gate_hold(gate, text("lease"), 60000, NO_BYTES, err));
-  WAIT_UNTIL(tenure_gate_enter(cell, &first) == TENURE_REASON_NONE);
-  WAIT_UNTIL(tenure_gate_enter(cell, &second) == TENURE_REASON_NONE);
-  REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_finish_at(none, &first, 1, 0, err));
-  REJECTED(TENURE_ERR_BAD_HANDLE,
-           tenure_replica_finish_at_async(none, &second, 1, 0, never_called, NULL, err));
-  OK(tenure_gate_state_of(gate, &state, err));
-  CHECK(state.in_flight == 0 && tenure_gate_finish(&first) == TENURE_VERDICT_UNCERTAIN);
-  tenure_gate_free(gate);
+/* A zeroed gate rejects writes, and a rejected or missing permit is uncertain. */
+static void check_invalid_permits(void) {
+  const tenure_group_gate none = {0};
+  tenure_group_permit permit;
+  int calls = 0;
+  memset(&permit, 0x5a, sizeof permit);
+  CHECK(tenure_group_check(none, NULL) == TENURE_REASON_CLOSED);
+  CHECK(tenure_group_enter(none, &permit) == TENURE_REASON_CLOSED);
+  CHECK(!tenure_group_may_commit(&permit));
+  CHECK(tenure_group_finish_at(&permit, 1, TENURE_FOREVER) == TENURE_VERDICT_UNCERTAIN);
+  CHECK(tenure_group_finish_at_slow_v2(NULL, 1, TENURE_FOREVER) == TENURE_VERDICT_UNCERTAIN);
+  tenure_group_finish_at_async(&permit, 1, 0, NULL, NULL);
+  tenure_group_finish_at_async(&permit, 1, 0, count_uncertain, &calls);
+  tenure_group_finish_at_async_slow_v2(NULL, 1, 0, count_uncertain, &calls);
+  CHECK(calls == 2);
+  tenure_group_nothing_written(&permit);
+  tenure_group_storage_failed(&permit);
+  tenure_group_storage_failed_slow_v2(NULL);
 }
 
 int main(void) {
@@ -50,7 +50,6 @@ int main(void) {
   const tenure_log_position start = {0, 0};
   const tenure_group_opts group = TENURE_GROUP_OPTS_INIT;
   tenure_replica_host host = idle_host();
-  tenure_gate_permit permit = {0};
   tenure_node node = open_node("session_ttl_ms", "60000", NULL);
   tenure_replica r;
   int frees = 0;
@@ -89,7 +88,7 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, OPEN(n, db, &host, NULL));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_start(g, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_create_group(g, &group, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_gate(g, &o.cell, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_gate(g, &o.gate, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_primary(g, &o.primary, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_status(g, &o.text, &o.length, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_resign(g, NO_BYTES, 0, &o.text, NULL, err));
@@ -97,7 +96,7 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_close(g, 0, err));
     tenure_replica_free(g);
   }
-  check_permit_is_released(node);
+  check_invalid_permits();
   for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
     tenure_group_opts wrong = group;
     wrong.replicas = &bad[i], wrong.replica_count = 1;
@@ -116,16 +115,12 @@ int main(void) {
     INVALID(tenure_replica_create_group(r, &wrong, err));
   }
   INVALID(tenure_replica_create_group(r, NULL, err));
-  REJECTED(TENURE_ERR_ABI_MISMATCH, tenure_replica_gate_abi(0, r, &o.cell, err));
+  REJECTED(TENURE_ERR_ABI_MISMATCH, tenure_replica_gate_abi(0, r, &o.gate, err));
   INVALID(tenure_replica_gate(r, NULL, err));
   INVALID(tenure_replica_primary(r, NULL, err));
   INVALID(tenure_replica_status(r, NULL, &o.length, err));
   REJECTED(TENURE_ERR_NOT_FOUND, tenure_replica_status(r, &o.text, &o.length, err));
   REJECTED(TENURE_ERR_NOT_HOLDER, tenure_replica_resign(r, NO_BYTES, 0, &o.text, &o.length, err));
-  INVALID(tenure_replica_finish_at(r, NULL, 1, 0, err));
-  REJECTED(TENURE_ERR_UNCERTAIN, tenure_replica_finish_at(r, &permit, 1, 0, err));
-  INVALID(tenure_replica_finish_at_async(r, NULL, 1, 0, never_called, NULL, err));
-  INVALID(tenure_replica_finish_at_async(r, &permit, 1, 0, NULL, NULL, err));
 
   OK(tenure_replica_close(r, 60000, err));
   OK(tenure_replica_close(r, 60000, err));

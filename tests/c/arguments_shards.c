@@ -5,7 +5,7 @@
 static struct {
   tenure_shards shards;
   const struct tenure_routes *routes;
-  const struct tenure_gate_cell *cell;
+  tenure_group_gate gate;
   tenure_read read;
   uint64_t id;
   size_t needed;
@@ -13,7 +13,7 @@ static struct {
   char *text;
   tenure_location *location;
   tenure_routing *routing;
-  tenure_gate_permit permit;
+  tenure_group_permit permit;
   tenure_copy_permit copy;
 } o, canary;
 
@@ -50,6 +50,7 @@ static void check_copy_permit(void) {
            tenure_copy_permit_finish_at_async(copy, 0, 0, NULL, NULL, err));
   OK(tenure_copy_permit_finish_at(copy, 0, wait_limit_ms(), err));
   REJECTED(TENURE_ERR_MISUSE, tenure_copy_permit_finish_at(copy, 0, 0, err));
+  REJECTED(TENURE_ERR_MISUSE, tenure_copy_permit_storage_failed(copy, err));
   REJECTED(TENURE_ERR_MISUSE, tenure_copy_permit_group(copy, &o.text, NULL, err));
   tenure_copy_permit_free(copy);
   tenure_shards_free(s);
@@ -60,7 +61,6 @@ static void check_copy_permit(void) {
 int main(void) {
   const tenure_log_position start = {0, 0};
   const tenure_bytes g1 = text("g1");
-  tenure_gate_permit permit = {0};
   static char long_text[5000];
   const tenure_bytes empty = {NULL, 0}, null_with_length = {NULL, 5}, huge = {long_text, SIZE_MAX},
                      not_utf8 = {"\xff\xfe", 2};
@@ -86,7 +86,7 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, OPEN(n, NULL, NULL));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_close(g, 0, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_routes(g, &o.routes, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_gate(g, text("g1"), &o.cell, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_gate(g, text("g1"), &o.gate, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, EXECUTE(g, &define));
     REJECTED(TENURE_ERR_BAD_HANDLE, PLAN(g, NULL));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_wait(g, 1, 0, err));
@@ -105,9 +105,8 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_routing_version(g, &o.id, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_wait_routing(g, 0, 0, &o.id, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_confirmed(g, g1, 1, start, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_finish_at(g, &permit, 1, 0, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_finish_at_async(g, &permit, 1, 0, 0, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_enter_copy(g, 1, 1, 0, &o.copy, &o.id, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_copy_permit_storage_failed(c, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_copy_permit_group(c, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_copy_permit_finish_at(c, 1, 0, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_copy_permit_finish_at_async(c, 1, 0, NULL, NULL, err));
@@ -126,7 +125,7 @@ int main(void) {
     command.action = TENURE_SHARD_ACTION_EVACUATE;
     opts.address = command.node = bad[i];
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, NULL, &opts));
-    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, bad[i], &o.cell, err));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, bad[i], &o.gate, err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, EXECUTE(s, &command));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, PLAN(s, &command));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_wait_node(s, bad[i], 0, err));
@@ -166,7 +165,7 @@ int main(void) {
   redefine.count = 17;
   REJECTED(TENURE_ERR_MISUSE, EXECUTE(s, &redefine));
   REJECTED(TENURE_ERR_ABI_MISMATCH, tenure_shards_routes_abi(0, s, &o.routes, err));
-  REJECTED(TENURE_ERR_ABI_MISMATCH, tenure_shards_gate_abi(0, s, text("g1"), &o.cell, err));
+  REJECTED(TENURE_ERR_ABI_MISMATCH, tenure_shards_gate_abi(0, s, text("g1"), &o.gate, err));
   tenure_shard_host host = TENURE_SHARD_HOST_INIT;
   host.free = never_freed;
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, &host, NULL));
@@ -177,7 +176,7 @@ int main(void) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_open(node, NULL, NULL, NULL, err));
   REJECTED(TENURE_ERR_MISUSE, tenure_shards_routes(s, &o.routes, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_routes(s, NULL, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, text("g1"), &o.cell, err));
+  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, text("g1"), &o.gate, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, text("g1"), NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
           tenure_shards_execute(s, &define, (uint64_t *)((char *)&o.id + 1), err));
@@ -194,8 +193,6 @@ int main(void) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_routing(s, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_routing_version(s, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_switchover(s, g1, empty, 0, NULL, NULL, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_finish_at(s, NULL, 1, 0, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_finish_at_async(s, &permit, 1, 0, 0, 0, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_enter_all(s, g1, NULL, &o.decision, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_enter_all(s, g1, &o.permit, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_enter_copy(s, 99, 1, 0, NULL, &o.id, err));

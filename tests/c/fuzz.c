@@ -72,7 +72,7 @@ static int32_t call_replica(source *s, tenure_node n, tenure_bytes name, tenure_
   const tenure_replica_host host = idle_host();
   const tenure_log_position position = {next(s) % 3, next(s) % 3};
   tenure_replica r = {some_handle(s)};
-  tenure_gate_permit permit = {0};
+  tenure_group_permit permit = {0};
   tenure_location *primary = NULL;
   int32_t status = TENURE_OK;
   switch (next(s) % 8) {
@@ -83,8 +83,8 @@ static int32_t call_replica(source *s, tenure_node n, tenure_bytes name, tenure_
     case 1: status = tenure_replica_start(r, e); break;
     case 2: status = tenure_replica_primary(r, &primary, e); break;
     case 3: status = tenure_replica_confirmed(r, next(s) % 3, position, e); break;
-    case 4: status = tenure_replica_finish_at(r, &permit, 1, next(s) % 3, e); break;
-    case 5: status = tenure_replica_finish_at_async(r, &permit, 1, 0, on_verdict, NULL, e); break;
+    case 4: tenure_group_finish_at(&permit, 1, next(s) % 3); break;
+    case 5: tenure_group_finish_at_async(&permit, 1, 0, on_verdict, NULL); break;
     case 6: status = tenure_replica_close(r, next(s) % 3, e); break;
     case 7: tenure_replica_free(r); break;
   }

@@ -30,6 +30,7 @@ int main(void) {
   FIELD(cell, lease_end);
   FIELD(cell, injected);
   FIELD(cell, epoch_seen);
+  FIELD(cell, async_epoch);
   FIELD(counters, entered);
   FIELD(counters, left);
   FIELD(counters, left_remote);

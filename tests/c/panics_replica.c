@@ -17,8 +17,7 @@
 int main(void) {
   const tenure_replica_host host = idle_host();
   const tenure_log_position start = {0, 0};
-  const tenure_gate_cell *cell;
-  tenure_gate_permit permit = {0};
+  tenure_group_gate gate;
   tenure_location *primary;
   tenure_node node;
   tenure_replica r, other;
@@ -26,13 +25,11 @@ int main(void) {
   POISONS(tenure_replica_open(node, text("db"), &host, NULL, &other, err));
   POISONS(tenure_replica_start(r, err));
   POISONS(tenure_replica_create_group(r, NULL, err));
-  POISONS(tenure_replica_gate(r, &cell, err));
+  POISONS(tenure_replica_gate(r, &gate, err));
   POISONS(tenure_replica_primary(r, &primary, err));
   POISONS(tenure_replica_status(r, &json, NULL, err));
   POISONS(tenure_replica_resign(r, NO_BYTES, 0, NULL, NULL, err));
   POISONS(tenure_replica_confirmed(r, 1, start, err));
-  POISONS(tenure_replica_finish_at(r, &permit, 1, 0, err));
-  POISONS(tenure_replica_finish_at_async(r, &permit, 1, 0, NULL, NULL, err));
   POISONS(tenure_replica_close(r, 0, err));
 
   /* After a panic in its free function, a handle remains usable and can be freed again. */

@@ -14,6 +14,8 @@
     tenure_node_free(node);                                                        \
   } while (0)
 
+static void store_verdict(void *user, int32_t verdict) { *(int32_t *)user = verdict; }
+
 int main(void) {
   const tenure_bytes empty = {NULL, 0};
   tenure_shard_command define = TENURE_SHARD_COMMAND_INIT;
@@ -21,10 +23,10 @@ int main(void) {
   tenure_node node;
   tenure_shards s, other;
   const struct tenure_routes *routes;
-  const struct tenure_gate_cell *cell;
+  tenure_group_gate gate;
   tenure_read read = {0, 0};
   const tenure_log_position start = {0, 0};
-  tenure_gate_permit permit = {0};
+  tenure_group_permit permit = {0};
   tenure_copy_permit copy;
   tenure_location *location;
   tenure_routing *routing;
@@ -35,7 +37,7 @@ int main(void) {
   POISONS(tenure_shards_open(node, NULL, NULL, &other, err));
   POISONS(tenure_shards_close(s, 0, err));
   POISONS(tenure_shards_routes(s, &routes, err));
-  POISONS(tenure_shards_gate(s, text("g1"), &cell, err));
+  POISONS(tenure_shards_gate(s, text("g1"), &gate, err));
   POISONS(tenure_shards_execute(s, &define, &id, err));
   POISONS(tenure_shards_plan(s, NULL, fresh(&buf), &needed, err));
   POISONS(tenure_shards_wait(s, 1, 0, err));
@@ -53,8 +55,6 @@ int main(void) {
   POISONS(tenure_shards_routing_version(s, &id, err));
   POISONS(tenure_shards_wait_routing(s, 0, 0, &id, err));
   POISONS(tenure_shards_confirmed(s, text("g1"), 1, start, err));
-  POISONS(tenure_shards_finish_at(s, &permit, 1, 0, err));
-  POISONS(tenure_shards_finish_at_async(s, &permit, 1, 0, NULL, NULL, err));
   POISONS(tenure_shards_enter_all(s, text("g1"), &permit, &decision, err));
   POISONS(tenure_shards_enter_copy(s, 1, 1, 0, &copy, NULL, err));
   POISONS(tenure_shards_begin_read(s, text("strong"), &read, err));
@@ -64,7 +64,7 @@ int main(void) {
   POISONS(tenure_shards_read_index_receive(s, empty, err));
   POISONS(tenure_shards_closed_time(s, text("g1"), &id, err));
 
-  for (int i = 0; i < 3; i++) {
+  for (int i = 0; i < 4; i++) {
     node = open_migrating_node(&s, &copy);
     tenure_test_inject(1, 0);
     tenure_copy_permit_free(copy);
@@ -72,8 +72,28 @@ int main(void) {
     CHECK_STATUS(TENURE_ERR_PANIC,
                  i == 0   ? tenure_copy_permit_group(copy, fresh(&buf), NULL, err)
                  : i == 1 ? tenure_copy_permit_finish_at(copy, 1, 0, err)
+                 : i == 2 ? tenure_copy_permit_storage_failed(copy, err)
                           : tenure_copy_permit_finish_at_async(copy, 1, 0, NULL, NULL, err));
     tenure_test_inject(0, 0);
+    CHECK_STATUS(TENURE_ERR_POISONED, tenure_shards_locate(s, 0, &location, err));
+    tenure_copy_permit_free(copy);
+    tenure_shards_free(s);
+    OK(tenure_node_close(node, TENURE_FOREVER, err));
+    tenure_node_free(node);
+  }
+
+  /* A panic while a permit ends poisons its node, and the write is uncertain. */
+  for (int i = 0; i < 3; i++) {
+    int32_t verdict = TENURE_VERDICT_HELD;
+    node = open_migrating_node(&s, &copy);
+    OK(tenure_shards_gate(s, text("2"), &gate, err));
+    WAIT_UNTIL(tenure_group_enter(gate, &permit) == TENURE_REASON_NONE);
+    tenure_test_inject(1, 0);
+    if (i == 0) verdict = tenure_group_finish_at_slow_v2(&permit, 1, 0);
+    if (i == 1) tenure_group_finish_at_async_slow_v2(&permit, 1, 0, store_verdict, &verdict);
+    if (i == 2) tenure_group_storage_failed_slow_v2(&permit);
+    tenure_test_inject(0, 0);
+    CHECK(i == 2 || verdict == TENURE_VERDICT_UNCERTAIN);
     CHECK_STATUS(TENURE_ERR_POISONED, tenure_shards_locate(s, 0, &location, err));
     tenure_copy_permit_free(copy);
     tenure_shards_free(s);

@@ -12,7 +12,7 @@ typedef struct server {
   char name[2];
   tenure_node node;
   tenure_replica replica;
-  const tenure_gate_cell *cell;
+  tenure_group_gate gate;
   /* Guarded by `mutex`. */
   tenure_log_position log;
   struct server *upstream;
@@ -104,16 +104,18 @@ static void open_server(server *s, char name, const char *address) {
   opts.address = text(s->name);
   /* A slow machine must not cause a failover of its own. */
   opts.lease_ttl_ms = opts.switchover_timeout_ms = opts.callback_timeout_ms = 60000;
+  /* The unsafe gate settings must have no effect on a group. */
   const char *const settings = "node_id = %c\nsession_ttl_ms = 60000\n"
-                               "request_timeout_ms = 60000\ngate.refresh_window_ms = 10000";
+                               "request_timeout_ms = 60000\ngate.refresh_window_ms = 10000\n"
+                               "gate.mode = log-only\ngate.start_open = true";
   OK(tenure_connect(text(address), configured(settings, name), &s->node, err));
   OK(tenure_node_wait_ready(s->node, wait_limit_ms(), err));
   OK(tenure_replica_open(s->node, text("db"), &host, &opts, &s->replica, err));
-  OK(tenure_replica_gate(s->replica, &s->cell, err));
+  OK(tenure_replica_gate(s->replica, &s->gate, err));
 }
 
 static bool is_open(const server *s) {
-  return tenure_gate_check(s->cell, NULL) == TENURE_REASON_NONE;
+  return tenure_group_check(s->gate, NULL) == TENURE_REASON_NONE;
 }
 
 static bool is_healthy(const server *s) {
@@ -130,18 +132,18 @@ static bool redirects_to(const server *s, const server *primary) {
 }
 
 /* Appends a record, and returns its offset. The caller finishes the permit. */
-static uint64_t append(server *s, tenure_gate_permit *permit) {
+static uint64_t append(server *s, tenure_group_permit *permit) {
   uint64_t offset;
-  CHECK(tenure_gate_enter(s->cell, permit) == TENURE_REASON_NONE);
+  CHECK(tenure_group_enter(s->gate, permit) == TENURE_REASON_NONE);
   LOCKED(CHECK(permit->epoch == s->log.epoch); offset = ++s->log.offset);
   return offset;
 }
 
 static uint64_t write_and_wait(server *s) {
-  tenure_gate_permit permit;
+  tenure_group_permit permit;
   const uint64_t offset = append(s, &permit);
-  OK(tenure_replica_finish_at(s->replica, &permit, offset, wait_limit_ms(), err));
-  CHECK_STATUS(TENURE_ERR_UNCERTAIN, tenure_replica_finish_at(s->replica, &permit, offset, 0, err));
+  CHECK(tenure_group_finish_at(&permit, offset, wait_limit_ms()) == TENURE_VERDICT_HELD);
+  CHECK(tenure_group_finish_at(&permit, offset, 0) == TENURE_VERDICT_UNCERTAIN);
   return offset;
 }
 
@@ -150,18 +152,24 @@ static void store_verdict(void *user, int32_t verdict) {
 }
 
 static void write_async(server *s, int32_t *verdict) {
-  tenure_gate_permit permit;
+  tenure_group_permit permit;
   const uint64_t offset = append(s, &permit);
   *verdict = -1;
-  OK(tenure_replica_finish_at_async(s->replica, &permit, offset, TENURE_FOREVER, store_verdict,
-                                    verdict, err));
+  tenure_group_finish_at_async(&permit, offset, TENURE_FOREVER, store_verdict, verdict);
+}
+
+/* What a host gets if it ignores the compiler's warning about the permit's type. */
+static int plain_finish(const tenure_group_permit *permit) {
+  tenure_gate_permit plain;
+  memcpy(&plain, permit, sizeof plain);
+  return tenure_gate_finish(&plain);
 }
 
 int main(int argc, char **argv) {
   server *const a = &servers[0], *const b = &servers[1], *const c = &servers[2];
   const tenure_bytes names[SERVERS] = {text("a"), text("b"), text("c")};
   tenure_group_opts group = TENURE_GROUP_OPTS_INIT;
-  tenure_gate_permit permit;
+  tenure_group_permit permit;
   tenure_node ledger;
   pthread_t replicator;
   char *successor = NULL;
@@ -188,13 +196,17 @@ int main(int argc, char **argv) {
   LOCKED(b->is_stalled = c->is_stalled = true);
   write_async(a, &verdict);
   const uint64_t unconfirmed = append(a, &permit);
-  CHECK_STATUS(TENURE_ERR_UNCERTAIN,
-               tenure_replica_finish_at(a->replica, &permit, unconfirmed, 20, err));
+  CHECK(plain_finish(&permit) == TENURE_VERDICT_UNCERTAIN);
+  CHECK(tenure_group_finish_at(&permit, unconfirmed, 20) == TENURE_VERDICT_UNCERTAIN);
   CHECK(__atomic_load_n(&verdict, __ATOMIC_SEQ_CST) == -1);
   LOCKED(b->is_stalled = c->is_stalled = false);
   WAIT_UNTIL(__atomic_load_n(&verdict, __ATOMIC_SEQ_CST) == TENURE_VERDICT_HELD);
 
-  /* A switchover. */
+  /* A switchover. It would wait for these permits if they had not been released. */
+  append(a, &permit);
+  tenure_group_storage_failed(&permit);
+  append(a, &permit);
+  tenure_group_finish_at_async(&permit, 0, 0, NULL, NULL);
   WAIT_UNTIL(is_healthy(a));
   acknowledged = write_and_wait(a);
   CHECK_STATUS(TENURE_ERR_NOT_HOLDER,

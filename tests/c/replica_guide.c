@@ -25,7 +25,7 @@ int main(void) {
   const tenure_bytes name = text("a");
   tenure_group_opts group = TENURE_GROUP_OPTS_INIT;
   tenure_replica replica;
-  const tenure_gate_cell *gate;
+  tenure_group_gate gate;
   uint64_t db = 0;
   OK(join(node, &db, &replica, err));
   OK(tenure_replica_gate(replica, &gate, err));
@@ -33,7 +33,7 @@ int main(void) {
   WAIT_UNTIL(tenure_replica_create_group(replica, &group, NULL) == TENURE_OK);
   WAIT_UNTIL(!db_is_empty(&db));
   /* The gate opens only if `position` reports the new epoch. */
-  WAIT_UNTIL(tenure_gate_check(gate, NULL) == TENURE_REASON_NONE);
+  WAIT_UNTIL(tenure_group_check(gate, NULL) == TENURE_REASON_NONE);
   tenure_replica_free(replica);
   tenure_node_free(node);
 }

@@ -1,5 +1,5 @@
-// Tests of tenure::Replica: an `async` group of three servers in one process, and the lifetime of
-// the host.
+// Tests of tenure::Replica: groups of servers in one process, their scopes, and the lifetime of the
+// host.
 // Usage: replica DIRECTORY ADDRESS
 #include <tenure/replica.hpp>
 
@@ -12,6 +12,8 @@
 #include "../c/check.h"
 
 using namespace std::chrono_literals;
+using tenure::GroupScope;
+using tenure::ScopeVerdict;
 using tenure::Verdict;
 
 static const tenure::milliseconds kLimit(wait_limit_ms());
@@ -31,6 +33,7 @@ class Log final : public tenure::ReplicaHost {
                               uint64_t) override {
     const std::lock_guard<std::mutex> lock(mutex_);
     serving_.erase(name);
+    if (primary) replica_id = primary->replica_id;
     upstream_ = primary ? primary->address : "";
     return {};
   }
@@ -59,6 +62,7 @@ class Log final : public tenure::ReplicaHost {
   std::string name;
   std::function<void()> on_position;
   std::atomic<bool> is_stalled{false};
+  std::atomic<uint64_t> replica_id{0};
 
  private:
   static inline std::mutex mutex_;
@@ -68,10 +72,11 @@ class Log final : public tenure::ReplicaHost {
 };
 
 struct Server {
-  Server(const std::string& name, const std::string& ledger)
+  Server(const std::string& name, const std::string& ledger, const char* group = "db")
       : node(tenure::connect(ledger, {{"node_id", name},
                                       {"session_ttl_ms", "60000"},
                                       {"request_timeout_ms", "60000"},
+                                      {"gate.mode", "disabled"},  // A group must ignore it.
                                       {"gate.refresh_window_ms", "10000"}})
                  .value()) {
     node.wait_ready(kLimit).value();
@@ -79,17 +84,18 @@ struct Server {
     options.address = log->name = name;
     // A slow machine must not cause a failover of its own.
     options.lease_ttl_ms = options.switchover_timeout_ms = options.callback_timeout_ms = 60000;
-    replica = tenure::Replica::open(node, "db", log, options).value();
+    replica = tenure::Replica::open(node, group, log, options).value();
     gate = replica->gate();
     replica->start().value();
   }
 
   // Writes like a storage layer, which does not know whether it is part of a script.
   uint64_t write() {
-    tenure::Scope scope(gate);
+    GroupScope scope(gate);
     CHECK(scope.precommit());
     const uint64_t offset = log->append(scope.epoch());
-    CHECK(replica->finish_at(scope, offset, kLimit) == Verdict::Held);
+    const ScopeVerdict expected = scope.nested() ? ScopeVerdict::Deferred : ScopeVerdict::Held;
+    CHECK(scope.finish_at(offset, kLimit) == expected);
     return offset;
   }
   bool reports(std::string_view text) const {
@@ -100,19 +106,19 @@ struct Server {
   tenure::Node node;
   std::shared_ptr<Log> log = std::make_shared<Log>();
   std::optional<tenure::Replica> replica;
-  tenure::GateRef gate;
+  tenure::GroupGate gate;
 };
 
 static void switchover_waits_for_scripts_and_replicas(Server& from, Server& to) {
-  tenure::Scope script(from.gate);
+  GroupScope script(from.gate);
   from.write();
   std::thread resigning([&] { CHECK(from.replica->resign("b", kLimit).value() == "b"); });
   WAIT_UNTIL(from.gate.enter().reason() == tenure::DenialReason::Draining);
   to.log->is_stalled = true;
   const uint64_t last = from.write();
-  std::optional<Verdict> verdict;
-  from.replica->finish_at_async(script, last, kLimit, [&](Verdict v) { verdict = v; });
-  CHECK(verdict == Verdict::Held && !to.gate.check());
+  std::optional<ScopeVerdict> verdict;
+  script.finish_at_async(last, kLimit, [&](ScopeVerdict v) { verdict = v; });
+  CHECK(verdict == ScopeVerdict::Held && !to.gate.check());
   to.log->is_stalled = false;
   resigning.join();
   WAIT_UNTIL(to.gate.check());
@@ -121,10 +127,10 @@ static void switchover_waits_for_scripts_and_replicas(Server& from, Server& to) 
 }
 
 static void replica_admits_only_empty_batches(Server& server) {
-  tenure::Scope reads = tenure::Scope::batch(server.gate, 0);
-  CHECK(reads && !tenure::Scope(server.gate) && !tenure::Scope::batch(server.gate, 1));
-  CHECK(server.replica->finish_at(reads, 0, 0ms) == Verdict::Held);
-  CHECK(server.replica->finish_at(server.gate.enter(), 0, 0ms) == Verdict::Uncertain);
+  GroupScope reads = GroupScope::batch(server.gate, 0);
+  CHECK(reads && !GroupScope(server.gate) && !GroupScope::batch(server.gate, 1));
+  CHECK(reads.finish_at(0, 0ms) == ScopeVerdict::NothingWritten);
+  CHECK(server.gate.enter().finish_at(0, 0ms) == Verdict::Uncertain);
 }
 
 static void group_survives_the_loss_of_its_primaries(const std::string& ledger) {
@@ -156,6 +162,61 @@ static void group_survives_the_loss_of_its_primaries(const std::string& ledger) 
   WAIT_UNTIL(a.gate.check());
   CHECK(a.log->offset() == last + 1 && c.log.use_count() == 1);
   tenure_replica_free(a.replica->get());
+}
+
+// The replica has confirmed the log up to offset 5.
+static void no_scope_acknowledges_an_unconfirmed_write(tenure::GroupGate gate) {
+  const auto command = [&](auto storage_layer) {
+    GroupScope outer(gate);
+    CHECK(outer && !outer.nested());
+    storage_layer();
+    return outer.finish_at(1, 10ms);
+  };
+  const auto store = [&](uint64_t offset) {
+    CHECK(GroupScope(gate).finish_at(offset, kLimit) == ScopeVerdict::Deferred);
+  };
+  CHECK(command([&] { store(5); }) == ScopeVerdict::Held);
+  CHECK(command([&] { store(6), store(5); }) == ScopeVerdict::Uncertain);
+  CHECK(command([&] { (void)GroupScope(gate).nothing_written(); }) == ScopeVerdict::Held);
+  CHECK(command([&] { const GroupScope dropped(gate); }) == ScopeVerdict::Uncertain);
+  CHECK(command([&] { GroupScope(gate).storage_failed(); }) == ScopeVerdict::Uncertain);
+
+  GroupScope reads = GroupScope::batch(gate, 0);
+  CHECK(GroupScope(gate).finish_at(6, 10ms) == ScopeVerdict::Uncertain);
+  CHECK(reads.finish_at(6, 10ms) == ScopeVerdict::NothingWritten);
+
+  GroupScope unaware(gate);
+  store(6);
+  CHECK(unaware.nothing_written() == ScopeVerdict::Uncertain);
+}
+
+static void sync_group_acknowledges_only_confirmed_writes(const std::string& ledger) {
+  Server x("x", ledger, "pair"), y("y", ledger, "pair");
+  tenure::GroupOptions options{{"x", "y"}, tenure::ReplicationMode::Sync, "x"};
+  options.min_in_sync = 2;
+  WAIT_UNTIL(bool(x.replica->create_group(options)));
+  uint64_t epoch = 0;
+  WAIT_UNTIL(x.gate.check(&epoch) && y.log->replica_id != 0);
+  x.replica->confirmed(y.log->replica_id, {epoch, 5});
+  CHECK(x.gate.enter().finish_at(5, kLimit) == Verdict::Held && !y.gate.enter());
+  no_scope_acknowledges_an_unconfirmed_write(x.gate);
+
+  std::atomic<ScopeVerdict> verdict{ScopeVerdict::Deferred};
+  GroupScope outer(x.gate);
+  CHECK(GroupScope(x.gate).finish_at(6, kLimit) == ScopeVerdict::Deferred);
+  outer.finish_at_async(1, kLimit, [&](ScopeVerdict v) { verdict = v; });
+  CHECK(verdict == ScopeVerdict::Deferred);
+  x.replica->confirmed(y.log->replica_id, {epoch, 6});
+  WAIT_UNTIL(verdict == ScopeVerdict::Held);
+  tenure_replica_free(y.replica->get());
+  tenure_replica_free(x.replica->get());
+}
+
+static void only_a_standalone_gate_admits_writes_without_a_group() {
+  CHECK(!tenure::GroupGate().enter() && !GroupScope(tenure::GroupGate()));
+  const auto gate = tenure::GroupGate::standalone();
+  CHECK(GroupScope(gate).finish_at(1, 0ms) == ScopeVerdict::Held);
+  gate.enter().storage_failed();
 }
 
 static void callbacks_run_between_start_and_destruction() {
@@ -214,4 +275,6 @@ int main(int argc, char** argv) {
                                           {"peers", "m=" + address}});
   CHECK(ledger);
   group_survives_the_loss_of_its_primaries(address);
+  sync_group_acknowledges_only_confirmed_writes(address);
+  only_a_standalone_gate_admits_writes_without_a_group();
 }

@@ -12,6 +12,8 @@
 
 using namespace std::chrono_literals;
 using tenure::DenialReason;
+using tenure::GroupScope;
+using tenure::ScopeVerdict;
 
 static bool contains(const tenure::Result<std::string>& json, const char* expected) {
   return json && json->find(expected) != std::string::npos;
@@ -140,49 +142,56 @@ static std::string owner(const tenure::Shards& shards, uint32_t shard) {
 
 // Writes like a storage layer, which does not know whether it is part of a script.
 static DenialReason write(const tenure::Shards& shards, MemoryHost& host, uint32_t shard) {
-  tenure::Scope scope(shards.routes(), shard);
+  GroupScope scope(shards.routes(), shard);
   if (!scope.precommit()) return scope.reason();
-  CHECK(shards.finish_at(scope, host.add(scope.epoch(), shard), 60s) == tenure::Verdict::Held);
+  const ScopeVerdict expected = scope.nested() ? ScopeVerdict::Deferred : ScopeVerdict::Held;
+  CHECK(scope.finish_at(host.add(scope.epoch(), shard), 60s) == expected);
   return DenialReason::None;
+}
+
+static bool is_nested(GroupScope&& scope) {
+  return scope.nested() && scope.nothing_written() == ScopeVerdict::NothingWritten;
 }
 
 static void nested_scopes_share_one_permit(const tenure::Shards& shards) {
   const tenure::RouteRef routes = shards.routes();
-  const tenure::GateRef gate = shards.gate("g1").value();
+  const tenure::GroupGate gate = shards.gate("g1").value();
   {
-    tenure::Scope outer(routes, 3);
-    CHECK(outer && !outer.nested() && tenure::Scope(gate).nested());
-    CHECK(tenure::Scope(routes, 4).nested() && shards.scope_all("g1").nested());
+    GroupScope outer(routes, 3);
+    CHECK(outer && !outer.nested() && is_nested(GroupScope(gate)));
+    CHECK(is_nested(GroupScope(routes, 4)) && is_nested(shards.scope_all("g1")));
     // A rejection covers the rejected scope, but leaves the enclosing one usable.
     const uint32_t keys[] = {3, 16};
     {
-      const tenure::Scope rejected(routes, keys, 2);
-      CHECK(rejected.reason() == DenialReason::UnknownShard && !tenure::Scope(routes, 3));
+      const GroupScope rejected(routes, keys, 2);
+      CHECK(rejected.reason() == DenialReason::UnknownShard && !GroupScope(routes, 3));
     }
-    CHECK(tenure::Scope(routes, 3).nested() && outer.finish() == tenure::Verdict::Held);
+    CHECK(is_nested(GroupScope(routes, 3)) && outer.finish_at(0, 60s) == ScopeVerdict::Held);
   }
   {
-    tenure::Scope all = shards.scope_all("g1");
-    CHECK(all && tenure::Scope(routes, 9).nested() && tenure::Scope(gate).nested());
-    CHECK(shards.finish_at(all, 0, 60s) == tenure::Verdict::Held);
+    GroupScope all = shards.scope_all("g1");
+    CHECK(all && is_nested(GroupScope(routes, 9)) && is_nested(GroupScope(gate)));
+    CHECK(all.finish_at(0, 60s) == ScopeVerdict::Held);
   }
   CHECK(shards.scope_all("g3").reason() == DenialReason::Away);
   // A read-only transaction needs no shard here, and admits no write.
-  tenure::Scope reads(tenure::RouteRef(), nullptr, 0);
-  CHECK(reads && !tenure::Scope(tenure::RouteRef(), 3));
-  CHECK(shards.finish_at(reads, 0, 0ms) == tenure::Verdict::Held);
+  GroupScope reads(tenure::RouteRef(), nullptr, 0);
+  CHECK(reads && !GroupScope(tenure::RouteRef(), 3));
+  CHECK(reads.finish_at(0, 0ms) == ScopeVerdict::NothingWritten);
 }
 
 // Shards 0 to 3 are fenced between two writes of a script.
 static void cutover_waits_for_a_script(const tenure::Shards& shards, MemoryHost& host) {
   const uint32_t keys[] = {4, 3};
-  tenure::Scope script(shards.routes(), keys, 2);
+  GroupScope script(shards.routes(), keys, 2);
   CHECK(script && write(shards, host, 3) == DenialReason::None);
+  const tenure::RoutePermit permit = shards.enter(3);
   host.may_cut_over = true;
   WAIT_UNTIL(shards.enter(3).reason() == DenialReason::Frozen);
   CHECK(write(shards, host, 3) == DenialReason::None && !shards.redirect(3).value());
+  CHECK(permit.extend(3) == DenialReason::None && permit.extend(2) == DenialReason::Frozen);
   CHECK(write(shards, host, 2) == DenialReason::Frozen);
-  CHECK(shards.finish_at(script, 0, 60s) == tenure::Verdict::Held);
+  CHECK(script.finish_at(0, 60s) == ScopeVerdict::Held);
 }
 
 int main() {

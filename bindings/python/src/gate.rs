@@ -45,7 +45,7 @@ pub fn already_finished(py: Python<'_>) -> PyErr {
 type ReplyFields = (bool, u64, f64, u64, Option<&'static str>, Option<&'static str>);
 
 /// Parses the name of a *write class*, which tells the gate what kind of write it is admitting.
-pub fn write_class(py: Python<'_>, name: &str) -> PyResult<WriteClass> {
+fn write_class(py: Python<'_>, name: &str) -> PyResult<WriteClass> {
     match name {
         "client" => Ok(WriteClass::Client),
         "replication" => Ok(WriteClass::Replication),
@@ -366,7 +366,7 @@ impl Drop for Permit {
 }
 
 impl Permit {
-    pub fn new(permit: gate::Permit) -> Permit {
+    fn new(permit: gate::Permit) -> Permit {
         let (epoch, generation) = (permit.epoch(), process::generation());
         Permit { epoch, generation, inner: Mutex::new(Some(permit)) }
     }
@@ -381,12 +381,7 @@ impl Permit {
         inner
     }
 
-    /// Returns the gate that issued the permit, unless the permit has been released.
-    pub fn gate(&self) -> Option<gate::GateRef> {
-        self.lock().as_ref()?.gate()
-    }
-
-    pub fn take(&self) -> Option<gate::Permit> {
+    fn take(&self) -> Option<gate::Permit> {
         self.lock().take()
     }
 }
@@ -475,6 +470,9 @@ pub fn event_fields(fields: &Bound<'_, PyDict>, name: &str, event: &GateEvent) -
             }
             rejected.set_item("passed", counts.passed)?;
             rejected.set_item("uncertain", counts.uncertain)?;
+            if counts.storage_failures != 0 {
+                rejected.set_item("storage_failed", counts.storage_failures)?;
+            }
             fields.set_item("rejected", rejected)
         }
     }

@@ -12,6 +12,7 @@ mod fence;
 mod fork_safe;
 mod gate;
 mod granter;
+mod group_permit;
 mod host;
 mod host_calls;
 mod host_request;
@@ -55,6 +56,8 @@ mod _core {
     #[pymodule_export]
     use super::granter::Granter;
     #[pymodule_export]
+    use super::group_permit::GroupPermit;
+    #[pymodule_export]
     use super::host::ShardPlug;
     #[pymodule_export]
     use super::host_request::HostRequest;
@@ -69,7 +72,7 @@ mod _core {
     #[pymodule_export]
     use super::session::{Session, check_lock_options};
     #[pymodule_export]
-    use super::shards::{CopyPermit, Shards};
+    use super::shards::Shards;
     #[pymodule_export]
     use super::statements::{Statements, tables};
     #[pymodule_export]

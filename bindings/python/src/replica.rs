@@ -6,7 +6,8 @@ use tenure::replication::{Replica as Core, ShardOptions};
 
 use crate::errors::{guard, raise};
 use crate::fork_safe::NodeBound;
-use crate::gate::{Permit, denied};
+use crate::gate::denied;
+use crate::group_permit::GroupPermit;
 use crate::host::ShardPlug;
 use crate::json::to_json;
 use crate::shards::{LocationFields, Shards, location_fields};
@@ -42,9 +43,9 @@ impl Replica {
 #[pymethods]
 impl Replica {
     /// Admits a client write and returns the gate's permit.
-    fn enter(&self, py: Python<'_>) -> PyResult<Permit> {
+    fn enter(&self, py: Python<'_>) -> PyResult<GroupPermit> {
         let gate = self.inner.object.get(py)?.gate();
-        gate.enter().map(Permit::new).map_err(|reason| denied(py, reason))
+        gate.enter().map(GroupPermit::new).map_err(|reason| denied(py, reason))
     }
 
     /// Returns whether a write would be admitted now.

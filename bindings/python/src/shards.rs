@@ -1,25 +1,24 @@
 //! Bindings of the shard service.
 
 use std::sync::mpsc::sync_channel;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use tenure::base::sync::lock;
 use tenure::base::{Error, Result, Status, interrupt};
 use tenure::gate::{RouteDenial, RouteRef, Verdict};
 use tenure::node;
 use tenure::replication::{
-    self, LogPosition, ReadDecision, ReadLevel, ReadTicket, Redirect, RouteGroup, RouteRange,
+    LogPosition, ReadDecision, ReadLevel, ReadTicket, Redirect, RouteGroup, RouteRange,
     RouteReplica, ShardCommand, ShardHost, ShardLocation, ShardOptions, Shards as Core,
-    WriteCallback,
 };
 
 use crate::args;
 use crate::errors::{guard, raise, raise_with_reason};
 use crate::fork_safe::NodeBound;
-use crate::gate::{self, Permit, denied};
+use crate::gate::denied;
+use crate::group_permit::GroupPermit;
 use crate::host::ShardPlug;
 use crate::inbox::{self, InboxItem, OperationOutcome};
 
@@ -42,56 +41,6 @@ pub fn location_fields(location: ShardLocation) -> LocationFields {
 
 fn log_position((epoch, offset): PositionFields) -> LogPosition {
     LogPosition { epoch, offset }
-}
-
-/// Permission to write one batch of the data that a migration copies to this group.
-#[pyclass(frozen, module = "tenure._core")]
-pub struct CopyPermit {
-    #[pyo3(get)]
-    epoch: u64,
-    #[pyo3(get)]
-    group: String,
-    inner: Mutex<Option<replication::CopyPermit>>,
-}
-
-#[pymethods]
-impl CopyPermit {
-    /// Releases the permit without a verdict.
-    fn leave(&self) {
-        let permit = lock(&self.inner).take();
-        drop(permit);
-    }
-}
-
-/// The permit of a write that has completed locally and is about to wait for replicas.
-enum EndedWrite {
-    Gate(tenure::gate::Permit),
-    Copy(replication::CopyPermit),
-}
-
-impl EndedWrite {
-    /// Takes the permit out of a `Permit` or a `CopyPermit`.
-    fn take(permit: &Bound<'_, PyAny>) -> PyResult<EndedWrite> {
-        let write = match permit.cast::<CopyPermit>() {
-            Ok(copy) => lock(&copy.get().inner).take().map(EndedWrite::Copy),
-            Err(_) => permit.cast::<Permit>()?.get().take().map(EndedWrite::Gate),
-        };
-        write.ok_or_else(|| gate::already_finished(permit.py()))
-    }
-
-    fn epoch(&self) -> u64 {
-        match self {
-            EndedWrite::Gate(permit) => permit.epoch(),
-            EndedWrite::Copy(permit) => permit.epoch(),
-        }
-    }
-
-    fn finish_at(self, shards: &Core, offset: u64, timeout: Duration, done: WriteCallback) {
-        match self {
-            EndedWrite::Gate(permit) => shards.finish_at_async(permit, offset, timeout, done),
-            EndedWrite::Copy(permit) => permit.finish_at_async(offset, timeout, done),
-        }
-    }
 }
 
 fn require_held(verdict: Verdict, epoch: u64) -> Result<()> {
@@ -273,16 +222,18 @@ impl Shards {
     /// be acknowledged.
     fn finish_at(
         &self,
-        permit: &Bound<'_, PyAny>,
+        py: Python<'_>,
+        permit: &GroupPermit,
         offset: u64,
         timeout: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
-        let (timeout, write) = (args::duration("timeout", timeout)?, EndedWrite::take(permit)?);
-        self.inner.call(permit.py(), |s| {
+        let timeout = args::duration("timeout", timeout)?;
+        let write = permit.take(py)?;
+        self.inner.call(py, |_| {
             // The blocking `finish_at` of the `tenure` crate cannot be interrupted, so call the
             // asynchronous form and wait for its verdict here.
             let ((sender, receiver), epoch) = (sync_channel(1), write.epoch());
-            write.finish_at(s, offset, timeout, Box::new(move |verdict| _ = sender.send(verdict)));
+            write.finish_at(offset, timeout, Box::new(move |verdict| _ = sender.send(verdict)));
             let verdict = interrupt::receive_within(&receiver, timeout);
             require_held(verdict.unwrap_or(Verdict::Uncertain), epoch)
         })
@@ -293,13 +244,15 @@ impl Shards {
     /// `tag`.
     fn submit_finish_at(
         &self,
-        permit: &Bound<'_, PyAny>,
+        py: Python<'_>,
+        permit: &GroupPermit,
         offset: u64,
         timeout: &Bound<'_, PyAny>,
         tag: u64,
     ) -> PyResult<bool> {
-        let (timeout, write) = (args::duration("timeout", timeout)?, EndedWrite::take(permit)?);
-        self.inner.call(permit.py(), |s| {
+        let timeout = args::duration("timeout", timeout)?;
+        let write = permit.take(py)?;
+        self.inner.call(py, |_| {
             // Holds the verdict if it arrives before this call returns, and `None` otherwise.
             let immediate = Arc::new(OnceLock::new());
             let (slot, epoch) = (immediate.clone(), write.epoch());
@@ -310,7 +263,7 @@ impl Shards {
                     inbox::push(InboxItem::Done { tag, outcome });
                 }
             };
-            write.finish_at(s, offset, timeout, Box::new(done));
+            write.finish_at(offset, timeout, Box::new(done));
             let verdict = *immediate.get_or_init(|| None);
             verdict.map_or(Ok(false), |verdict| require_held(verdict, epoch).map(|()| true))
         })
@@ -318,18 +271,18 @@ impl Shards {
 
     /// Admits a write to `shard` and `others`, which must all belong to one group, and returns the
     /// gate's permit.
-    fn enter(&self, py: Python<'_>, shard: u32, others: Vec<u32>) -> PyResult<Permit> {
+    fn enter(&self, py: Python<'_>, shard: u32, others: Vec<u32>) -> PyResult<GroupPermit> {
         let permit =
             self.routes(py)?.enter(shard).map_err(|reason| shard_denied(py, shard, reason))?;
         for other in others {
             permit.extend(other).map_err(|reason| shard_denied(py, other, reason))?;
         }
-        Ok(Permit::new(permit.into_gate_permit()))
+        Ok(GroupPermit::new(permit.into_group_permit()))
     }
 
     /// Returns whether `permit` also covers `shards`, which is the case if they belong to the
     /// permit's group.
-    fn extend(&self, py: Python<'_>, permit: &Permit, shards: Vec<u32>) -> PyResult<bool> {
+    fn extend(&self, py: Python<'_>, permit: &GroupPermit, shards: Vec<u32>) -> PyResult<bool> {
         let routes = self.routes(py)?;
         for shard in shards {
             let gate = routes.gate(shard).map_err(|reason| shard_denied(py, shard, reason))?;
@@ -341,37 +294,31 @@ impl Shards {
     }
 
     /// Admits a write to all shards of a group.
-    fn enter_all(&self, py: Python<'_>, group: &str) -> PyResult<Permit> {
+    fn enter_all(&self, py: Python<'_>, group: &str) -> PyResult<GroupPermit> {
         self.routes(py)?;
         let permit = self.inner.call(py, |s| Ok(s.enter_all(group)))?;
         let subject = || format!("the shards of group {group}");
-        permit.map(Permit::new).map_err(|reason| route_denied(py, &subject(), reason))
+        permit.map(GroupPermit::new).map_err(|reason| route_denied(py, &subject(), reason))
     }
 
     /// Admits a batch of copied data for the migration with ID `number`. `epoch` is the epoch of
-    /// the source primary that sent the batch.
+    /// the source primary that sent the batch. Returns the permit and the target group.
     fn enter_copy(
         &self,
         py: Python<'_>,
         number: u64,
         epoch: u64,
         timeout: &Bound<'_, PyAny>,
-    ) -> PyResult<CopyPermit> {
+    ) -> PyResult<(GroupPermit, String)> {
         let permit = self.wait_for(py, timeout, |s, t| s.enter_copy(number, epoch, t))?;
-        let (epoch, group) = (permit.epoch(), permit.group().to_owned());
-        Ok(CopyPermit { epoch, group, inner: Mutex::new(Some(permit)) })
+        let group = permit.group().to_owned();
+        Ok((GroupPermit::for_copy(permit), group))
     }
 
     /// Admits a host-internal write to a group and returns the gate's permit.
-    fn enter_group(
-        &self,
-        py: Python<'_>,
-        group: &str,
-        write_class: &Bound<'_, PyAny>,
-    ) -> PyResult<Permit> {
-        let class = gate::write_class(py, args::utf8("write_class", write_class)?)?;
+    fn enter_group(&self, py: Python<'_>, group: &str) -> PyResult<GroupPermit> {
         let gate = self.inner.call(py, |s| s.gate(group))?;
-        gate.enter_class(class).map(Permit::new).map_err(|reason| denied(py, reason))
+        gate.enter().map(GroupPermit::new).map_err(|reason| denied(py, reason))
     }
 
     /// Checks that this node may serve reads of a shard now, and returns a *stamp*: a number that

@@ -63,7 +63,7 @@ class Admission {
   Admission(tenure::Permit permit, bool stamped, std::atomic<int64_t>* counted)
       : permit_(std::move(permit)), stamped_(stamped), counted_(counted) {}
   // A permit from the gate of a group.
-  explicit Admission(tenure::Permit permit) : Admission(std::move(permit), true, nullptr) {}
+  explicit Admission(tenure::GroupPermit permit) : permit_(std::move(permit)) {}
   // A permit for the data of an incoming migration.
   explicit Admission(tenure::CopyPermit permit) : permit_(std::move(permit)) {}
   // Admits a write while no gate is open: by the primary just elected in this epoch or, with epoch
@@ -84,11 +84,14 @@ class Admission {
 
   bool admitted() const {
     if (const auto* permit = std::get_if<tenure::Permit>(&permit_)) return bool(*permit);
+    if (const auto* permit = std::get_if<tenure::GroupPermit>(&permit_)) return bool(*permit);
     return !std::holds_alternative<const char*>(permit_);
   }
   // Reason for the rejection, in one word.
   const char* reason() const {
     if (const auto* permit = std::get_if<tenure::Permit>(&permit_)) return permit->reason_name();
+    if (const auto* permit = std::get_if<tenure::GroupPermit>(&permit_))
+      return permit->reason_name();
     const auto* rejection = std::get_if<const char*>(&permit_);
     return rejection != nullptr ? *rejection : "";
   }
@@ -96,6 +99,7 @@ class Admission {
   // writes, and for bootstrap and replication writes.
   uint64_t epoch() const {
     if (const auto* epoch = std::get_if<uint64_t>(&permit_)) return *epoch;
+    if (const auto* permit = std::get_if<tenure::GroupPermit>(&permit_)) return permit->epoch();
     if (const auto* permit = std::get_if<tenure::CopyPermit>(&permit_)) return permit->epoch();
     const auto* permit = std::get_if<tenure::Permit>(&permit_);
     return permit != nullptr && stamped_ ? permit->epoch() : 0;
@@ -106,14 +110,23 @@ class Admission {
       return permit->finish() == tenure::Verdict::Held;
     return std::holds_alternative<uint64_t>(permit_);
   }
-  // Returns the library's permit if it has this type, or else nullptr.
-  template <class Permit>
-  Permit* get() {
-    return std::get_if<Permit>(&permit_);
+  // Like finish(), for a write to a group that ends at `sequence`. In sync mode, first waits until
+  // the in-sync replicas have confirmed it.
+  bool finish_at(uint64_t sequence, std::chrono::milliseconds timeout) {
+    if (auto* permit = std::get_if<tenure::GroupPermit>(&permit_))
+      return permit->finish_at(sequence, timeout) == tenure::Verdict::Held;
+    auto* permit = std::get_if<tenure::CopyPermit>(&permit_);
+    return permit != nullptr && permit->finish_at(sequence, timeout) == tenure::Verdict::Held;
+  }
+  // Tells the group, if there is one, that RocksDB could not complete the write.
+  void storage_failed() {
+    if (auto* permit = std::get_if<tenure::GroupPermit>(&permit_)) permit->storage_failed();
+    if (auto* permit = std::get_if<tenure::CopyPermit>(&permit_)) permit->storage_failed();
   }
 
  private:
-  std::variant<const char*, tenure::Permit, tenure::CopyPermit, uint64_t> permit_;
+  std::variant<const char*, tenure::Permit, tenure::GroupPermit, tenure::CopyPermit, uint64_t>
+      permit_;
   bool stamped_ = false;
   std::atomic<int64_t>* counted_ = nullptr;
 };

@@ -27,10 +27,6 @@ class Group {
   // Request a permit for a client's write to one slot, or to all slots of the group.
   virtual Admission enter(int slot) = 0;
   virtual Admission enter_all() = 0;
-  // Releases the permit of a write that ends at `sequence`. In sync mode, first waits until the
-  // in-sync replicas have confirmed it.
-  virtual tenure::Verdict finish_at(Admission& admission, uint64_t sequence,
-                                    std::chrono::milliseconds timeout) = 0;
   // Passes a replica's acknowledgement to Tenure.
   virtual void confirmed(uint64_t replica_id, LogPosition position) = 0;
 

@@ -26,13 +26,6 @@ tenure::Result<void> ReplicaGroup::close() {
   return replica_ ? replica_->close() : tenure::Result<void>();
 }
 
-tenure::Verdict ReplicaGroup::finish_at(Admission& admission, uint64_t sequence,
-                                        std::chrono::milliseconds timeout) {
-  tenure::Permit* const permit = admission.get<tenure::Permit>();
-  return permit != nullptr ? replica_->finish_at(*permit, sequence, timeout)
-                           : tenure::Verdict::Uncertain;
-}
-
 void ReplicaGroup::confirmed(uint64_t replica_id, LogPosition position) {
   replica_->confirmed(replica_id, position);
 }

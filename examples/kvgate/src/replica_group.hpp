@@ -19,8 +19,6 @@ class ReplicaGroup final : public Group {
   tenure::Result<void> close() override;
   Admission enter(int) override { return enter_all(); }
   Admission enter_all() override { return Admission(replica_->gate().enter()); }
-  tenure::Verdict finish_at(Admission& admission, uint64_t sequence,
-                            std::chrono::milliseconds timeout) override;
   void confirmed(uint64_t replica_id, LogPosition position) override;
   bool may_read(int slot, bool from_replica, uint64_t& stamp) override;
   bool is_primary() override { return replica_->gate().check(); }

@@ -137,9 +137,7 @@ const char* Server::finish_write(Admission& admission, uint64_t sequence) {
   const long timeout_ms = ack_timeout_ms_.load(std::memory_order_relaxed);
   feeders_.wake();
   if (group_) {
-    const tenure::Verdict verdict =
-        group_->finish_at(admission, sequence, std::chrono::milliseconds(timeout_ms));
-    if (verdict == tenure::Verdict::Held) return nullptr;
+    if (admission.finish_at(sequence, std::chrono::milliseconds(timeout_ms))) return nullptr;
     return "the lease was lost, or the in-sync replicas did not confirm it in time";
   }
   const long needed = min_replicas_ack_.load(std::memory_order_relaxed);

@@ -71,21 +71,12 @@ Admission Sharding::enter_all() {
 }
 
 Admission Sharding::enter_internal(std::string_view group) {
-  const tenure::Result<tenure::GateRef> gate = shards_->gate(group);
-  return gate ? Admission(gate->enter(tenure::WriteClass::Deferrable)) : Admission("no_group");
+  const tenure::Result<tenure::GroupGate> gate = shards_->gate(group);
+  return gate ? Admission(gate->enter()) : Admission("no_group");
 }
 
 tenure::Result<tenure::CopyPermit> Sharding::enter_copy(uint64_t migration, uint64_t epoch) {
   return shards_->enter_copy(migration, epoch, kCopyAdmissionTimeout);
-}
-
-tenure::Verdict Sharding::finish_at(Admission& admission, uint64_t sequence,
-                                    std::chrono::milliseconds timeout) {
-  if (auto* permit = admission.get<tenure::Permit>())
-    return shards_->finish_at(*permit, sequence, timeout);
-  if (auto* permit = admission.get<tenure::CopyPermit>())
-    return permit->finish_at(sequence, timeout);
-  return tenure::Verdict::Uncertain;
 }
 
 void Sharding::confirmed(uint64_t replica_id, LogPosition position) {
@@ -107,7 +98,7 @@ bool Sharding::may_read(int slot, bool from_replica, uint64_t& stamp) {
 }
 
 bool Sharding::is_primary() {
-  const tenure::Result<tenure::GateRef> gate = shards_->gate(server_.failover()->group());
+  const tenure::Result<tenure::GroupGate> gate = shards_->gate(server_.failover()->group());
   return gate && gate->check();
 }
 

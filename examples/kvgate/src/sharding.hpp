@@ -22,8 +22,6 @@ class Sharding final : public Group {
   tenure::Result<void> close() override;
   Admission enter(int slot) override;
   Admission enter_all() override;
-  tenure::Verdict finish_at(Admission& admission, uint64_t sequence,
-                            std::chrono::milliseconds timeout) override;
   void confirmed(uint64_t replica_id, LogPosition position) override;
   bool may_read(int slot, bool from_replica, uint64_t& stamp) override;
   bool is_primary() override;

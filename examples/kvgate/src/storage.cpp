@@ -200,7 +200,9 @@ WriteOutcome PermittedWrites::write(rocksdb::WriteBatch* batch) {
     if (turn.raises()) batch->Put(slice(kEpochKey), turn.record());
   }
   const rocksdb::Status status = storage_.write(batch, turn, outcome.epoch, class_);
-  return status.ok() ? outcome : failed(status);
+  if (status.ok()) return outcome;
+  if (status.IsIOError()) admission_.storage_failed();
+  return failed(status);
 }
 
 WriteOutcome PermittedWrites::write_replicated(rocksdb::WriteBatch* batch,
@@ -228,7 +230,10 @@ WriteOutcome PermittedWrites::write_replicated(rocksdb::WriteBatch* batch,
 WriteOutcome PermittedWrites::finish() {
   if (class_ == WriteClass::kDeferrable) {
     const rocksdb::Status synced = storage_.sync_log();
-    if (!synced.ok()) return failed(synced);
+    if (!synced.ok()) {
+      admission_.storage_failed();
+      return failed(synced);
+    }
   }
   WriteOutcome outcome;
   outcome.epoch = admission_.epoch();

@@ -1,6 +1,7 @@
 //! [`AckTracker`]: decides when a primary may acknowledge a write.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use crate::base::mutant::mutant;
 use crate::base::{SessionId, Token};
@@ -12,9 +13,9 @@ use crate::ledger::replication::{LogPosition, REPLICAS_MAX, ReplicationMode};
 const CONFIRMATIONS_MAX: usize = 4 * REPLICAS_MAX;
 
 /// What a primary's writes must wait for.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AckRule {
-    /// The primary's epoch; 0 if this node is not the primary.
+    /// The primary's epoch.
     pub epoch: Token,
     /// The group's mode.
     pub mode: ReplicationMode,
@@ -45,18 +46,18 @@ pub enum WriteKind {
 /// or its epoch is no longer current. An abandoned write gets the verdict `Uncertain`.
 #[derive(Debug)]
 pub struct AckTracker<W> {
-    rule: AckRule,
+    /// `None` unless this node is the primary.
+    rule: Option<AckRule>,
     /// The highest position that each replica's process has confirmed.
     confirmed: BTreeMap<SessionId, LogPosition>,
     /// The writes and their deadlines, by kind, offset and arrival order.
-    waiting: BTreeMap<(WriteKind, u64, u64), (u64, W)>,
+    waiting: BTreeMap<(WriteKind, u64, u64), (Duration, W)>,
     arrivals: u64,
 }
 
 impl<W> Default for AckTracker<W> {
     fn default() -> AckTracker<W> {
-        let (confirmed, waiting) = (BTreeMap::new(), BTreeMap::new());
-        AckTracker { rule: AckRule::default(), confirmed, waiting, arrivals: 0 }
+        AckTracker { rule: None, confirmed: BTreeMap::new(), waiting: BTreeMap::new(), arrivals: 0 }
     }
 }
 
@@ -66,19 +67,27 @@ impl<W> AckTracker<W> {
         self.confirmed.get(&replica).copied()
     }
 
+    fn epoch(&self) -> Option<Token> {
+        self.rule.as_ref().map(|rule| rule.epoch)
+    }
+
     /// Returns the offset up to which writes of this kind are replicated.
     fn replicated(&self, kind: WriteKind) -> Option<u64> {
+        let rule = self.rule.as_ref()?;
         // An offset in another epoch may belong to a log that has diverged from this primary's.
         let offset = |position: Option<LogPosition>| {
-            position.filter(|position| position.epoch == self.rule.epoch.0).map(|p| p.offset)
+            position.filter(|position| position.epoch == rule.epoch.0).map(|p| p.offset)
         };
-        match (self.rule.mode, kind) {
-            (ReplicationMode::Async, WriteKind::Import) if !mutant!("import-not-replicated") => {
-                offset(self.rule.floor)
+        match (rule.mode, kind) {
+            (ReplicationMode::Async, WriteKind::Client) => Some(u64::MAX),
+            (ReplicationMode::Async, WriteKind::Import) => {
+                if mutant!("import-not-replicated") {
+                    return Some(u64::MAX);
+                }
+                offset(rule.floor)
             }
-            (ReplicationMode::Async, _) => Some(u64::MAX),
             (ReplicationMode::Sync, _) => {
-                let replicas = self.rule.replicas.as_ref()?.iter();
+                let replicas = rule.replicas.as_ref()?.iter();
                 replicas.map(|id| offset(self.confirmed(*id))).min().unwrap_or(Some(u64::MAX))
             }
         }
@@ -91,15 +100,15 @@ impl<W> AckTracker<W> {
         &mut self,
         (epoch, offset): (Token, u64),
         kind: WriteKind,
-        deadline_us: u64,
+        deadline: Duration,
         write: W,
     ) -> Option<(W, bool)> {
-        let is_current = epoch == self.rule.epoch;
+        let is_current = self.epoch() == Some(epoch);
         if !is_current || self.replicated(kind) >= Some(offset) {
             return Some((write, is_current));
         }
         self.arrivals += 1;
-        self.waiting.insert((kind, offset, self.arrivals), (deadline_us, write));
+        self.waiting.insert((kind, offset, self.arrivals), (deadline, write));
         None
     }
 
@@ -108,7 +117,8 @@ impl<W> AckTracker<W> {
         let confirmed = self.confirmed.entry(replica).or_insert(position);
         *confirmed = position.max(*confirmed);
         if self.confirmed.len() > CONFIRMATIONS_MAX {
-            let is_required = |id| self.rule.replicas.iter().flatten().any(|other| other == id);
+            let required = self.rule.as_ref().and_then(|rule| rule.replicas.as_ref());
+            let is_required = |id| required.is_some_and(|replicas| replicas.contains(id));
             let others = self.confirmed.iter().filter(|(id, _)| !is_required(*id));
             if let Some((&oldest, _)) = others.min_by_key(|(_, position)| **position) {
                 self.confirmed.remove(&oldest);
@@ -119,16 +129,18 @@ impl<W> AckTracker<W> {
 
     /// Replaces the rule. Abandons every write that belongs to an earlier epoch or has passed its
     /// deadline.
-    pub fn update(&mut self, rule: AckRule, now_us: u64) -> Vec<(W, bool)> {
-        let is_same_epoch = std::mem::replace(&mut self.rule, rule).epoch == self.rule.epoch;
+    pub fn update(&mut self, rule: Option<AckRule>, now: Duration) -> Vec<(W, bool)> {
+        let previous = self.epoch();
+        self.rule = rule;
+        let is_same_epoch = previous == self.epoch();
         let mut completed = if is_same_epoch { self.take_replicated() } else { Vec::new() };
-        let is_abandoned = |deadline_us: u64| !is_same_epoch || deadline_us <= now_us;
-        if self.waiting.values().any(|(deadline_us, _)| is_abandoned(*deadline_us)) {
-            for (key, (deadline_us, write)) in std::mem::take(&mut self.waiting) {
-                if is_abandoned(deadline_us) {
+        let is_abandoned = |deadline: Duration| !is_same_epoch || deadline <= now;
+        if self.waiting.values().any(|(deadline, _)| is_abandoned(*deadline)) {
+            for (key, (deadline, write)) in std::mem::take(&mut self.waiting) {
+                if is_abandoned(deadline) {
                     completed.push((write, false));
                 } else {
-                    self.waiting.insert(key, (deadline_us, write));
+                    self.waiting.insert(key, (deadline, write));
                 }
             }
         }
@@ -154,7 +166,11 @@ mod tests {
 
     fn rule(epoch: u64, replicas: &[u64]) -> AckRule {
         let replicas = Some(replicas.iter().copied().map(SessionId).collect());
-        AckRule { epoch: Token(epoch), replicas, ..AckRule::default() }
+        AckRule { epoch: Token(epoch), replicas, mode: ReplicationMode::Sync, floor: None }
+    }
+
+    fn ms(count: u64) -> Duration {
+        Duration::from_millis(count)
     }
 
     fn at(epoch: u64, offset: u64) -> LogPosition {
@@ -164,35 +180,38 @@ mod tests {
     #[test]
     fn write_waits_for_every_replica_in_its_own_epoch() {
         let mut acks = AckTracker::default();
-        acks.update(rule(5, &[1, 2]), 0);
-        assert_eq!(acks.wait((Token(5), 0), WriteKind::Client, 100, "a"), None);
-        assert_eq!(acks.wait((Token(5), 9), WriteKind::Client, 100, "b"), None);
+        acks.update(Some(rule(5, &[1, 2])), ms(0));
+        assert_eq!(acks.wait((Token(5), 0), WriteKind::Client, ms(100), "a"), None);
+        assert_eq!(acks.wait((Token(5), 9), WriteKind::Client, ms(100), "b"), None);
         assert_eq!(acks.confirm(SessionId(1), at(5, 9)), []);
         assert_eq!(acks.confirm(SessionId(2), at(4, 99)), [], "a diverged log");
         assert_eq!(acks.confirm(SessionId(3), at(5, 9)), [], "another process");
         assert_eq!(acks.confirm(SessionId(2), at(5, 8)), [("a", true)]);
-        assert_eq!(acks.update(rule(5, &[1]), 0), [("b", true)]);
+        assert_eq!(acks.update(Some(rule(5, &[1])), ms(0)), [("b", true)]);
     }
 
     #[test]
     fn write_is_abandoned_at_its_deadline_or_with_its_epoch() {
         let mut acks = AckTracker::default();
         let below_min = AckRule { replicas: None, ..rule(5, &[]) };
-        acks.update(below_min.clone(), 0);
-        acks.wait((Token(5), 1), WriteKind::Client, 100, "a");
-        acks.wait((Token(5), 2), WriteKind::Client, 200, "b");
-        assert_eq!(acks.update(below_min, 100), [("a", false)]);
-        assert_eq!(acks.update(rule(6, &[]), 100), [("b", false)]);
-        assert_eq!(acks.wait((Token(5), 3), WriteKind::Client, 200, "c"), Some(("c", false)));
+        acks.update(Some(below_min.clone()), ms(0));
+        acks.wait((Token(5), 1), WriteKind::Client, ms(100), "a");
+        acks.wait((Token(5), 2), WriteKind::Client, ms(200), "b");
+        assert_eq!(acks.update(Some(below_min), ms(100)), [("a", false)]);
+        assert_eq!(acks.update(Some(rule(6, &[])), ms(100)), [("b", false)]);
+        assert_eq!(acks.wait((Token(5), 3), WriteKind::Client, ms(200), "c"), Some(("c", false)));
     }
 
     #[test]
     fn only_imports_wait_in_async_mode() {
         let mut acks = AckTracker::default();
         let rule = AckRule { mode: ReplicationMode::Async, ..rule(5, &[]) };
-        acks.update(rule.clone(), 0);
-        assert_eq!(acks.wait((Token(5), 7), WriteKind::Client, 100, "a"), Some(("a", true)));
-        assert_eq!(acks.wait((Token(5), 8), WriteKind::Import, 100, "b"), None);
-        assert_eq!(acks.update(AckRule { floor: Some(at(5, 8)), ..rule }, 0), [("b", true)]);
+        acks.update(Some(rule.clone()), ms(0));
+        assert_eq!(acks.wait((Token(5), 7), WriteKind::Client, ms(100), "a"), Some(("a", true)));
+        assert_eq!(acks.wait((Token(5), 8), WriteKind::Import, ms(100), "b"), None);
+        assert_eq!(
+            acks.update(Some(AckRule { floor: Some(at(5, 8)), ..rule }), ms(0)),
+            [("b", true)]
+        );
     }
 }

@@ -184,7 +184,7 @@ impl ShardsCore {
             }),
             host,
             round_done: Condvar::default(),
-            writes: PendingWrites::default(),
+            writes: PendingWrites::new(session.context.clock.clone()),
             inputs: Mutex::default(),
             positions: Mutex::default(),
             process,
@@ -533,7 +533,7 @@ impl ShardsCore {
         let polled = state.driver.poll(now, &|group, id| self.writes.confirmed(group, id));
         // Publish the acknowledgement sets before any command runs. A command may read the
         // primary's log position, and every write beyond that position must wait for the new set.
-        let completed = self.writes.update(&state.gates, &state.driver, now);
+        let completed = self.writes.update(&state.gates, &state.driver);
         drop(guard);
         if !completed.is_empty()
             && let Err(error) = self.pool.submit(Box::new(|| drop(completed)))

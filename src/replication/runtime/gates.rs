@@ -12,7 +12,7 @@ use crate::gate::{RoutePublisher, RouteRef, RouteState};
 use crate::ledger::replication::{GroupId, GroupRow, MigrationStep, RouteTable, SHARDS_MAX};
 use crate::node::gate::Gate;
 
-struct GroupGate {
+struct GroupGateEntry {
     gate: Gate,
     /// The gate's index in the routing entries.
     index: u32,
@@ -23,7 +23,7 @@ struct GroupGate {
 pub(super) struct GroupGates {
     /// `None` if the host stores no shards.
     publisher: Option<RoutePublisher>,
-    gates: BTreeMap<String, GroupGate>,
+    gates: BTreeMap<String, GroupGateEntry>,
     /// Gate indexes that became free when this node's replica of a group was removed. No routing
     /// entry refers to these indexes, so they can be reused.
     free_indexes: Vec<u32>,
@@ -72,7 +72,7 @@ impl GroupGates {
         if let Some(publisher) = &mut self.publisher {
             publisher.set_gate(index, gate.cell())?;
         }
-        self.gates.insert(group.to_owned(), GroupGate { gate, index, epoch: None });
+        self.gates.insert(group.to_owned(), GroupGateEntry { gate, index, epoch: None });
         self.published_rev = None;
         Ok(())
     }
@@ -87,9 +87,10 @@ impl GroupGates {
 
     /// Returns the recorded leases that have ended since the last call.
     pub(super) fn take_lost_leases(&mut self) -> Vec<(String, Token)> {
-        let lost = self.gates.iter_mut().filter_map(|(group, GroupGate { gate, epoch, .. })| {
-            Some((epoch.take_if(|epoch| gate.lease_token() != Some(*epoch))?, group))
-        });
+        let lost =
+            self.gates.iter_mut().filter_map(|(group, GroupGateEntry { gate, epoch, .. })| {
+                Some((epoch.take_if(|epoch| gate.lease_token() != Some(*epoch))?, group))
+            });
         lost.map(|(epoch, group)| (group.clone(), epoch)).collect()
     }
 

@@ -25,7 +25,7 @@ pub use self::host::{ReplicaHost, ShardHost};
 pub use self::replica::Replica;
 pub use self::routing::{Redirect, RouteGroup, RouteRange, RouteReplica, Routing, ShardLocation};
 pub(crate) use self::snapshot::RoutingSnapshot;
-pub use self::writes::{CopyPermit, WriteCallback};
+pub use self::writes::CopyPermit;
 
 use self::core::ShardsCore;
 use self::host::HostKind;
@@ -34,7 +34,7 @@ use super::ShardOptions;
 use crate::base::sync::lock;
 use crate::base::thread::{self, JoinHandle};
 use crate::base::{Error, Result, Status, process};
-use crate::gate::{GateRef, RouteRef};
+use crate::gate::{GroupGate, RouteRef};
 use crate::node::delivery::check_may_block;
 use crate::node::subsystems::NodeSubsystem;
 use crate::node::wake::{Deadline, WakeSignal};
@@ -171,9 +171,10 @@ impl Shards {
     ///
     /// # Errors
     /// [`Status::InvalidArgument`] if this node has no replica of the group; [`Status::Forked`].
-    pub fn gate(&self, group: &str) -> Result<GateRef> {
+    pub fn gate(&self, group: &str) -> Result<GroupGate> {
         check_not_forked(&self.0.core.session.context)?;
-        self.0.core.gate(group).map(|gate| gate.cell()).ok_or_else(|| no_replica_error(group))
+        let gate = self.0.core.gate(group).ok_or_else(|| no_replica_error(group))?;
+        Ok(GroupGate(gate.cell()))
     }
 
     /// Closes the shards gracefully within `timeout`. Idempotent.

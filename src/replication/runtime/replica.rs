@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::host::{HostKind, ReplicaHost};
-use super::{RouteReplica, ShardLocation, Shards, WriteCallback};
+use super::{RouteReplica, ShardLocation, Shards};
 use crate::base::sync::lock;
 use crate::base::{Error, NodeId, Result, Status};
-use crate::gate::{GateRef, Permit, Verdict};
+use crate::gate::GroupGate;
 use crate::ledger::replication::LogPosition;
 use crate::node::Node;
 use crate::replication::{GroupStatus, ReplicaOptions, ReplicaRole};
@@ -19,7 +19,7 @@ use crate::replication::{GroupStatus, ReplicaOptions, ReplicaRole};
 pub struct Replica {
     shards: Shards,
     group: Arc<str>,
-    gate: GateRef,
+    gate: GroupGate,
 }
 
 impl Node {
@@ -39,7 +39,7 @@ impl Node {
         NodeId::from_argument("group", group)?;
         let host = HostKind::Replica { group: group.to_owned(), host };
         let shards = self.open_shards(Some(host), &options.clone().into())?;
-        let gate = shards.0.core.open_gate(group)?.cell();
+        let gate = GroupGate(shards.0.core.open_gate(group)?.cell());
         Ok(Replica { shards, group: group.into(), gate })
     }
 }
@@ -60,29 +60,13 @@ impl Replica {
 
     /// Returns the group's gate, which admits writes only while this node is the primary. The
     /// reference stays valid for the lifetime of the process.
-    pub fn gate(&self) -> GateRef {
+    pub fn gate(&self) -> GroupGate {
         self.gate
     }
 
     /// See [`Shards::confirmed`].
     pub fn confirmed(&self, replica_id: u64, position: LogPosition) {
         self.shards.confirmed(&self.group, replica_id, position);
-    }
-
-    /// See [`Shards::finish_at`].
-    pub fn finish_at(&self, permit: Permit, offset: u64, timeout: Duration) -> Verdict {
-        self.shards.finish_at(permit, offset, timeout)
-    }
-
-    /// See [`Shards::finish_at_async`].
-    pub fn finish_at_async(
-        &self,
-        permit: Permit,
-        offset: u64,
-        timeout: Duration,
-        done: WriteCallback,
-    ) {
-        self.shards.finish_at_async(permit, offset, timeout, done);
     }
 
     /// Returns the group's primary, which may be this node; `None` if no reachable primary is

@@ -5,23 +5,22 @@
 //! *driver* is the state machine that decides what this node does for failover and migration. A
 //! *batch* is a unit of the data that a migration copies to its target group.
 
-use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, mpsc};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use super::core::ShardsCore;
 use super::gates::GroupGates;
 use super::{Shards, no_replica_error};
-use crate::base::interrupt::{receive_within, uninterruptible};
 use crate::base::sync::lock;
-use crate::base::{Error, Result, SessionId, Status, Token};
-use crate::gate::{GateRef, Permit, RouteDenial, Verdict, WriteClass};
-use crate::ledger::replication::{LogPosition, Migration};
+use crate::base::{Clock, Error, Result, SessionId, Status, Token};
+use crate::gate::{
+    GroupGate, GroupPermit, Permit, ReplicaWaiter, RouteDenial, Verdict, WriteCallback, WriteClass,
+    wait_for_verdict,
+};
+use crate::ledger::replication::{LogPosition, Migration, ReplicationMode};
+use crate::node::Gate;
 use crate::replication::{AckRule, AckTracker, ImportTicket, ShardDriver, WriteKind};
-
-/// Receives the verdict of a write. It is called exactly once, with no library lock held: on the
-/// thread that finishes the write, on the thread that calls `confirmed`, or on a library thread.
-pub type WriteCallback = Box<dyn FnOnce(Verdict) + Send>;
 
 /// A write's callback with its verdict. Dropping this value runs the callback, so no code path can
 /// skip the callback.
@@ -39,7 +38,6 @@ impl Drop for WriteCompletion {
 }
 
 type WaitingWrite = (Permit, WriteCompletion);
-type SharedTracker = Arc<Mutex<AckTracker<WaitingWrite>>>;
 
 /// Releases a write's permit and determines its verdict.
 fn complete(((permit, mut completion), is_replicated): (WaitingWrite, bool)) -> WriteCompletion {
@@ -49,115 +47,122 @@ fn complete(((permit, mut completion), is_replicated): (WaitingWrite, bool)) -> 
     completion
 }
 
-#[derive(Default)]
-struct TrackerIndex {
-    by_group: BTreeMap<String, (GateRef, SharedTracker)>,
-    /// The same trackers, keyed by the address of the gate's cell (the state that its permits refer
-    /// to).
-    by_gate: HashMap<usize, SharedTracker>,
-    is_closed: bool,
+/// The waiting writes of one group.
+struct GroupWrites {
+    gate: Gate,
+    clock: Arc<dyn Clock>,
+    tracker: Mutex<AckTracker<WaitingWrite>>,
 }
 
-/// The waiting writes of all of a node's groups.
-#[derive(Default)]
-pub(super) struct PendingWrites(RwLock<TrackerIndex>);
-
-impl PendingWrites {
-    fn tracker(
-        &self,
-        find: impl Fn(&TrackerIndex) -> Option<&SharedTracker>,
-    ) -> Option<SharedTracker> {
-        find(&self.0.read().unwrap_or_else(PoisonError::into_inner)).cloned()
+impl GroupWrites {
+    fn attach(gate: &Gate, clock: Arc<dyn Clock>) -> Arc<GroupWrites> {
+        let writes = Arc::new(GroupWrites { gate: gate.clone(), clock, tracker: Mutex::default() });
+        gate.cell().set_waiter(Arc::<GroupWrites>::downgrade(&writes));
+        writes
     }
 
-    fn of_group(&self, group: &str) -> Option<SharedTracker> {
-        self.tracker(|index| index.by_group.get(group).map(|(_, tracker)| tracker))
+    fn now(&self) -> Duration {
+        Duration::from_nanos(self.clock.monotonic_ns())
     }
 
-    /// Returns the position that a replica's process has confirmed.
-    pub(super) fn confirmed(&self, group: &str, replica: SessionId) -> Option<LogPosition> {
-        let tracker = self.of_group(group)?;
-        lock(&tracker).confirmed(replica)
-    }
-
-    /// Publishes the driver's [`AckRule`] (what a write must wait for) for every group. Returns the
-    /// writes that complete as a result.
-    pub(super) fn update(
-        &self,
-        gates: &GroupGates,
-        driver: &ShardDriver,
-        now_us: u64,
-    ) -> Vec<WriteCompletion> {
-        let index = &mut *self.0.write().unwrap_or_else(PoisonError::into_inner);
-        let mut completed = Vec::new();
-        index.by_group.retain(|group, (cell, tracker)| {
-            let is_current = gates.get(group).is_some_and(|gate| gate.cell() == *cell);
-            if !is_current {
-                completed.extend(lock(tracker).update(AckRule::default(), now_us));
-                index.by_gate.remove(&cell.as_ptr().addr());
-            }
-            is_current
-        });
-        for (group, gate) in gates.by_group().filter(|_| !index.is_closed) {
-            if !index.by_group.contains_key(group) {
-                let tracker = SharedTracker::default();
-                index.by_gate.insert(gate.cell().as_ptr().addr(), tracker.clone());
-                index.by_group.insert(group.to_owned(), (gate.cell(), tracker));
-            }
-            if let Some((_, tracker)) = index.by_group.get(group) {
-                completed.extend(lock(tracker).update(driver.ack_rule(group), now_us));
-            }
-        }
+    /// Publishes the rule to the tracker and to the inline write path. Returns the writes that
+    /// complete as a result.
+    fn set_rule(&self, rule: Option<AckRule>) -> Vec<WriteCompletion> {
+        let async_epoch = match &rule {
+            Some(rule) if rule.mode == ReplicationMode::Async => Some(rule.epoch),
+            _ => None,
+        };
+        self.gate.cell().set_async_epoch(async_epoch);
+        let completed = lock(&self.tracker).update(rule, self.now());
         completed.into_iter().map(complete).collect()
     }
 
-    /// Completes all waiting writes as `Uncertain`. Later writes become `Uncertain` immediately.
-    pub(super) fn close(&self) -> Vec<WriteCompletion> {
-        let closed = TrackerIndex { is_closed: true, ..TrackerIndex::default() };
-        let mut index = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        let trackers = std::mem::replace(&mut *index, closed).by_gate.into_values();
-        let abandon = |tracker: SharedTracker| lock(&tracker).update(AckRule::default(), 0);
-        trackers.flat_map(abandon).map(complete).collect()
-    }
-}
-
-impl ShardsCore {
-    fn finish_later(
+    fn wait(
         &self,
-        (permit, kind): (Permit, WriteKind),
+        permit: Permit,
+        kind: WriteKind,
         offset: u64,
         timeout: Duration,
         done: WriteCallback,
     ) {
         let epoch = Token(permit.epoch());
-        let gate = permit.gate().map_or(0, |gate| gate.as_ptr().addr());
+        let deadline = self.now().saturating_add(timeout);
         let write = (permit, WriteCompletion { done: Some(done), verdict: Verdict::Uncertain });
-        // In a forked child, another thread may have held the trackers' mutexes during the fork.
-        let is_usable = !self.session.context.is_forked();
-        let tracker = is_usable.then(|| self.writes.tracker(|index| index.by_gate.get(&gate)));
-        let completed = match tracker.flatten() {
-            // A permit without an epoch does not wait for replicas. Either the permit covers no
-            // writes at all, or an unsafe gate mode has admitted the write without a lease.
-            _ if epoch.0 == 0 => Some((write, true)),
-            Some(tracker) => {
-                let timeout_us = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
-                let deadline_us = self.now_us().saturating_add(timeout_us);
-                lock(&tracker).wait((epoch, offset), kind, deadline_us, write)
-            }
-            None => Some((write, false)),
-        };
+        let completed = lock(&self.tracker).wait((epoch, offset), kind, deadline, write);
         drop(completed.map(complete));
     }
+}
 
-    fn finish(&self, write: (Permit, WriteKind), offset: u64, timeout: Duration) -> Verdict {
-        let (sender, receiver) = mpsc::sync_channel(1);
-        self.finish_later(
-            write,
-            offset,
-            timeout,
-            Box::new(move |verdict| _ = sender.send(verdict)),
-        );
-        uninterruptible(|| receive_within(&receiver, timeout)).unwrap_or(Verdict::Uncertain)
+impl ReplicaWaiter for GroupWrites {
+    fn submit(&self, permit: Permit, offset: u64, timeout: Duration, done: WriteCallback) {
+        self.wait(permit, WriteKind::Client, offset, timeout, done);
+    }
+
+    fn poison_node(&self, reason: &str) {
+        self.gate.poison_node(reason);
+    }
+}
+
+/// The waiting writes of all of a node's groups.
+pub(super) struct PendingWrites {
+    clock: Arc<dyn Clock>,
+    /// `None` after [`PendingWrites::close`].
+    groups: RwLock<Option<BTreeMap<String, Arc<GroupWrites>>>>,
+}
+
+impl PendingWrites {
+    pub(super) fn new(clock: Arc<dyn Clock>) -> PendingWrites {
+        PendingWrites { clock, groups: RwLock::new(Some(BTreeMap::new())) }
+    }
+
+    fn of_group(&self, group: &str) -> Option<Arc<GroupWrites>> {
+        self.groups.read().unwrap_or_else(PoisonError::into_inner).as_ref()?.get(group).cloned()
+    }
+
+    /// Returns the position that a replica's process has confirmed.
+    pub(super) fn confirmed(&self, group: &str, replica: SessionId) -> Option<LogPosition> {
+        let writes = self.of_group(group)?;
+        lock(&writes.tracker).confirmed(replica)
+    }
+
+    /// Publishes the driver's [`AckRule`] (what a write must wait for) for every group. Returns the
+    /// writes that complete as a result.
+    pub(super) fn update(&self, gates: &GroupGates, driver: &ShardDriver) -> Vec<WriteCompletion> {
+        let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
+        let Some(groups) = groups.as_mut() else { return Vec::new() };
+        let mut completed = Vec::new();
+        groups.retain(|group, writes| {
+            let is_current = gates.get(group).is_some_and(|gate| gate.cell() == writes.gate.cell());
+            if !is_current {
+                completed.extend(writes.set_rule(None));
+            }
+            is_current
+        });
+        for (group, gate) in gates.by_group() {
+            if !groups.contains_key(group) {
+                groups.insert(group.to_owned(), GroupWrites::attach(gate, self.clock.clone()));
+            }
+        }
+        for (group, writes) in groups {
+            completed.extend(writes.set_rule(driver.ack_rule(group)));
+        }
+        completed
+    }
+
+    /// Completes all waiting writes as `Uncertain`. Later writes become `Uncertain` immediately.
+    pub(super) fn close(&self) -> Vec<WriteCompletion> {
+        let groups = self.groups.write().unwrap_or_else(PoisonError::into_inner).take();
+        groups.unwrap_or_default().values().flat_map(|writes| writes.set_rule(None)).collect()
+    }
+}
+
+impl ShardsCore {
+    fn writes_of(&self, group: &str) -> Option<Arc<GroupWrites>> {
+        // In a forked child, another thread may have held the mutexes during the fork.
+        if self.session.context.is_forked() {
+            return None;
+        }
+        self.writes.of_group(group)
     }
 }
 
@@ -168,6 +173,7 @@ impl ShardsCore {
 #[must_use = "a permit blocks the migration until it is finished or dropped"]
 pub struct CopyPermit {
     permit: Permit,
+    group: String,
     exclusion: ImportExclusion,
 }
 
@@ -180,7 +186,8 @@ struct ImportExclusion {
 
 impl Drop for ImportExclusion {
     fn drop(&mut self) {
-        if let Some(ticket) = self.ticket.take().filter(|_| !self.core.session.context.is_forked())
+        if !self.core.session.context.is_forked()
+            && let Some(ticket) = self.ticket.take()
         {
             lock(&self.core.state).driver.end_import(ticket);
             self.core.wake.raise();
@@ -196,7 +203,7 @@ impl CopyPermit {
 
     /// Returns the name of the target group.
     pub fn group(&self) -> &str {
-        self.exclusion.ticket.as_ref().map_or("", |ticket| &ticket.group)
+        &self.group
     }
 
     /// Finishes the batch, which the host has written to its log up to `offset`, and waits until
@@ -204,16 +211,25 @@ impl CopyPermit {
     /// even in `async` mode. Confirm the batch to the source only if the result is
     /// [`Verdict::Held`].
     pub fn finish_at(self, offset: u64, timeout: Duration) -> Verdict {
-        let core = self.exclusion.core.clone();
-        drop(self.exclusion);
-        core.finish((self.permit, WriteKind::Import), offset, timeout)
+        wait_for_verdict(timeout, |done| self.finish_at_async(offset, timeout, done))
     }
 
     /// Like [`CopyPermit::finish_at`], but returns at once and passes the verdict to `done`.
     pub fn finish_at_async(self, offset: u64, timeout: Duration, done: WriteCallback) {
-        let core = self.exclusion.core.clone();
+        let writes = self.exclusion.core.writes_of(&self.group);
         drop(self.exclusion);
-        core.finish_later((self.permit, WriteKind::Import), offset, timeout, done);
+        match writes {
+            Some(writes) => writes.wait(self.permit, WriteKind::Import, offset, timeout, done),
+            None => {
+                drop(self.permit);
+                done(Verdict::Uncertain);
+            }
+        }
+    }
+
+    /// See [`GroupPermit::storage_failed`].
+    pub fn storage_failed(self) {
+        GroupPermit(self.permit).storage_failed();
     }
 }
 
@@ -226,37 +242,11 @@ impl Shards {
     /// runs the callbacks of the writes that it completes. A position whose epoch differs from the
     /// primary's completes no writes.
     pub fn confirmed(&self, group: &str, replica_id: u64, position: LogPosition) {
-        let core = &self.0.core;
-        if !core.session.context.is_forked()
-            && let Some(tracker) = core.writes.of_group(group)
-        {
-            let completed = lock(&tracker).confirm(SessionId(replica_id), position);
+        if let Some(writes) = self.0.core.writes_of(group) {
+            let completed = lock(&writes.tracker).confirm(SessionId(replica_id), position);
             // Release all permits before the first callback runs.
             drop(Vec::from_iter(completed.into_iter().map(complete)));
         }
-    }
-
-    /// Finishes a write that ends at `offset` in the local log. In a durable group, the host must
-    /// have persisted the write locally. In `sync` mode, waits until every in-sync replica has
-    /// confirmed the write. In `async` mode, this is the same as [`Permit::finish`].
-    ///
-    /// Acknowledge the write only if the result is [`Verdict::Held`]. The result is `Uncertain` if
-    /// `timeout` expires or the lease is lost.
-    pub fn finish_at(&self, permit: Permit, offset: u64, timeout: Duration) -> Verdict {
-        self.0.core.finish((permit, WriteKind::Client), offset, timeout)
-    }
-
-    /// Like [`Shards::finish_at`], but returns immediately and passes the verdict to `done`. A
-    /// timeout is normally detected within one reporting interval (250 ms by default). Detection
-    /// can take longer while the cluster has no quorum.
-    pub fn finish_at_async(
-        &self,
-        permit: Permit,
-        offset: u64,
-        timeout: Duration,
-        done: WriteCallback,
-    ) {
-        self.0.core.finish_later((permit, WriteKind::Client), offset, timeout, done);
     }
 
     /// Requests a permit for a client write to all shards of a group, such as `FLUSHALL`. Unlike a
@@ -266,7 +256,7 @@ impl Shards {
     /// [`RouteDenial::Migrating`] if a shard migration from or to the group has not cut over yet;
     /// [`RouteDenial::Away`] if this node has no replica of the group; [`RouteDenial::Gate`] if the
     /// group's gate is closed.
-    pub fn enter_all(&self, group: &str) -> std::result::Result<Permit, RouteDenial> {
+    pub fn enter_all(&self, group: &str) -> std::result::Result<GroupPermit, RouteDenial> {
         let core = &self.0.core;
         if core.session.context.is_forked() {
             return Err(RouteDenial::Gate(crate::gate::DenialReason::Forked));
@@ -279,9 +269,9 @@ impl Shards {
             table.group(group).zip(state.gates.get(group)).ok_or(RouteDenial::Away)?;
         let is_involved = |migration: &Migration| {
             let is_copying = migration.is_abortable() && !migration.ranges().is_empty();
-            is_copying && [migration.group(), migration.target()].contains(&row.number)
+            is_copying && [migration.group(), migration.target()].contains(&row.id)
         };
-        let permit = gate.cell().enter().map_err(RouteDenial::Gate)?;
+        let permit = GroupGate(gate.cell()).enter().map_err(RouteDenial::Gate)?;
         if table.migrations.values().any(is_involved) {
             Err(RouteDenial::Migrating)
         } else {
@@ -309,8 +299,9 @@ impl Shards {
                 result => Some(result),
             })?;
         let ticket = admitted.unwrap_or(Err(last))?;
-        let gate = core.gate(&ticket.group).ok_or_else(|| no_replica_error(&ticket.group));
+        let group = ticket.group.clone();
         let exclusion = ImportExclusion { core: core.clone(), ticket: Some(ticket) };
-        Ok(CopyPermit { permit: gate?.enter_class(WriteClass::Deferrable)?, exclusion })
+        let gate = core.gate(&group).ok_or_else(|| no_replica_error(&group))?;
+        Ok(CopyPermit { permit: gate.enter_class(WriteClass::Deferrable)?, group, exclusion })
     }
 }

@@ -123,15 +123,12 @@ impl Server {
         let admitted_at = Instant::now();
         sleep(deployment.up_to(Duration::from_millis(20)));
         if *lock(&self.database.role) != Role::Primary(permit.epoch()) {
-            assert_eq!(
-                permit.finish(),
-                Verdict::Uncertain,
-                "I-02: {name} was demoted during a write"
-            );
+            assert!(!permit.precommit(), "I-02: {name} was demoted during a write");
+            permit.nothing_written();
             return;
         }
         let record = lock(&self.database.log).append(permit.epoch());
-        if self.replica.finish_at(permit, record.offset, WRITE_TIMEOUT) == Verdict::Held {
+        if permit.finish_at(record.offset, WRITE_TIMEOUT) == Verdict::Held {
             deployment.trace.record(format_args!("{name} wrote {record}"));
             deployment.counts.record("group write");
             let log = lock(&self.database.log);

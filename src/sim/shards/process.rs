@@ -2,6 +2,7 @@
 //! commands of the real shard driver.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::copies::{CopyJob, ImportedBatch};
@@ -464,7 +465,8 @@ impl Cluster {
         let (commands, wake_us) = process.driver.poll(local_us, &confirmations);
         let mut completed = Vec::new();
         for (group, gate) in &mut process.gates {
-            let writes = gate.acks.update(process.driver.ack_rule(group), now_us);
+            let writes =
+                gate.acks.update(process.driver.ack_rule(group), Duration::from_micros(now_us));
             completed.extend((!writes.is_empty()).then(|| (group.clone(), writes)));
         }
         let has_closed = process.is_closing && process.driver.is_closed();

@@ -3,6 +3,8 @@
 //! A shard is *fenced* while a migration pauses writes to it. Writes to a fenced shard are *held*:
 //! they wait until the pause ends.
 
+use std::time::Duration;
+
 use super::cluster::{Cluster, SHARDS};
 use super::copies::BatchReceipt;
 use super::host::HostRole;
@@ -175,10 +177,10 @@ impl Cluster {
         end: Option<u64>,
         kind: WriteKind,
     ) {
-        let deadline_us = self.now_us + WRITE_TIMEOUT_US;
+        let deadline = Duration::from_micros(self.now_us + WRITE_TIMEOUT_US);
         let gate = self.gate(pid, group);
         let completed = match end {
-            Some(end) => gate.acks.wait((gate.in_flight[&write.0], end), kind, deadline_us, write),
+            Some(end) => gate.acks.wait((gate.in_flight[&write.0], end), kind, deadline, write),
             None => Some((write, false)),
         };
         self.complete_writes(pid, group, Vec::from_iter(completed));

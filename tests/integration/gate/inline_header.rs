@@ -73,7 +73,7 @@ fn header_layout_matches_the_library() {
     fields!("window", DeadlineWindow: soft hard limit last);
     fields!("cell", GateCell: mode layout epoch boottime clock phase drain tsc kind
         needs_memory_fence reason);
-    fields!("cell", GateCell: idle lease_end injected epoch_seen);
+    fields!("cell", GateCell: idle lease_end injected epoch_seen async_epoch);
     fields!("counters", PermitCounters: entered left left_remote closest);
     fields!("permit", RawPermit: epoch slot mode);
     fields!("routes", RouteCells: layout shards words gates);
@@ -114,8 +114,8 @@ fn fast_path_links_only_against_the_library() {
            int reason = tenure_route_enter(routes, first, &permit);\n\
            if (reason) return reason;\n\
            reason = tenure_route_extend(&permit, second);\n\
-           if (!reason) return tenure_route_finish(&permit);\n\
-           tenure_route_leave(&permit);\n\
+           if (!reason) return tenure_group_finish_at(&permit.group, 1, 0);\n\
+           tenure_group_nothing_written(&permit.group);\n\
            return reason;\n\
          }\n\
          int owns(const tenure_routes *routes, uint32_t shard, uint64_t *word) {\n\
@@ -150,6 +150,7 @@ fn fast_path_links_only_against_the_library() {
             "tenure_gate_finish_slow_v2",
             "tenure_gate_leave_slow_v2",
             "tenure_gate_thread_index_v2",
+            "tenure_group_finish_at_slow_v2",
         ];
         assert_eq!(needed, slow, "{compiler}: no clock_gettime, no __tls_get_addr");
     }

@@ -22,7 +22,7 @@ const HEADERS: [(&str, &str, &str); 17] = [
     ("cluster", "node", "cluster peers ops statements"),
     ("orchestrator", "lock_service", "orchestrator schedule orchestrator_host task"),
     ("themis", "orchestrator", "themis"),
-    ("replica", "node permit", "replica replica_host replica_writes"),
+    ("replica", "group_permit node", "replica replica_host replica_writes"),
     (
         "shards",
         "replica route",
@@ -123,7 +123,8 @@ fn declarations(modules: &str) -> String {
         .replace("TENURE_STATUS_OK", "TENURE_OK")
         .replace("TENURE_STATUS_", "TENURE_ERR_")
         .replace("GateCell *", "tenure_gate_cell *")
-        .replace("RawPermit *", "tenure_gate_permit *")
+        .replace("RawGroupGate *", "tenure_group_gate *")
+        .replace("RawGroupPermit *", "tenure_group_permit *")
         .replace("RouteCells *", "tenure_routes *");
     for (name, body) in items(&sources, "struct") {
         if name.ends_with("_opts") || INITIALIZED.split(' ').any(|s| name == format!("tenure_{s}"))
@@ -269,7 +270,7 @@ fn minimal_build_has_a_stub_for_every_omitted_function() {
 
 #[test]
 fn every_function_documents_its_parameters_result_and_thread_rules() {
-    let inline = ["permit", "route"].map(|name| {
+    let inline = ["permit", "group_permit", "route"].map(|name| {
         std::fs::read_to_string(root().join(format!("include/tenure/{name}.h"))).unwrap()
     });
     let text = all_declarations() + &inline.concat();

@@ -53,7 +53,7 @@ fn write_to_all_shards_excludes_a_migration() {
     b.handle.wait(id, *LIMIT).unwrap();
     let late = b.handle.enter_copy(id, epoch, *LIMIT);
     assert_eq!(late.err().map(|error| error.status()), Some(Status::Fenced));
-    assert_eq!(b.handle.enter_all("g2").unwrap().finish(), Verdict::Held);
+    assert_eq!(b.handle.enter_all("g2").unwrap().finish_at(offset, *LIMIT), Verdict::Held);
 }
 
 #[test]
@@ -113,5 +113,5 @@ fn slow_deletions_stall_nothing_else() {
     create(9);
     let permit = wait_until("an open gate", || a.handle.routes().unwrap().enter(9).ok());
     let offset = a.host.append("g9", permit.epoch());
-    assert_eq!(a.handle.finish_at(permit.into_gate_permit(), offset, *LIMIT), Verdict::Held);
+    assert_eq!(permit.finish_at(offset, *LIMIT), Verdict::Held);
 }

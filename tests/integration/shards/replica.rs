@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use tenure::base::Status;
-use tenure::gate::{Permit, Verdict};
+use tenure::gate::{GroupPermit, Verdict};
 use tenure::replication::{CallbackError, Replica, RouteCommand, ShardOptions};
 
 use super::cluster::{Cluster, Server};
@@ -37,7 +37,7 @@ fn pair(mode: &str, options: ShardOptions) -> (Cluster, [Server<Replica>; 2]) {
 impl Server<Replica> {
     /// Waits for the gate to open, and appends a record. Returns its permit and offset.
     #[track_caller]
-    fn begin_write(&self) -> (Permit, u64) {
+    fn begin_write(&self) -> (GroupPermit, u64) {
         let permit = wait_until("an open gate", || self.handle.gate().enter().ok());
         let offset = self.host.append("g", permit.epoch());
         (permit, offset)
@@ -46,13 +46,13 @@ impl Server<Replica> {
     #[track_caller]
     fn write(&self) -> Verdict {
         let (permit, offset) = self.begin_write();
-        self.handle.finish_at(permit, offset, *LIMIT)
+        permit.finish_at(offset, *LIMIT)
     }
 
     fn write_async(&self, timeout: Duration) -> mpsc::Receiver<Verdict> {
         let ((permit, offset), (sender, receiver)) = (self.begin_write(), mpsc::channel());
-        let done = Box::new(move |verdict| sender.send(verdict).unwrap());
-        self.handle.finish_at_async(permit, offset, timeout, done);
+        let done = move |verdict| sender.send(verdict).unwrap();
+        permit.finish_at_async(offset, timeout, done);
         receiver
     }
 
@@ -121,12 +121,24 @@ fn existing_data_is_adopted_only_from_the_named_primary() {
 }
 
 #[test]
+fn every_ending_releases_the_permit_and_storage_failures_are_counted() {
+    let (_cluster, [a, _b]) = pair("sync", patient());
+    a.begin_write().0.storage_failed();
+    wait_until("an open gate", || a.handle.gate().enter().ok()).nothing_written();
+    drop(a.begin_write());
+    let status = a.node.gate_status("g/g").unwrap();
+    assert_eq!((status.storage_failures, status.in_flight), (1, 0));
+    let plain = a.node.gate("g/other", &tenure::base::Config::new());
+    assert_eq!(plain.err().map(|error| error.status()), Some(Status::InvalidArgument));
+}
+
+#[test]
 fn sync_write_finishes_when_the_replica_confirms_it() {
     let (_cluster, [a, b]) = pair("sync", patient());
     b.host.set_paused("g", true);
     let (waiting, short) = (a.write_async(*LIMIT), Duration::from_millis(20));
     let (permit, offset) = a.begin_write();
-    assert_eq!(a.handle.finish_at(permit, offset, short), Verdict::Uncertain);
+    assert_eq!(permit.finish_at(offset, short), Verdict::Uncertain);
     assert_eq!(a.write_async(short).recv_timeout(*LIMIT), Ok(Verdict::Uncertain));
     assert!(waiting.try_recv().is_err());
     b.host.set_paused("g", false);
@@ -175,16 +187,13 @@ fn resignation_under_load_loses_no_write() {
             let is_over = AtomicBool::new(false);
             let (permit, mut offset) = from.begin_write();
             let epoch = permit.epoch();
-            assert_eq!(from.handle.finish_at(permit, offset, *LIMIT), Verdict::Held);
+            assert_eq!(permit.finish_at(offset, *LIMIT), Verdict::Held);
             std::thread::scope(|scope| {
                 scope.spawn(|| {
                     while !is_over.load(SeqCst) {
                         if let Ok(permit) = from.handle.gate().enter() {
                             offset = from.host.append("g", epoch);
-                            assert_eq!(
-                                from.handle.finish_at(permit, offset, *LIMIT),
-                                Verdict::Held
-                            );
+                            assert_eq!(permit.finish_at(offset, *LIMIT), Verdict::Held);
                         }
                         std::thread::sleep(Duration::from_millis(1));
                     }
@@ -209,10 +218,10 @@ fn switchover_that_times_out_keeps_the_lease_and_resumes_writes() {
         assert_eq!(error.status(), Status::Cancelled, "{error}");
         error.message().to_owned()
     };
-    let (in_flight, _) = a.begin_write();
+    let (in_flight, offset) = a.begin_write();
     let epoch = in_flight.epoch();
     wait_until("a drain that times out", || failure().contains("writes in flight did not finish"));
-    assert_eq!(in_flight.finish(), Verdict::Held);
+    assert_eq!(in_flight.finish_at(offset, *LIMIT), Verdict::Held);
 
     b.host.set_paused("g", true);
     assert_eq!(a.write(), Verdict::Held);

@@ -48,7 +48,7 @@ fn single_node_migrates_shards_between_two_groups() {
     let permit = wait_until("the group has a primary", || routes.enter(3).ok());
     assert!(permit.epoch() > 0);
     permit.extend(4).unwrap();
-    assert_eq!(permit.finish(), Verdict::Held);
+    assert_eq!(permit.finish_at(1, *LIMIT), Verdict::Held);
     let location = wait_until("the primary is known", || shards.locate(3).ok());
     assert_eq!((location.group.as_str(), location.address.as_str()), ("g1", "n1:6379"));
     wait_until("the other group has a primary", || {
@@ -67,9 +67,15 @@ fn single_node_migrates_shards_between_two_groups() {
     let old = before.epoch();
     drop(copying);
     wait_until("the shard is fenced", || matches!(routes.enter(3), Err(RouteDenial::Frozen)));
-    assert_eq!(routes.enter(8).unwrap().finish(), Verdict::Held, "other shards stay writable");
-    host.append("g1", old);
-    assert_eq!(before.finish(), Verdict::Held);
+    assert_eq!(
+        routes.enter(8).unwrap().finish_at(1, *LIMIT),
+        Verdict::Held,
+        "other shards stay writable"
+    );
+    assert_eq!(before.extend(3), Ok(()), "the cutover waits for this permit");
+    assert_eq!(before.extend(2), Err(RouteDenial::Frozen));
+    let offset = host.append("g1", old);
+    assert_eq!(before.finish_at(offset, *LIMIT), Verdict::Held);
     shards.wait(id, *LIMIT).unwrap();
     let permit = wait_until("the new owner writes", || routes.enter(3).ok());
     assert_ne!(permit.epoch(), old);

@@ -228,6 +228,52 @@ def test_scope_passes_its_permit_to_storage(prefix, tmp_path):
     )
 
 
+C_GROUP_WRITE = """#include <tenure/shards.h>
+void f(tenure_replica r, tenure_group_gate g, tenure_group_permit *p, tenure_route_permit *routed,
+       const tenure_gate_cell *cell, tenure_gate_permit *plain) {
+  tenure_replica_gate(r, &g, 0); tenure_group_enter(g, p); tenure_group_finish_at(p, 1, 0);
+  tenure_gate_finish(p); // error
+  tenure_gate_finish(&routed->group); // error
+  tenure_route_finish(routed); // error
+  tenure_gate_enter(g, plain); // error
+  tenure_gate_enter_class(g, TENURE_WRITE_CLASS_BOOTSTRAP, plain); // error
+  tenure_replica_gate(r, &cell, 0); // error
+}
+"""
+CPP_GROUP_WRITE = """#include <tenure/shards.hpp>
+using namespace tenure;
+void f(Replica& r, Shards& s, GroupScope& scope) {
+  (void)r.gate().enter().finish_at(1, forever); (void)s.enter(0).finish_at(1, forever);
+  (void)r.gate().enter().finish(); // error
+  (void)s.enter(0).finish(); // error
+  (void)s.enter_all("g").finish(); // error
+  (void)scope.finish(); // error
+  (void)r.gate().enter(WriteClass::Bootstrap); // error
+  { Permit permit = r.gate().enter(); } // error
+  { GateRef gate(s.gate("g").value()); } // error
+  { Scope plain(r.gate()); } // error
+  { Scope plain(s.routes(), 0); } // error
+  { Scope plain = Scope::batch(r.gate(), 0); } // error
+  (void)(scope.finish_at(1, forever) == Verdict::Held); // error
+  scope.finish_at(1, forever); // error
+}
+"""
+
+
+@pytest.mark.parametrize(
+    ("name", "standard", "text"),
+    [("misuse.c", "c11", C_GROUP_WRITE), ("misuse.cpp", "c++17", CPP_GROUP_WRITE)],
+    ids=["c", "c++"],
+)
+def test_plain_gate_operations_do_not_compile_for_a_group(tmp_path, name, standard, text):
+    (tmp_path / name).write_text(text)
+    command = ["cc", f"-std={standard}", "-Werror", "-fsyntax-only", "-I", ROOT / "include", name]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    rejected = {int(line) for line in re.findall(rf"{name}:(\d+):\d+: error", result.stderr)}
+    marked = {n for n, line in enumerate(text.splitlines(), 1) if line.endswith("// error")}
+    assert rejected == marked, result.stderr
+
+
 def test_permit_hpp_has_minimal_dependencies(prefix, tmp_path):
     """tenure/permit.hpp needs neither tenure.hpp nor C++ standard library headers."""
     source = tmp_path / "writes.cpp"

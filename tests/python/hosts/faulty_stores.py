@@ -17,7 +17,7 @@ class NoReplicaWait(ShardedStore):
     def on_set(self, key, value):
         with self.shards.enter(key_slot(key)) as permit:
             self.append(permit.epoch, [(key, value)])
-            permit.finish_local()
+            permit.nothing_written()
 
 
 class EarlyCopyFinish(ShardedStore):

@@ -167,7 +167,72 @@ def test_write_is_acknowledged_only_after_its_confirmation(pair):
     with pytest.raises(tenure.MisuseError, match="nested write"), replica.write() as outer:
         with replica.write() as nested:
             nested.finish_at(2)
-        outer.leave()
+        outer.nothing_written()
+
+
+@pytest.mark.suite("integration")
+def test_no_other_ending_looks_like_success(pair):
+    replica, confirm = pair
+    confirm(1)
+    with pytest.raises(tenure.UncertainError, match="storage"), replica.write() as permit:
+        assert not hasattr(permit, "finish")
+        permit.storage_failed()
+    with pytest.raises(tenure.MisuseError, match="empty"), replica.write(empty=True) as permit:
+        permit.finish_at(2)
+    with pytest.raises(tenure.UncertainError), replica.write(empty=True), replica.write() as inner:
+        assert not inner.nested
+        inner.finish_at(2, timeout=0.01)
+
+    # The command hides a failure of its storage layer.
+    for has_reported in (False, True):
+        with pytest.raises(tenure.UncertainError, match="nested write"), replica.write() as outer:
+            with contextlib.suppress(OSError), replica.write() as nested:
+                if has_reported:
+                    nested.storage_failed()
+                raise OSError
+            outer.finish_at(1, timeout=LIMIT)
+
+    with replica.write() as outer:
+        with replica.write() as nested:
+            assert nested.nested
+            nested.nothing_written()
+        outer.finish_at(1, timeout=LIMIT)
+
+
+@pytest.mark.parametrize(
+    "unsafe", [{"gate_mode": "log-only"}, {"gate_mode": "disabled"}, {"gate_start_open": True}]
+)
+def test_unsafe_gate_settings_do_not_apply_to_a_group(unsafe):
+    with tenure.Node(**NODE_SETTINGS, **unsafe) as node, node.replica("g", Host()) as replica:
+        assert node.gate("plain").check()
+        with pytest.raises(tenure.DeniedError):
+            replica.write()
+        with pytest.raises(tenure.InvalidArgumentError, match="reserved"):
+            node.gate("g/other")
+
+
+@pytest.mark.suite("integration")
+def test_recreated_group_waits_according_to_its_new_mode(member):
+    hosts = {"a": Host(), "b": Host()}
+    with contextlib.ExitStack() as stack:
+        replicas = {}
+        for name, host in hosts.items():
+            node = stack.enter_context(tenure.connect(member[1], node_id=name, **NODE_SETTINGS))
+            replicas[name] = node.replica("g", host, address=f"{name}:1", **PATIENT)
+            stack.callback(replicas[name].close, timeout=0)
+            replicas[name].start()
+        shards, primary = member[0].shards(), replicas["a"]
+        wait_registered(shards, *hosts)
+        shards.execute(group="g", replicas=["a"], mode="async")
+        wait_until(primary.check)
+        primary.write().finish_at(1, timeout=0)
+
+        shards.execute(dissolve="g")
+        wait_until(lambda: not primary.check())
+        shards.execute(**PAIR, mode="sync", first_primary="a")
+        wait_until(primary.check)
+        with pytest.raises(tenure.UncertainError):
+            primary.write().finish_at(2, timeout=0.01)
 
 
 @pytest.mark.suite("integration")
@@ -199,7 +264,7 @@ async def test_asyncio_replica_host(member):
         with primary.write() as outer:
             writes = [asyncio.create_task(write(offset)) for offset in range(1, 201)]
             await asyncio.sleep(0)
-            outer.leave()
+            outer.nothing_written()
         assert (await primary.status())["primary"] == upstream.node
         assert not any(task.done() for task in writes)
         writes.pop().cancel()
@@ -208,6 +273,15 @@ async def test_asyncio_replica_host(member):
         await write(200)
         with pytest.raises(tenure.UncertainError):
             await write(201, 0)
+        with pytest.raises(tenure.UncertainError), primary.write() as outer:
+            await write(201)
+            await outer.finish_at(200, timeout=0)
+        with pytest.raises(tenure.MisuseError, match="finish_at"):
+            async with primary.write():
+                pass
+        with pytest.raises(tenure.UncertainError, match="storage"):
+            async with primary.write() as permit:
+                permit.storage_failed()
 
         host.end = other.end = Position(epoch, 201)
         primary.confirmed(upstream.replica_id, other.end)

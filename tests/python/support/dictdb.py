@@ -197,7 +197,9 @@ class ReplicaServer:
         """Reads a value as the primary."""
         with self.replica.write() as permit:
             value = self.values().get(key)
-            permit.finish_local()
+            if not permit.precommit():
+                raise tenure.UncertainError("the lease was lost during the read")
+            permit.nothing_written()
         return value
 
 
@@ -455,7 +457,7 @@ def two_groups(root: Path, mode: str = "sync") -> Iterator[Database]:
 def is_open(shards: tenure.shards.Shards, group: str) -> bool:
     """Returns whether this server admits writes to a group."""
     with contextlib.suppress(tenure.DeniedError):
-        shards.enter_group(group).leave()
+        shards.enter_group(group).nothing_written()
         return True
     return False
 

@@ -282,7 +282,7 @@ fn false_gossip_does_not_change_the_ledger() {
     });
     assert_eq!(cluster.ledger_state(), before);
     assert!(cluster.nodes["r"].session().is_held_locally(lock.token()));
-    assert_eq!(permit.finish(), crate::gate::Verdict::Held);
+    assert!(permit.into_group_permit().precommit());
     wait_until("the false claims to be refuted", || cluster.router.locate(0).ok());
     drop(attacker.node);
 }

@@ -1,0 +1,222 @@
+//! The write path of a replica group. `include/tenure/group_permit.h` mirrors it.
+//!
+//! A valid lease is not enough to acknowledge a write to a group: in `sync` mode, the replicas must
+//! have the write too. A group therefore never hands out the [`GateRef`] and [`Permit`] that these
+//! types wrap.
+
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::{Arc, Weak, mpsc};
+use std::time::Duration;
+
+use super::cell::{DenialReason, GateCell};
+use super::permit::{GateRef, Permit, RawPermit, Verdict};
+use super::region;
+use crate::base::Token;
+use crate::base::interrupt::{receive_within, uninterruptible};
+
+/// Receives the verdict of a write. It is called exactly once, with no library lock held: on the
+/// thread that finishes the write, on the thread that calls `confirmed`, or on a library thread.
+pub type WriteCallback = Box<dyn FnOnce(Verdict) + Send>;
+
+/// Holds a group's writes until its replicas have confirmed them.
+pub(crate) trait ReplicaWaiter: Send + Sync {
+    /// Takes over a client's write that ends at `offset`. Does not block.
+    fn submit(&self, permit: Permit, offset: u64, timeout: Duration, done: WriteCallback);
+
+    /// Poisons the group's node.
+    fn poison_node(&self, reason: &str);
+}
+
+impl GateRef {
+    /// Sets the epoch in which a [`GroupPermit`] of this gate waits for no replica. The mode is
+    /// tied to an epoch, because a group can be dropped and created again with another mode.
+    pub fn set_async_epoch(self, epoch: Option<Token>) {
+        self.fields().async_epoch.store(epoch.map_or(0, |epoch| epoch.0), Release);
+    }
+
+    /// Sets where the writes of all other epochs wait. Only the first call has an effect.
+    pub(crate) fn set_waiter(self, waiter: Weak<dyn ReplicaWaiter>) {
+        if let Some(slot) = region::waiter(self) {
+            slot.get_or_init(|| waiter);
+        }
+    }
+}
+
+/// A writer's handle to the gate of a replica group, which admits writes only while this node is
+/// the primary. It is cheap to copy and never dangles.
+///
+/// ```
+/// # use tenure::gate::{GroupGate, Verdict};
+/// fn write(gate: GroupGate, append: fn(u64) -> u64) -> Option<Verdict> {
+///     let permit = gate.enter().ok()?;
+///     let offset = append(permit.epoch());
+///     Some(permit.finish_at(offset, std::time::Duration::from_secs(5)))
+/// }
+/// ```
+///
+/// Write classes and gate modes do not apply to a group:
+///
+/// ```compile_fail,E0599
+/// # use tenure::gate::{GroupGate, WriteClass};
+/// fn load(gate: GroupGate) {
+///     let _ = gate.enter_class(WriteClass::Bootstrap);
+/// }
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GroupGate(pub(crate) GateRef);
+
+impl GroupGate {
+    /// Requests a permit for a write.
+    ///
+    /// # Errors
+    /// The reason the write was rejected.
+    #[inline]
+    pub fn enter(self) -> Result<GroupPermit, DenialReason> {
+        self.0.enter().map(GroupPermit)
+    }
+
+    /// Returns the epoch under which a write would be admitted now. This takes no permit.
+    ///
+    /// # Errors
+    /// The reason a write would be rejected.
+    pub fn check(self) -> Result<u64, DenialReason> {
+        self.0.check()
+    }
+
+    /// See [`GateRef::check_epoch`].
+    ///
+    /// # Errors
+    /// The highest epoch seen, if `epoch` is lower.
+    pub fn check_epoch(self, epoch: u64) -> Result<(), u64> {
+        self.0.check_epoch(epoch)
+    }
+
+    /// Returns `None` once the replica has been closed, and in a forked child.
+    pub(crate) fn waiter(self) -> Option<Arc<dyn ReplicaWaiter>> {
+        region::waiter(self.0)?.get()?.upgrade()
+    }
+}
+
+/// Permission for one write to a replica group. Any thread may end it. Dropping the permit releases
+/// it, and its write must then not be acknowledged.
+///
+/// There is no way to get a verdict without the write's offset:
+///
+/// ```compile_fail,E0599
+/// fn acknowledge(permit: tenure::gate::GroupPermit) {
+///     let _ = permit.finish();
+/// }
+/// ```
+#[derive(Debug)]
+#[must_use = "a permit is counted as a write in flight until it is ended or dropped"]
+pub struct GroupPermit(pub(crate) Permit);
+
+impl GroupPermit {
+    /// Returns the epoch to store with the write.
+    pub fn epoch(&self) -> u64 {
+        self.0.epoch()
+    }
+
+    /// Returns the gate that issued the permit.
+    pub fn gate(&self) -> Option<GroupGate> {
+        self.0.gate().map(GroupGate)
+    }
+
+    /// Returns whether the lease is still valid. Call this immediately before the write's first
+    /// irreversible step. The result does not allow an acknowledgement.
+    pub fn precommit(&self) -> bool {
+        self.0.precommit() == Verdict::Held
+    }
+
+    /// Finishes a write that ends at `offset` in the local log. In a durable group, the host must
+    /// have persisted the write locally. In `sync` mode, waits until every in-sync replica has
+    /// confirmed the write. In `async` mode, the call does not block, lock or allocate.
+    ///
+    /// Acknowledge the write only if the result is [`Verdict::Held`]. The result is `Uncertain` if
+    /// `timeout` expires or the lease is lost.
+    #[inline]
+    pub fn finish_at(self, offset: u64, timeout: Duration) -> Verdict {
+        if self.is_async() {
+            return self.0.finish();
+        }
+        wait_for_verdict(timeout, |done| self.submit(offset, timeout, done))
+    }
+
+    /// Like [`GroupPermit::finish_at`], but returns immediately and passes the verdict to `done`;
+    /// see [`WriteCallback`]. A timeout is normally detected within one reporting interval (250 ms
+    /// by default). Detection can take longer while the cluster has no quorum.
+    #[inline]
+    pub fn finish_at_async(
+        self,
+        offset: u64,
+        timeout: Duration,
+        done: impl FnOnce(Verdict) + Send + 'static,
+    ) {
+        if self.is_async() {
+            done(self.0.finish());
+        } else {
+            self.submit(offset, timeout, Box::new(done));
+        }
+    }
+
+    /// Releases the permit of a request that has added nothing to the log.
+    pub fn nothing_written(self) {}
+
+    /// Releases the permit of a write that the host's storage could not complete. The gate counts
+    /// and logs the failure. The write must not be acknowledged.
+    pub fn storage_failed(self) {
+        if let Some(gate) = self.0.gate() {
+            gate.fields().storage_failures.fetch_add(1, Relaxed);
+        }
+    }
+
+    #[inline]
+    fn is_async(&self) -> bool {
+        self.0.gate().is_some_and(|gate| gate.fields().async_epoch.load(Acquire) == self.epoch())
+    }
+
+    fn submit(self, offset: u64, timeout: Duration, done: WriteCallback) {
+        match self.gate().and_then(GroupGate::waiter) {
+            Some(waiter) => waiter.submit(self.0, offset, timeout, done),
+            None => {
+                drop(self);
+                done(Verdict::Uncertain);
+            }
+        }
+    }
+}
+
+/// Passes a callback to `submit`, and waits up to `timeout` until that callback has a verdict.
+pub(crate) fn wait_for_verdict(timeout: Duration, submit: impl FnOnce(WriteCallback)) -> Verdict {
+    let (sender, receiver) = mpsc::sync_channel(1);
+    submit(Box::new(move |verdict| _ = sender.send(verdict)));
+    uninterruptible(|| receive_within(&receiver, timeout)).unwrap_or(Verdict::Uncertain)
+}
+
+/// C representation of a [`GroupGate`]: `tenure_group_gate`.
+#[repr(C)]
+#[derive(Clone, Copy, Debug)]
+pub struct RawGroupGate(*const GateCell);
+
+impl From<GroupGate> for RawGroupGate {
+    fn from(gate: GroupGate) -> RawGroupGate {
+        RawGroupGate(gate.0.as_ptr())
+    }
+}
+
+/// C representation of a [`GroupPermit`]: `tenure_group_permit`. The default has been released.
+#[repr(C)]
+#[derive(Debug, Default)]
+pub struct RawGroupPermit {
+    epoch: u64,
+    zero: [u64; 2],
+    pub(crate) lease: RawPermit,
+}
+
+impl From<GroupPermit> for RawGroupPermit {
+    fn from(permit: GroupPermit) -> RawGroupPermit {
+        RawGroupPermit { epoch: permit.epoch(), zero: [0; 2], lease: permit.0.into_raw() }
+    }
+}
+
+const _: () = assert!(std::mem::offset_of!(RawGroupPermit, lease) == 24);
