@@ -39,6 +39,7 @@ CPP_PROGRAMS = {
     "hot": ("libtenure_bench", ["gate/hot.cpp"]),
     "drain": ("libtenure_bench", ["gate/drain.cpp"]),
     "shared": ("libtenure_bench", ["gate/shared.cpp"]),
+    "group": ("libtenure", ["gate/group.cpp"]),
     "routed": ("libtenure_bench", ["shards/routed.cpp"]),
     "capi": ("libtenure", ["lock/capi.cpp", "lock/reference.cpp"]),
     "catalog": ("libtenure", ["catalog/catalog.cpp"]),
@@ -82,6 +83,7 @@ def failover(mode: str, servers: tuple[str, ...] = ()) -> Benchmark:
 SUITES = {
     "gate": {
         "hot": Benchmark("hot", (rounds(301),)),
+        "group": Benchmark("group", (rounds(301),)),
         "drain": Benchmark("drain", (os.environ.get("DRAINS", "4000"),)),
         "shared": Benchmark("shared", (os.environ.get("DRAINS", "1000"),)),
     },
