@@ -7,6 +7,8 @@
 //! The checksum covers the version, kind, length and body, and is verified before decoding. A body
 //! that exceeds the caller's limit is rejected without being read. Trailing bytes are rejected too,
 //! except by [`decode_extensible`].
+//!
+//! The format is positional, so a type cannot gain a field. Types that must are [`super::tagged`].
 #![expect(clippy::disallowed_methods, reason = "wraps bincode")]
 
 use bincode::enc::write::SizeWriter;
@@ -27,6 +29,8 @@ const DECODE_LIMIT: usize = 64 << 20;
 /// Allocation limit for [`decode_large`], in bytes. The factor is 8 because a decoded integer can
 /// be up to eight times the size of its varint encoding.
 const LARGE_LIMIT: usize = 8 * DECODE_LIMIT;
+/// Carries the equivalent of `UnexpectedVariant` from a tagged value through bincode.
+pub(super) const UNKNOWN_TAGGED_VARIANT: &str = "unknown variant, written by a newer release";
 
 /// Envelope payload type. The values are persisted: append new ones and never change existing ones.
 #[repr(u8)]
@@ -265,6 +269,9 @@ fn finish_decode<T>(
             Status::DataVersion,
             format!("{kind:?}: unknown variant {found} of {type_name}, written by a newer release"),
         )),
+        Err(DecodeError::Other(UNKNOWN_TAGGED_VARIANT)) => {
+            Err(Error::new(Status::DataVersion, format!("{kind:?}: {UNKNOWN_TAGGED_VARIANT}")))
+        }
         Err(cause) => Err(Error::new(Status::DataCorrupt, format!("corrupt {kind:?}: {cause}"))),
     }
 }

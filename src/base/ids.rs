@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::codec::{Decode, Encode};
 use super::error::{Error, Result};
+use super::tagged;
 
 /// Maximum length of a node ID, in bytes.
 pub const NODE_ID_MAX: usize = 64;
@@ -76,8 +77,11 @@ pub const RESTORED_TOKENS: std::ops::Range<u64> = 1 << 50..1 << 53;
     Encode,
     Decode,
     serde::Serialize,
+    tagged::Encode,
+    tagged::Decode,
 )]
-pub struct Token(pub u64);
+#[cbor(transparent)]
+pub struct Token(#[n(0)] pub u64);
 
 impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -99,8 +103,11 @@ impl fmt::Display for Token {
     Encode,
     Decode,
     serde::Serialize,
+    tagged::Encode,
+    tagged::Decode,
 )]
-pub struct SessionId(pub u64);
+#[cbor(transparent)]
+pub struct SessionId(#[n(0)] pub u64);
 
 impl fmt::Display for SessionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

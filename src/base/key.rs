@@ -278,6 +278,25 @@ impl<C> Decode<C> for Key {
     }
 }
 
+impl<C> minicbor::Encode<C> for Key {
+    fn encode<W: minicbor::encode::Write>(
+        &self,
+        encoder: &mut minicbor::Encoder<W>,
+        _: &mut C,
+    ) -> std::result::Result<(), minicbor::encode::Error<W::Error>> {
+        encoder.bytes(self.as_bytes())?.ok()
+    }
+}
+
+impl<C> minicbor::Decode<'_, C> for Key {
+    fn decode(
+        decoder: &mut minicbor::Decoder<'_>,
+        _: &mut C,
+    ) -> std::result::Result<Key, minicbor::decode::Error> {
+        Key::new(decoder.bytes()?).map_err(minicbor::decode::Error::message)
+    }
+}
+
 impl<'de, C> BorrowDecode<'de, C> for Key {
     fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(
         decoder: &mut D,

@@ -29,6 +29,7 @@ pub(crate) mod simulated_thread;
 pub mod status;
 pub mod suggestions;
 pub mod sync;
+pub mod tagged;
 #[cfg(feature = "cluster")]
 pub(crate) mod task;
 pub(crate) mod text;

@@ -53,9 +53,7 @@ pub trait LedgerReader {
     fn issued_leases(&self, prefix: &[u8], limit: usize) -> Result<Vec<IssuedLeaseInfo>> {
         let query = IssuedLeaseQuery { prefix: prefix.to_vec(), limit: limit as u64 };
         match self.query(Query::Component(ComponentQuery::IssuedLeases(query)))? {
-            QueryResult::Component(ComponentResult::IssuedLeases(issued_leases)) => {
-                Ok(issued_leases)
-            }
+            QueryResult::Component(ComponentResult::IssuedLeases(page)) => Ok(page.leases),
             other => Err(unexpected(&other)),
         }
     }
@@ -68,7 +66,7 @@ pub trait LedgerReader {
     fn claims(&self, prefix: &[u8], limit: usize) -> Result<Vec<ClaimInfo>> {
         let query = ClaimQuery { prefix: prefix.to_vec(), limit: limit as u64 };
         match self.query(Query::Component(ComponentQuery::Claims(query)))? {
-            QueryResult::Component(ComponentResult::Claims(claims)) => Ok(claims),
+            QueryResult::Component(ComponentResult::Claims(page)) => Ok(page.claims),
             other => Err(unexpected(&other)),
         }
     }

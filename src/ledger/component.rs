@@ -7,6 +7,7 @@
 
 use std::sync::Mutex;
 
+use crate::base::tagged::Tagged;
 use crate::base::{FeatureLevel, Key, Result, SessionId, Token};
 
 use super::acl::{Acl, Caller, ClientUsage};
@@ -20,27 +21,29 @@ use super::schedules::OrchestratorState;
 /// A part of the replicated state. Implementations must be deterministic: results may depend only
 /// on the state, the operation and the context.
 ///
+/// Everything that a component stores or sends is [`Tagged`], so that it can gain fields.
+///
 /// Items marked `where Self: Sized` are unavailable on `dyn Component`, which the ledger uses to
 /// iterate over all components.
 pub trait Component: Send {
     /// An operation that changes the state.
-    type Op
+    type Op: Tagged
     where
         Self: Sized;
     /// The result of an operation.
-    type Outcome
+    type Outcome: Tagged
     where
         Self: Sized;
     /// A read-only query.
-    type Query
+    type Query: Tagged
     where
         Self: Sized;
     /// The result of a query.
-    type QueryResult
+    type QueryResult: Tagged
     where
         Self: Sized;
     /// One snapshot part.
-    type Image
+    type Image: Tagged
     where
         Self: Sized;
 
@@ -67,9 +70,19 @@ pub trait Component: Send {
         true
     }
 
-    /// Returns the feature level that introduced the operation. A cluster proposes the operation
-    /// only after all members support this level.
+    /// Returns the feature level that introduced the
+    /// operation, or the newest field that it sets. A cluster proposes the operation only after all
+    /// members support this level.
     fn feature_level(_op: &Self::Op) -> FeatureLevel
+    where
+        Self: Sized,
+    {
+        FeatureLevel::FIRST
+    }
+
+    /// Returns the feature level that a member needs to answer the query correctly. An older member
+    /// rejects the query instead of ignoring its new fields.
+    fn query_level(_query: &Self::Query) -> FeatureLevel
     where
         Self: Sized,
     {

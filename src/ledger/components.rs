@@ -6,8 +6,8 @@
 
 use std::sync::Mutex;
 
-use crate::base::codec::{Decode, Encode};
 use crate::base::sync::lock;
+use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{FeatureLevel, Result};
 
 use super::acl::Acl;
@@ -38,7 +38,7 @@ pub(super) trait ComponentRunner {
 
 /// Generates the enums that wrap each component's operations, outcomes, queries and snapshot parts.
 macro_rules! components {
-    ($($name:ident($field:ident: $state:ty),)*) => {
+    ($($tag:tt => $name:ident($field:ident: $state:ty),)*) => {
         /// The state of all components, each behind its own mutex.
         #[derive(Default)]
         pub(crate) struct Components {
@@ -106,14 +106,14 @@ macro_rules! components {
         #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
         pub enum ComponentOp {
             $(#[doc = concat!("An operation of [`", stringify!($state), "`].")]
-            $name(<$state as Component>::Op),)*
+            #[n($tag)] $name(#[n(0)] <$state as Component>::Op),)*
         }
 
         /// The outcome of a [`ComponentOp`]. The variant matches that of the operation.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
         pub enum ComponentOutcome {
             $(#[doc = concat!("An outcome of [`", stringify!($state), "`].")]
-            $name(<$state as Component>::Outcome),)*
+            #[n($tag)] $name(#[n(0)] <$state as Component>::Outcome),)*
         }
 
         $(impl From<<$state as Component>::Op> for Op {
@@ -163,32 +163,48 @@ macro_rules! components {
         #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
         pub enum ComponentQuery {
             $(#[doc = concat!("A query of [`", stringify!($state), "`].")]
-            $name(<$state as Component>::Query),)*
+            #[n($tag)] $name(#[n(0)] <$state as Component>::Query),)*
+        }
+
+        impl ComponentQuery {
+            /// Dispatches to [`Component::query_level`].
+            fn feature_level(&self) -> FeatureLevel {
+                match self {
+                    $(ComponentQuery::$name(query) => <$state>::query_level(query),)*
+                }
+            }
         }
 
         /// The result of a [`ComponentQuery`]. The variant matches that of the query.
         #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
         pub enum ComponentResult {
             $(#[doc = concat!("A result of [`", stringify!($state), "`].")]
-            $name(<$state as Component>::QueryResult),)*
+            #[n($tag)] $name(#[n(0)] <$state as Component>::QueryResult),)*
         }
 
         /// A snapshot part of one component.
         #[derive(Debug, Encode, Decode)]
         pub(super) enum ComponentImage {
-            $($name(<$state as Component>::Image),)*
+            $(#[n($tag)] $name(#[n(0)] <$state as Component>::Image),)*
         }
     };
 }
 
+tagged::embed!(ComponentOp, ComponentOp::feature_level);
+tagged::embed!(ComponentOutcome);
+tagged::embed!(ComponentQuery, ComponentQuery::feature_level);
+tagged::embed!(ComponentResult);
+tagged::embed!(ComponentImage);
+
+// The numbers are persisted: never change or reuse one.
 components! {
-    IssuedLeases(issued_leases: IssuedLeases),
-    Schedules(schedules: OrchestratorState),
-    Acl(acl: Acl),
-    Routes(routes: Routes),
-    Claims(claims: Claims),
-    History(history: History),
-    Gates(gates: GateCampaigns),
-    Catalog(catalog: CatalogState),
-    Gossip(gossip: GossipRegistry),
+    0 => IssuedLeases(issued_leases: IssuedLeases),
+    1 => Schedules(schedules: OrchestratorState),
+    2 => Acl(acl: Acl),
+    3 => Routes(routes: Routes),
+    4 => Claims(claims: Claims),
+    5 => History(history: History),
+    6 => Gates(gates: GateCampaigns),
+    7 => Catalog(catalog: CatalogState),
+    8 => Gossip(gossip: GossipRegistry),
 }

@@ -57,7 +57,7 @@ pub use bounds::{
 #[cfg(any(test, tenure_fuzz))]
 pub(crate) use bounds_probe::{FIELDS, SECRET, SESSION, session_request, setup_requests};
 pub(crate) use claims::check_tick;
-pub use claims::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimQuery};
+pub use claims::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimPage, ClaimQuery};
 pub use clock::{ClockPeriod, LedgerReading, Stamp};
 pub use command::{
     LockMode, LogEntry, Op, REVOKE_REASON_MAX, RenewalMode, Request, Spec, WaitLimit,
@@ -65,14 +65,17 @@ pub use command::{
 pub use components::{ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult};
 pub use event::Event;
 pub use gates::{
-    GATES_WATCH_KEY, GateOp, GateOutcome, GateQuery, GateQueryResult, GateRejection,
-    HANDOVER_RECORD_MAX, SWITCHOVER_FAILURE_MAX, SwitchoverCommand, SwitchoverResult,
+    CampaignedLease, GATES_WATCH_KEY, GateOp, GateOutcome, GateQuery, GateQueryResult,
+    GateRejection, HANDOVER_RECORD_MAX, SWITCHOVER_FAILURE_MAX, SwitchoverCommand,
+    SwitchoverResult,
 };
 pub use history::{
     HISTORY_WATCH_KEY, HistoryEntry, HistoryEvent, HistoryKind, HistoryOp, HistoryPage,
+    HistoryQuery,
 };
 pub use issued_leases::{
-    IssuedLeaseInfo, IssuedLeaseOp, IssuedLeaseOutcome, IssuedLeaseQuery, RequiredLock,
+    IssuedLeaseInfo, IssuedLeaseOp, IssuedLeaseOutcome, IssuedLeasePage, IssuedLeaseQuery,
+    RequiredLock,
 };
 pub(crate) use key_range::KeyRange;
 pub(crate) use locks::all_stripes::{AllStripes, StripeSet, stripe_of};

@@ -8,6 +8,7 @@
 //! several holders.
 
 use crate::base::codec::{Decode, Encode};
+use crate::base::tagged;
 use crate::base::{SessionId, Token, WireError};
 
 use super::components::ComponentOutcome;
@@ -46,20 +47,26 @@ pub enum WaitAbortReason {
 }
 
 /// Why a holder lost its lock, or why a session terminated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, tagged::Encode, tagged::Decode)]
 pub enum TerminationReason {
     /// The grant was not renewed in time.
+    #[n(0)]
     Expired,
     /// The session was not renewed in time.
+    #[n(1)]
     SessionExpired,
     /// An operator forcibly released the lock.
+    #[n(2)]
     Forced,
     /// The session was closed by its owner.
+    #[n(3)]
     Closed,
     /// The lock was revoked, and the holder did not release it within the grace period.
+    #[n(4)]
     Revoked,
     /// The session was superseded: a new process of the same owner took it over, or the owner
     /// failed to confirm the revocation of a gate lease in time.
+    #[n(5)]
     Superseded,
 }
 

@@ -22,7 +22,7 @@ use super::locks::slab::{GrantTerms, NONE, Revocation, SEMAPHORE, WAITING};
 use super::locks::stripe::Requester;
 use super::locks::timer::ExpiryTarget;
 use super::params::Params;
-use super::parts::{PART_BYTES, split};
+use super::parts::{PART_BYTES, split_by};
 use super::recovery::RecoveryFloors;
 use super::state::{Ledger, LogId};
 
@@ -201,9 +201,12 @@ impl Ledger {
                 details: slot.details().clone(),
             })
         };
-        split(self.common.sessions.all().into_iter().filter_map(image), PART_ITEMS, |part| {
-            out(SnapshotPart::Sessions(part))
-        })?;
+        split_by(
+            codec::length,
+            self.common.sessions.all().into_iter().filter_map(image),
+            PART_ITEMS,
+            |part| out(SnapshotPart::Sessions(part)),
+        )?;
         let mut records: Vec<(u64, u32, u32)> = Vec::new();
         let mut delays: Vec<DelayImage> = Vec::new();
         for (number, stripe) in self.stripes.iter().enumerate() {
@@ -221,20 +224,23 @@ impl Ledger {
             }
         }
         records.sort_unstable();
-        split(
+        split_by(
+            codec::length,
             records.iter().filter_map(|&(_, stripe, at)| self.record_image(stripe, at)),
             PART_ITEMS,
             |part| out(SnapshotPart::Records(part)),
         )?;
         delays.sort_unstable_by_key(|d| d.id);
-        split(delays, PART_ITEMS, |part| out(SnapshotPart::Delays(part)))?;
+        split_by(codec::length, delays, PART_ITEMS, |part| out(SnapshotPart::Delays(part)))?;
         let groups = self.common.groups().clone();
         for (first, KeyGroup { session, req, keys }) in groups {
             out(SnapshotPart::Group(KeyGroupImage { first, session, req, keys }))?;
         }
         self.common.components.write_snapshot(&mut |image| out(SnapshotPart::Component(image)))?;
         let terminated = self.common.sessions.index().terminated.clone();
-        split(terminated, PART_ITEMS, |part| out(SnapshotPart::TerminatedSessions(part)))
+        split_by(codec::length, terminated, PART_ITEMS, |part| {
+            out(SnapshotPart::TerminatedSessions(part))
+        })
     }
 
     fn record_image(&self, stripe: u32, at: u32) -> Option<LockRecordImage> {

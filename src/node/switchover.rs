@@ -28,9 +28,9 @@ use crate::base::{Error, Key, NodeId, Result, Status, Token, interrupt};
 use crate::engine::LedgerReader;
 use crate::ledger::replication::{GROUP_LOCK_PREFIX, group_of};
 use crate::ledger::{
-    ComponentQuery, ComponentResult, GATES_WATCH_KEY, GateOp, GateOutcome, GateQuery,
-    GateQueryResult, GateRejection, KeyPattern, LockView, Query, QueryResult, SwitchoverCommand,
-    SwitchoverResult,
+    CampaignedLease, ComponentQuery, ComponentResult, GATES_WATCH_KEY, GateOp, GateOutcome,
+    GateQuery, GateQueryResult, GateRejection, KeyPattern, LockView, Query, QueryResult,
+    SwitchoverCommand, SwitchoverResult,
 };
 
 /// Maximum number of leases that a listing or a search by gate name reads. The limit applies
@@ -234,15 +234,16 @@ impl Node {
             return Err(Error::new(Status::Misuse, message));
         }
         let mut entries = find_leases(&self.0.context.engine, name)?;
-        if let Some(at) = entries.iter().position(|(lease_key, _)| *lease_key == key) {
-            return Ok(entries.swap_remove(at).0);
+        if let Some(at) = entries.iter().position(|entry| entry.lease_key == key) {
+            return Ok(entries.swap_remove(at).lease_key);
         }
         match entries.as_slice() {
-            [(lease_key, _)] => Ok(lease_key.clone()),
-            [(first, _), (second, _), ..] => {
+            [only] => Ok(only.lease_key.clone()),
+            [first, second, ..] => {
                 let message = format_args!(
-                    "gates named {key} use several lease keys, including {first} and {second}; \
-                     specify the lease key"
+                    "gates named {key} use several lease keys, including {} and {}; \
+                     specify the lease key",
+                    first.lease_key, second.lease_key
                 );
                 Err(Error::invalid("gate", message))
             }
@@ -252,15 +253,16 @@ impl Node {
 
     fn unknown_gate_error(&self, name: &[u8]) -> Error {
         let entries = find_leases(&self.0.context.engine, b"").unwrap_or_default();
-        let names = entries.iter().flat_map(|(key, gate)| [gate.as_bytes(), key.as_bytes()]);
+        let names =
+            entries.iter().flat_map(|entry| [entry.gate.as_bytes(), entry.lease_key.as_bytes()]);
         let (name, hint) = (escape(name), did_you_mean_name(name, names));
         Error::invalid("gate", format_args!("no gate or lease is named {name}{hint}"))
     }
 }
 
-/// Returns the `(lease key, gate name)` pairs whose key or gate name is `name`. An empty `name`
-/// matches every pair.
-fn find_leases(ledger: &impl LedgerReader, name: &[u8]) -> Result<Vec<(Key, String)>> {
+/// Returns the leases whose key or gate name is `name`. An empty `name`
+/// matches every lease.
+fn find_leases(ledger: &impl LedgerReader, name: &[u8]) -> Result<Vec<CampaignedLease>> {
     let limit = LISTED_LEASES_MAX as u64;
     let query = GateQuery::Leases { name: name.to_vec(), after: None, limit };
     match ledger.query(Query::Component(ComponentQuery::Gates(query)))? {
@@ -275,7 +277,7 @@ fn find_leases(ledger: &impl LedgerReader, name: &[u8]) -> Result<Vec<(Key, Stri
 /// groups.
 pub(super) fn read_gate_leases(ledger: &impl LedgerReader) -> Result<Vec<GateLease>> {
     let mut rows = Vec::new();
-    for (key, gate) in find_leases(ledger, b"")? {
+    for CampaignedLease { lease_key: key, gate } in find_leases(ledger, b"")? {
         let unused = LockView { key: key.clone(), holders: vec![], waiters: vec![], delay_ms: 0 };
         rows.push(row(gate, ledger.lock(&key)?.unwrap_or(unused)));
     }

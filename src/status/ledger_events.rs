@@ -7,6 +7,7 @@ use crate::base::escape::escape;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
 use crate::engine::LedgerReader;
+use crate::ledger::HistoryQuery;
 use crate::ledger::replication::GROUP_LOCK_PREFIX;
 use crate::ledger::{
     ComponentQuery, ComponentResult, HistoryEntry, HistoryKind, HistoryPage, Query, QueryResult,
@@ -85,7 +86,9 @@ impl Node {
         ledger: &impl LedgerReader,
         after: u64,
     ) -> Result<LedgerEvents> {
-        let page = match ledger.query(Query::Component(ComponentQuery::History(after)))? {
+        let page = match ledger
+            .query(Query::Component(ComponentQuery::History(HistoryQuery { after })))?
+        {
             QueryResult::Component(ComponentResult::History(page)) => page,
             other => {
                 return Err(Error::new(

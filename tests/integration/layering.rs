@@ -123,7 +123,8 @@ fn layers_use_only_their_listed_dependencies() {
 
 /// Names, and the only modules that may mention them. `clippy.toml` restricts single calls.
 const RESTRICTED: &[(&str, &[&str])] = &[
-    ("bincode::", &["src/base/codec.rs", "src/base/key.rs"]),
+    ("bincode::", &["src/base/codec.rs", "src/base/key.rs", "src/base/tagged/"]),
+    ("minicbor::", &["src/base/key.rs", "src/base/tagged/"]),
     ("redb::", &["src/store/"]),
     ("openraft::", &["src/consensus/"]),
     ("hyper::", &["src/http/"]),
@@ -161,6 +162,30 @@ fn restricted_names_stay_in_their_modules() {
                 modules.iter().any(|module| name.starts_with(module))
                     || !code.any(|line| line.contains(restricted)),
                 "{name} uses {restricted}, which belongs to {modules:?}"
+            );
+        }
+    }
+}
+
+/// Types that contain no enum, so that minicbor cannot mistake an unknown variant for `None`.
+const SCALARS: &str = "bool u8 u16 u32 u64 i8 i16 i32 i64 String Key Token SessionId Duration";
+
+/// The compiler accepts a plain `#[n(..)]` on these fields, but the result is wrong or wasteful.
+#[test]
+fn tagged_fields_have_the_attribute_that_their_type_needs() {
+    for (path, text) in source() {
+        for after_tag in text.split("#[n(").skip(1) {
+            let field = after_tag.split_once(")]").unwrap().1.split([',', '{']).next().unwrap();
+            // A variant's tag is followed by that of its first field.
+            let field = field.split("(#[").next().unwrap().split("#[cbor").next().unwrap();
+            let optional = field.split_once("Option<").and_then(|(_, rest)| rest.split('>').next());
+            assert!(
+                optional.is_none_or(|inner| SCALARS.split(' ').any(|scalar| scalar == inner))
+                    && !field.contains("Vec<u8>")
+                    && !field.contains("[u8"),
+                "{}: see src/base/tagged/mod.rs for the attribute of `{}`",
+                path.display(),
+                field.trim()
             );
         }
     }

@@ -31,34 +31,47 @@ use super::super::rejection::Rejection;
 use super::super::schedules::{BUDGET_NAMES_MAX, DEFINITION_BYTES_MAX, SCHEDULES_MAX};
 use super::op::Caller;
 use super::quotas::quota_of;
-use crate::base::codec::{Decode, Encode};
+use crate::base::codec;
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
+use crate::base::tagged::{Decode, Encode};
 use crate::base::{Key, SessionId};
 
 /// A resource with one limit for all clients together. Each client's quota is a percentage of that
 /// limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+// A `Rejection`, which is positional, names the resource.
+#[derive(codec::Encode, codec::Decode)]
 pub enum Resource {
     /// The number of jobs with a recent claim.
+    #[n(0)]
     Jobs,
     /// The number of granter-issued leases.
+    #[n(1)]
     IssuedLeases,
     /// The number of gates that are registered as candidates for a lease.
+    #[n(2)]
     Campaigns,
     /// The number of handover records.
+    #[n(3)]
     HandoverRecords,
     /// The number of schedules.
+    #[n(4)]
     Schedules,
     /// The total size of schedules and their runs.
+    #[n(5)]
     ScheduleBytes,
     /// The number of budgets.
+    #[n(6)]
     Budgets,
     /// The total size of the catalog's objects.
+    #[n(7)]
     CatalogBytes,
     /// The number of object kinds in the catalog.
+    #[n(8)]
     CatalogKinds,
     /// The number of catalog hosts.
+    #[n(9)]
     CatalogHosts,
 }
 
@@ -99,17 +112,28 @@ impl Resource {
 /// A row in a component's table that uses a [`Resource`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum Item {
-    Job(Key),
-    IssuedLease(Key),
-    Campaign(Key, SessionId),
-    HandoverRecord(Key),
-    Schedule(String),
-    ScheduleDefinition(String),
-    Run(u64),
-    Budget(String),
-    CatalogObject(u64),
-    CatalogKind(Box<str>),
-    CatalogHost(SessionId),
+    #[n(0)]
+    Job(#[n(0)] Key),
+    #[n(1)]
+    IssuedLease(#[n(0)] Key),
+    #[n(2)]
+    Campaign(#[n(0)] Key, #[n(1)] SessionId),
+    #[n(3)]
+    HandoverRecord(#[n(0)] Key),
+    #[n(4)]
+    Schedule(#[n(0)] String),
+    #[n(5)]
+    ScheduleDefinition(#[n(0)] String),
+    #[n(6)]
+    Run(#[n(0)] u64),
+    #[n(7)]
+    Budget(#[n(0)] String),
+    #[n(8)]
+    CatalogObject(#[n(0)] u64),
+    #[n(9)]
+    CatalogKind(#[n(0)] Box<str>),
+    #[n(10)]
+    CatalogHost(#[n(0)] SessionId),
 }
 
 impl Item {
@@ -136,7 +160,9 @@ pub(in crate::ledger) type Amounts = BTreeMap<Item, u64>;
 /// The client that an item is charged to, and the amount.
 #[derive(Clone, Debug, Encode, Decode)]
 pub struct Charge {
+    #[n(0)]
     client: String,
+    #[n(1)]
     amount: u64,
 }
 

@@ -10,10 +10,10 @@ use crate::base::sync::lock;
 
 use super::super::bounds::limit_to_usize;
 use super::super::catalog::{CATALOG_WATCH_KEY, CatalogEffect, CatalogQueryResult, CatalogRecord};
-use super::super::claims::ClaimQuery;
+use super::super::claims::{ClaimPage, ClaimQuery};
 use super::super::components::{ComponentQuery, ComponentResult};
 use super::super::gates::{GateQuery, GateQueryResult};
-use super::super::issued_leases::IssuedLeaseQuery;
+use super::super::issued_leases::{IssuedLeasePage, IssuedLeaseQuery};
 use super::super::reads::{Query, QueryResult};
 use super::super::state::Ledger;
 use super::check::ALL;
@@ -58,12 +58,14 @@ impl Ledger {
             Query::Component(ComponentQuery::IssuedLeases(IssuedLeaseQuery { prefix, limit })) => {
                 let (readable, limit) = (acl.readable(client, prefix), limit_to_usize(*limit));
                 let infos = lock(&components.issued_leases).infos(&readable, limit, now);
-                QueryResult::Component(ComponentResult::IssuedLeases(infos))
+                QueryResult::Component(ComponentResult::IssuedLeases(IssuedLeasePage {
+                    leases: infos,
+                }))
             }
             Query::Component(ComponentQuery::Claims(ClaimQuery { prefix, limit })) => {
                 let (readable, limit) = (acl.readable(client, prefix), limit_to_usize(*limit));
                 let infos = lock(&components.claims).infos(&readable, limit, now);
-                QueryResult::Component(ComponentResult::Claims(infos))
+                QueryResult::Component(ComponentResult::Claims(ClaimPage { claims: infos }))
             }
             Query::Component(ComponentQuery::Gates(GateQuery::Leases { name, after, limit })) => {
                 let (readable, limit) = (acl.readable(client, ALL), limit_to_usize(*limit));

@@ -1,7 +1,7 @@
 //! Operations and queries for the ACL.
 
 use super::super::components::ComponentOp;
-use crate::base::codec::{Decode, Encode};
+use crate::base::tagged::{self, Decode, Encode};
 
 /// The client on whose behalf a member proposes an operation, with the limits that the member's ACL
 /// sets for that client.
@@ -9,11 +9,14 @@ use crate::base::codec::{Decode, Encode};
 pub struct Caller {
     /// The name in the client's certificate. A client without a certificate has no individual
     /// quota.
+    #[n(0)]
     pub name: Option<String>,
     /// The client's quota, as a percentage of each limit.
+    #[n(1)]
     pub quota_percent: u32,
     /// The name prefixes on which the client has the `ddl` permission. Empty unless the operation
     /// is a catalog commit.
+    #[n(2)]
     pub ddl_prefixes: Vec<String>,
 }
 
@@ -28,8 +31,10 @@ impl Caller {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ClientOp {
     /// The client.
+    #[n(0)]
     pub caller: Caller,
     /// The operation.
+    #[n(1)]
     pub op: ComponentOp,
 }
 
@@ -39,13 +44,15 @@ pub enum AclOp {
     /// Replaces the entire ACL text. If the text has no permission rules, each member falls back to
     /// the permissions in its own `acl_file` setting. If the text has no quota rules either, the
     /// quotas also come from that file.
-    Set(String),
+    #[n(0)]
+    Set(#[n(0)] String),
 }
 
 /// The outcome of an [`AclOp`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum AclOutcome {
     /// The ACL was replaced.
+    #[n(0)]
     Set,
 }
 
@@ -53,8 +60,10 @@ pub enum AclOutcome {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum AclQuery {
     /// The ACL text.
+    #[n(0)]
     Text,
     /// Each client's resource usage.
+    #[n(1)]
     Usage,
 }
 
@@ -62,18 +71,25 @@ pub enum AclQuery {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum AclQueryResult {
     /// The ACL text; empty if none is set.
-    Text(String),
+    #[n(0)]
+    Text(#[n(0)] String),
     /// The resource usage for each session name, sorted by name.
-    Usage(Vec<ClientUsage>),
+    #[n(1)]
+    Usage(#[n(0)] Vec<ClientUsage>),
 }
 
 /// The combined resource usage of all sessions with the same name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 pub struct ClientUsage {
     /// The session name, which is the name in the client's certificate.
+    #[n(0)]
     pub name: String,
     /// Number of sessions.
+    #[n(1)]
     pub sessions: u64,
     /// Total number of grants and waiters.
+    #[n(2)]
     pub locks: u64,
 }
+
+tagged::embed!(ClientOp, |client: &ClientOp| client.op.feature_level());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::base::Result;
-use crate::base::codec::{Decode, Encode};
+use crate::base::tagged::{Decode, Encode};
 
 use super::super::component::{Component, ComponentContext, QueryContext};
 use super::super::parts::split;
@@ -20,9 +20,11 @@ const PART_ITEMS: usize = 512;
 #[derive(Debug, Encode, Decode)]
 pub enum AclImage {
     /// The ACL text.
-    Text(String),
+    #[n(0)]
+    Text(#[n(0)] String),
     /// Charged items.
-    Charges(Vec<(Item, Charge)>),
+    #[n(1)]
+    Charges(#[n(0)] Vec<(Item, Charge)>),
 }
 
 /// The ACL, both as the operator's text and in parsed form, and the items charged to each client.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::object::{CatalogEffect, CatalogObject, CatalogRecord};
 use super::table::CatalogTable;
-use crate::base::codec;
+use crate::base::tagged;
 
 /// Soft limit: the oldest batch is evicted when the history exceeds both `RETAINED_BATCHES` and
 /// `RETAINED_BYTES`.
@@ -27,7 +27,7 @@ pub(super) struct CatalogHistory {
 }
 
 fn record_size(record: &CatalogRecord) -> usize {
-    codec::length(record) + RECORD_BYTES + record.effects.len() * EFFECT_BYTES
+    tagged::length(record) + RECORD_BYTES + record.effects.len() * EFFECT_BYTES
 }
 
 impl CatalogHistory {

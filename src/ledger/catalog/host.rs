@@ -6,34 +6,46 @@ use serde::Serialize;
 
 use super::object::{FamilyVersion, ObjectName};
 use crate::base::SessionId;
-use crate::base::codec::{Decode, Encode};
 use crate::base::mutant::mutant;
+use crate::base::tagged::{Decode, Encode};
 
 /// The ledger's record of a catalog host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CatalogHost {
+    #[n(0)]
     pub(super) session: SessionId,
     /// Session name.
+    #[n(1)]
     pub(super) name: String,
+    #[n(2)]
     pub(super) kinds: Vec<String>,
     /// Registration number, which increases each time a host registers under this session.
+    #[n(3)]
     pub(super) registration: u64,
     /// Sequence number of the latest report.
+    #[n(4)]
     pub(super) last_report_seq: u64,
     /// False once the host has closed the catalog. The record remains as a tombstone until the
     /// session ends, so a delayed operation cannot revive the host.
+    #[n(5)]
     pub(super) is_open: bool,
     /// Schema version at registration. The host grants no leases until it has applied this version.
+    #[n(6)]
     pub(super) start_version: u64,
     /// Last schema version that the host has reported as applied.
+    #[n(7)]
     pub(super) applied: u64,
     /// Oldest superseded version that the host's leases still use, by family ID.
+    #[n(8)]
     pub(super) old_versions: BTreeMap<u64, u64>,
     /// Ledger time at which `old_versions` became non-empty, in ms.
+    #[n(9)]
     pub(super) old_since: u64,
+    #[n(10)]
     pub(super) error: String,
     /// True if the host validates proposed changes and is reachable through the cluster member
     /// named `name`.
+    #[n(11)]
     pub(super) checks: bool,
 }
 
@@ -41,16 +53,22 @@ pub struct CatalogHost {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 pub struct CatalogHostRow {
     /// Name of the host's session.
+    #[n(0)]
     pub node: String,
     /// The host's session.
+    #[n(1)]
     pub session: SessionId,
     /// Last schema version that the host has applied.
+    #[n(2)]
     pub applied: u64,
     /// Number of families for which the host's leases use a superseded version.
+    #[n(3)]
     pub old_leases: u64,
     /// How long the host has continuously held such leases, in ms.
+    #[n(4)]
     pub oldest_ms: u64,
     /// The error that prevents the host from applying the next batch; empty if none.
+    #[n(5)]
     pub stalled: String,
 }
 
@@ -87,8 +105,10 @@ impl CatalogHost {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct FamilyChange {
     /// New version of the family. For a dropped family, its last version plus one.
+    #[n(0)]
     pub(super) version: u64,
     /// Schema version of the change.
+    #[n(1)]
     pub(super) schema_version: u64,
 }
 

@@ -3,15 +3,17 @@
 use std::sync::Arc;
 
 use super::OBJECT_BYTES;
-use crate::base::codec::{Decode, Encode};
+use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{Error, Result};
 
 /// Qualified name of an object. Names are unique within a kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct ObjectName {
     /// Kind of the object, such as `collection`.
+    #[n(0)]
     pub kind: Box<str>,
     /// Name within the kind.
+    #[n(1)]
     pub name: String,
 }
 
@@ -34,17 +36,23 @@ impl std::fmt::Display for ObjectName {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CatalogObject {
     /// Object ID. IDs start at 1 and are never reused.
+    #[n(0)]
     pub id: u64,
     /// Qualified name.
+    #[n(1)]
     pub name: ObjectName,
     /// ID of the parent; 0 for a root object.
+    #[n(2)]
     pub parent: u64,
     /// Object version, starting at 1. Incremented by each batch that changes the object or one of
     /// its children.
+    #[n(3)]
     pub version: u64,
     /// Schema version at which the object last changed.
+    #[n(4)]
     pub changed: u64,
     /// The object's definition, in a format chosen by the host.
+    #[cbor(n(5), with = "tagged::adapted")]
     pub payload: Arc<[u8]>,
 }
 
@@ -64,8 +72,10 @@ impl CatalogObject {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct FamilyVersion {
     /// ID of the family's root object.
+    #[n(0)]
     pub family: u64,
     /// Version of the root object.
+    #[n(1)]
     pub version: u64,
 }
 
@@ -73,25 +83,35 @@ pub struct FamilyVersion {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum CatalogEffect {
     /// The object was created.
-    Create(Arc<CatalogObject>),
+    #[n(0)]
+    Create(#[cbor(n(0), with = "tagged::adapted")] Arc<CatalogObject>),
     /// The object was modified.
+    #[n(1)]
     Alter {
         /// Object ID.
+        #[n(0)]
         id: u64,
         /// Name after the change.
+        #[n(1)]
         name: ObjectName,
         /// Previous name within the same kind; `None` if the object was not renamed.
+        #[n(2)]
         former_name: Option<String>,
         /// New version.
+        #[n(3)]
         version: u64,
         /// New payload; `None` if unchanged.
+        #[cbor(n(4), with = "tagged::adapted")]
         payload: Option<Arc<[u8]>>,
     },
     /// The object was dropped.
+    #[n(2)]
     Drop {
         /// Object ID.
+        #[n(0)]
         id: u64,
         /// Name of the dropped object.
+        #[n(1)]
         name: ObjectName,
     },
 }
@@ -118,16 +138,22 @@ impl CatalogEffect {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CatalogRecord {
     /// Schema version that the batch created.
+    #[n(0)]
     pub version: u64,
     /// Batch ID, chosen by the committing node.
+    #[cbor(n(1), with = "tagged::adapted")]
     pub id: u128,
     /// Name of the committing session; empty if none.
+    #[n(2)]
     pub by: String,
     /// Commit time on the ledger clock, in ms.
+    #[n(3)]
     pub clock_ms: u64,
     /// Effects, in step order.
+    #[n(4)]
     pub effects: Vec<CatalogEffect>,
     /// New versions of the changed families.
+    #[n(5)]
     pub families: Vec<FamilyVersion>,
 }
 
@@ -136,8 +162,10 @@ pub struct CatalogRecord {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CatalogPosition {
     /// Incarnation: a random ID of the catalog, replaced after a forced recovery of the cluster.
+    #[cbor(n(0), with = "tagged::adapted")]
     pub incarnation: u128,
     /// Last schema version that the host has applied.
+    #[n(1)]
     pub version: u64,
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::super::acl::{Amounts, Item};
 use super::super::bounds::limit_to_usize;
 use super::super::component::{Component, ComponentContext, QueryContext};
-use super::super::parts::split;
+use super::super::parts::{split, split_by};
 use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
 use super::super::schedules::{OrchestratorState, ScheduleValidator};
@@ -23,9 +23,9 @@ use super::op::{
 };
 use super::table::CatalogTable;
 use super::{CATALOG_MAX, CATALOG_WATCH_KEY, HOSTS_MAX, bounds};
-use crate::base::codec::{self, Decode, Encode};
 use crate::base::mutant::mutant;
 use crate::base::sync::lock;
+use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{Result, SessionId};
 
 /// Target size of a response page, in bytes. A single item may be larger, but still fits within a
@@ -59,14 +59,19 @@ pub struct CatalogState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CatalogHead {
     /// Random incarnation; 0 until a registration or a batch supplies one.
+    #[cbor(n(0), with = "tagged::adapted")]
     incarnation: u128,
     /// Incarnations that preceded forced recoveries, oldest first.
+    #[cbor(n(1), with = "tagged::adapted")]
     ancestors: VecDeque<u128>,
     /// Schema version.
+    #[n(2)]
     pub(super) version: u64,
     /// Highest object ID issued so far.
+    #[n(3)]
     last_id: u64,
     /// Revision reported to watches. Incremented by each batch and whenever changes converge.
+    #[n(4)]
     rev: u64,
 }
 
@@ -75,19 +80,26 @@ pub struct CatalogHead {
 #[derive(Debug, Encode, Decode)]
 pub enum CatalogImage {
     /// The head and a schema version. The history contains every batch after that version.
-    Head(CatalogHead, u64),
+    #[n(0)]
+    Head(#[n(0)] CatalogHead, #[n(1)] u64),
     /// Objects, in ID order.
-    Objects(Vec<Arc<CatalogObject>>),
+    #[n(1)]
+    Objects(#[cbor(n(0), with = "tagged::adapted")] Vec<Arc<CatalogObject>>),
     /// Hosts, in session order.
-    Hosts(Vec<CatalogHost>),
+    #[n(2)]
+    Hosts(#[n(0)] Vec<CatalogHost>),
     /// Changes that have not converged, by family ID.
-    Families(Vec<(u64, FamilyChange)>),
+    #[n(3)]
+    Families(#[n(0)] Vec<(u64, FamilyChange)>),
     /// Freed names that are still reserved.
-    Names(Vec<(ObjectName, u64)>),
+    #[n(4)]
+    Names(#[n(0)] Vec<(ObjectName, u64)>),
     /// Recent batches, oldest first.
-    Records(Vec<CatalogRecord>),
+    #[n(5)]
+    Records(#[n(0)] Vec<CatalogRecord>),
     /// The deduplication window: batch IDs and the schema versions returned for them.
-    Committed(Vec<(u128, u64)>),
+    #[n(6)]
+    Committed(#[cbor(n(0), with = "tagged::adapted")] Vec<(u128, u64)>),
 }
 
 type CatalogOpResult = std::result::Result<CatalogOutcome, CatalogRejection>;
@@ -453,10 +465,12 @@ fn batch_amounts(
 
 /// Returns the leading items that fit in [`PAGE_BYTES`] (at least one), and whether this is the
 /// last page.
-fn page<'a, T: Encode + 'a>(items: impl Iterator<Item = &'a Arc<T>>) -> (Vec<Arc<T>>, bool) {
+fn page<'a, T: tagged::Tagged + 'a>(
+    items: impl Iterator<Item = &'a Arc<T>>,
+) -> (Vec<Arc<T>>, bool) {
     let (mut page, mut length) = (Vec::new(), 0);
     for item in items {
-        length += codec::length(&**item);
+        length += tagged::length(&**item);
         if length > PAGE_BYTES && !page.is_empty() {
             return (page, false);
         }
@@ -586,7 +600,10 @@ impl Component for CatalogState {
             return Ok(());
         }
         out(CatalogImage::Head(self.head.clone(), self.history.floor()))?;
-        split(self.table.after(0).cloned(), PART_ITEMS, |part| out(CatalogImage::Objects(part)))?;
+        let length = |object: &Arc<CatalogObject>| tagged::length(&**object);
+        split_by(length, self.table.after(0).cloned(), PART_ITEMS, |part| {
+            out(CatalogImage::Objects(part))
+        })?;
         split(self.hosts.values().cloned(), PART_ITEMS, |part| out(CatalogImage::Hosts(part)))?;
         let families = self.unconverged.families.iter().map(|(family, change)| (*family, *change));
         split(families, PART_ITEMS, |part| out(CatalogImage::Families(part)))?;
@@ -594,7 +611,10 @@ impl Component for CatalogState {
         split(names, PART_ITEMS, |part| out(CatalogImage::Names(part)))?;
         let records = self.history.records().map(|record| (**record).clone());
         split(records, PART_ITEMS, |part| out(CatalogImage::Records(part)))?;
-        split(self.committed.iter().copied(), PART_ITEMS, |part| out(CatalogImage::Committed(part)))
+        let committed = Vec::from_iter(self.committed.iter().copied());
+        committed
+            .chunks(PART_ITEMS)
+            .try_for_each(|part| out(CatalogImage::Committed(part.to_vec())))
     }
 
     fn load_snapshot_part(&mut self, image: CatalogImage) {

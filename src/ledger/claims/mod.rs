@@ -18,6 +18,6 @@ mod state;
 mod tests;
 
 pub(crate) use op::check_tick;
-pub use op::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimQuery};
+pub use op::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimPage, ClaimQuery};
 pub use state::Claims;
 pub(super) use state::JOBS_MAX;

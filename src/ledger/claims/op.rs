@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::codec::{Decode, Encode};
+use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{Error, Key, Result, Token};
 
 /// Maximum time by which a tick may be ahead of the wall clock. Without this limit, a tick in the
@@ -30,12 +30,16 @@ pub(crate) fn check_tick(tick_ms: i64, now_ms: i64, owner: &str) -> Result<()> {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ClaimOp {
     /// Claims a tick, which must be later than the job's last claimed tick.
+    #[n(0)]
     Claim {
         /// The job name.
+        #[n(0)]
         job: Key,
         /// The tick, in ms since the Unix epoch.
+        #[n(1)]
         tick_ms: i64,
         /// Random value chosen by the caller, which makes the claim idempotent.
+        #[cbor(n(2), with = "tagged::adapted")]
         nonce: u128,
     },
 }
@@ -44,21 +48,28 @@ pub enum ClaimOp {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ClaimOutcome {
     /// The caller has claimed the tick.
+    #[n(0)]
     Claimed {
         /// The fencing token.
+        #[n(0)]
         token: Token,
     },
     /// This tick or a later one has already been claimed. Nothing was changed.
+    #[n(1)]
     Taken {
         /// The last claimed tick, in ms since the Unix epoch.
+        #[n(0)]
         tick_ms: i64,
         /// The last claim's fencing token.
+        #[n(1)]
         token: Token,
     },
     /// The tick may have been claimed before the cluster was restored from a snapshot. Nothing was
     /// changed.
+    #[n(2)]
     BeforeRestore {
         /// The time of the restore, in ms since the Unix epoch.
+        #[n(0)]
         restored_ms: i64,
     },
 }
@@ -67,22 +78,37 @@ pub enum ClaimOutcome {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ClaimQuery {
     /// The job name prefix to match.
+    #[cbor(n(0), with = "tagged::bytes")]
     pub prefix: Vec<u8>,
     /// Maximum number of jobs.
+    #[n(1)]
     pub limit: u64,
+}
+
+/// The result of [`ClaimQuery`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ClaimPage {
+    /// The matching claims, sorted by key.
+    #[n(0)]
+    pub claims: Vec<ClaimInfo>,
 }
 
 /// A job's last claim in a query result.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ClaimInfo {
     /// The job name.
+    #[n(0)]
     pub job: Key,
     /// The last claimed tick, in ms since the Unix epoch.
+    #[n(1)]
     pub tick_ms: i64,
     /// The claim's fencing token.
+    #[n(2)]
     pub token: Token,
     /// The claiming session's name; empty if the claim had no live session.
+    #[n(3)]
     pub node: String,
     /// Time since the claim, in ms on the ledger clock.
+    #[n(4)]
     pub age_ms: u64,
 }

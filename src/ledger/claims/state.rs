@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::codec::{Decode, Encode};
 use crate::base::mutant::mutant;
+use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{Key, Result, Token};
 
 use super::super::acl::Item;
@@ -13,7 +13,7 @@ use super::super::key_range::KeyRange;
 use super::super::parts::split;
 use super::super::recovery::Recovery;
 use super::super::rejection::{LimitKind, Rejection};
-use super::op::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimQuery};
+use super::op::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimPage, ClaimQuery};
 
 /// Maximum number of jobs in the ledger.
 pub(in crate::ledger) const JOBS_MAX: u64 = 16_384;
@@ -27,21 +27,28 @@ const PART_ITEMS: usize = 512;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 struct TickClaim {
+    #[n(0)]
     tick_ms: i64,
+    #[n(1)]
     token: Token,
+    #[cbor(n(2), with = "tagged::adapted")]
     nonce: u128,
 }
 
 /// A job's recent claims.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct JobRecord {
+    #[n(0)]
     last: TickClaim,
     /// Earlier claims, oldest first. A job retains at most [`RETAINED_CLAIMS`] claims, including
     /// `last`.
+    #[n(1)]
     earlier: Vec<TickClaim>,
     /// The name of the session that made the last claim.
+    #[n(2)]
     node: String,
     /// The ledger time of the last claim, in ms.
+    #[n(3)]
     at: u64,
 }
 
@@ -95,12 +102,20 @@ impl Claims {
     }
 }
 
+/// One snapshot part.
+#[derive(Debug, Encode, Decode)]
+pub enum ClaimImage {
+    /// Consecutive jobs.
+    #[n(0)]
+    Jobs(#[n(0)] Vec<(Key, JobRecord)>),
+}
+
 impl Component for Claims {
     type Op = ClaimOp;
     type Outcome = ClaimOutcome;
     type Query = ClaimQuery;
-    type QueryResult = Vec<ClaimInfo>;
-    type Image = Vec<(Key, JobRecord)>;
+    type QueryResult = ClaimPage;
+    type Image = ClaimImage;
 
     fn check(_: &ClaimOp) -> Result<()> {
         Ok(())
@@ -162,8 +177,9 @@ impl Component for Claims {
         Ok(ClaimOutcome::Claimed { token })
     }
 
-    fn query(&self, query: &ClaimQuery, cx: &QueryContext<'_>) -> Vec<ClaimInfo> {
-        self.infos(&KeyRange::prefix(&query.prefix), limit_to_usize(query.limit), cx.now)
+    fn query(&self, query: &ClaimQuery, cx: &QueryContext<'_>) -> ClaimPage {
+        let range = KeyRange::prefix(&query.prefix);
+        ClaimPage { claims: self.infos(&range, limit_to_usize(query.limit), cx.now) }
     }
 
     // Nothing to do here: `apply` rejects every tick up to the time of the last restore from a
@@ -171,10 +187,14 @@ impl Component for Claims {
     fn recover(&mut self, _: Recovery, _: &mut ComponentContext<'_>) {}
 
     fn write_snapshot(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {
-        split(self.jobs.iter().map(|(job, record)| (job.clone(), record.clone())), PART_ITEMS, out)
+        split(
+            self.jobs.iter().map(|(job, record)| (job.clone(), record.clone())),
+            PART_ITEMS,
+            |part| out(ClaimImage::Jobs(part)),
+        )
     }
 
-    fn load_snapshot_part(&mut self, image: Self::Image) {
+    fn load_snapshot_part(&mut self, ClaimImage::Jobs(image): ClaimImage) {
         self.by_age.extend(image.iter().map(|(job, record)| (record.at, job.clone())));
         self.jobs.extend(image);
     }

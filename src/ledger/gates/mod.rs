@@ -18,8 +18,8 @@ mod state;
 mod tests;
 
 pub use op::{
-    GateOp, GateOutcome, GateQuery, GateQueryResult, GateRejection, SwitchoverCommand,
-    SwitchoverResult,
+    CampaignedLease, GateOp, GateOutcome, GateQuery, GateQueryResult, GateRejection,
+    SwitchoverCommand, SwitchoverResult,
 };
 pub(super) use state::{CAMPAIGNS_MAX, RECORDS_MAX};
 pub use state::{GateCampaigns, HANDOVER_RECORD_MAX, SWITCHOVER_FAILURE_MAX};

@@ -13,11 +13,11 @@ use super::super::recovery::Recovery;
 use super::super::rejection::{LimitKind, Rejection};
 use super::GATES_WATCH_KEY;
 use super::op::{
-    GateOp, GateOutcome, GateQuery, GateQueryResult, GateRejection, SwitchoverCommand,
-    SwitchoverResult,
+    CampaignedLease, GateOp, GateOutcome, GateQuery, GateQueryResult, GateRejection,
+    SwitchoverCommand, SwitchoverResult,
 };
-use crate::base::codec::{Decode, Encode};
 use crate::base::ids::NODE_ID_MAX;
+use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{Key, Result, SessionId, Token};
 
 /// Maximum number of registered campaigns.
@@ -34,15 +34,23 @@ const PART_ITEMS: usize = 512;
 /// A stored switchover command.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StoredSwitchover {
+    #[n(0)]
     id: u64,
+    #[cbor(n(1), with = "tagged::adapted")]
     nonce: u128,
+    #[n(2)]
     to: String,
     /// The lease holder at the time the command was issued. `token` identifies its grant.
+    #[n(3)]
     session: SessionId,
+    #[n(4)]
     token: Token,
     /// The command's deadline, in ms on the ledger clock.
+    #[n(5)]
     deadline: u64,
+    #[n(6)]
     is_accepted: bool,
+    #[cbor(n(7), decode_with = "tagged::optional")]
     result: Option<SwitchoverResult>,
 }
 
@@ -59,23 +67,30 @@ type RecordVersion = (Token, u64);
 /// A stored handover record.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StoredRecord {
+    #[n(0)]
     version: RecordVersion,
+    #[cbor(n(1), with = "tagged::bytes")]
     bytes: Vec<u8>,
 }
 
 /// A snapshot part of this component.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum GateImage {
-    /// Campaigns, as (lease key, session, gate name).
-    Campaigns(Vec<(Key, SessionId, String)>),
+    /// Campaigns, with their sessions.
+    #[n(0)]
+    Campaigns(#[n(0)] Vec<(SessionId, CampaignedLease)>),
     /// Switchover commands, by lease key.
-    Commands(Vec<(Key, StoredSwitchover)>),
+    #[n(1)]
+    Commands(#[n(0)] Vec<(Key, StoredSwitchover)>),
     /// The component's revision.
-    Revision(u64),
+    #[n(2)]
+    Revision(#[n(0)] u64),
     /// Handover records, by lease key.
-    Records(Vec<(Key, StoredRecord)>),
+    #[n(3)]
+    Records(#[n(0)] Vec<(Key, StoredRecord)>),
     /// Tombstones of handover records, by lease key and session.
-    Tombstones(Vec<((Key, SessionId), RecordVersion)>),
+    #[n(4)]
+    Tombstones(#[n(0)] Vec<((Key, SessionId), RecordVersion)>),
 }
 
 /// The gate campaigns and switchover commands.
@@ -280,19 +295,19 @@ impl GateCampaigns {
         name: &[u8],
         after: Option<&Key>,
         limit: usize,
-    ) -> Vec<(Key, String)> {
+    ) -> Vec<CampaignedLease> {
         let last = after.map(|key| (key.clone(), SessionId(u64::MAX)));
         let from = last.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-        let mut page: Vec<(Key, String)> = Vec::new();
+        let mut page: Vec<CampaignedLease> = Vec::new();
         for ((lease_key, _), gate) in self.campaigns.range((from, Bound::Unbounded)) {
-            let is_next = page.last().is_none_or(|(before, _)| before != lease_key);
+            let is_next = page.last().is_none_or(|before| before.lease_key != *lease_key);
             let is_named =
                 name.is_empty() || lease_key.as_bytes() == name || gate.as_bytes() == name;
             if is_next && is_named && range.contains(lease_key) {
                 if page.len() == limit {
                     break;
                 }
-                page.push((lease_key.clone(), gate.clone()));
+                page.push(CampaignedLease { lease_key: lease_key.clone(), gate: gate.clone() });
             }
         }
         page
@@ -442,7 +457,9 @@ impl Component for GateCampaigns {
     }
 
     fn write_snapshot(&self, out: &mut dyn FnMut(GateImage) -> Result<()>) -> Result<()> {
-        let campaigns = self.campaigns.iter().map(|((k, s), gate)| (k.clone(), *s, gate.clone()));
+        let campaigns = self.campaigns.iter().map(|((key, session), gate)| {
+            (*session, CampaignedLease { lease_key: key.clone(), gate: gate.clone() })
+        });
         split(campaigns, PART_ITEMS, |part| out(GateImage::Campaigns(part)))?;
         let commands =
             self.commands.iter().map(|(lease_key, command)| (lease_key.clone(), command.clone()));
@@ -457,7 +474,9 @@ impl Component for GateCampaigns {
     fn load_snapshot_part(&mut self, image: GateImage) {
         match image {
             GateImage::Campaigns(part) => {
-                self.campaigns.extend(part.into_iter().map(|(k, s, gate)| ((k, s), gate)));
+                for (session, lease) in part {
+                    self.campaigns.insert((lease.lease_key, session), lease.gate);
+                }
             }
             GateImage::Commands(part) => self.commands.extend(part),
             GateImage::Records(part) => self.records.extend(part),

@@ -6,7 +6,7 @@
 
 use super::GOSSIP_KEYS_MAX;
 use super::op::GossipOpRejection;
-use crate::base::codec::{Decode, Encode};
+use crate::base::tagged::{self, Decode, Encode};
 
 /// The rotation interval and the retention period for old keys, in ms.
 const DAY_MS: u64 = 86_400_000;
@@ -15,7 +15,8 @@ const PROPAGATION_MS: u64 = 60_000;
 
 /// Secret key material. It is redacted in `Debug` output.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
-pub struct GossipSecret(pub [u8; 32]);
+#[cbor(transparent)]
+pub struct GossipSecret(#[cbor(n(0), with = "tagged::bytes")] pub [u8; 32]);
 
 impl std::fmt::Debug for GossipSecret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -27,10 +28,13 @@ impl std::fmt::Debug for GossipSecret {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct GossipKey {
     /// The key ID. IDs start at 1 and are never reused.
+    #[n(0)]
     pub id: u32,
     /// The key material.
+    #[n(1)]
     pub secret: GossipSecret,
     /// The ledger time at which the key was installed, in ms.
+    #[n(2)]
     pub since_ms: u64,
 }
 
@@ -38,12 +42,16 @@ pub struct GossipKey {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct GossipKeys {
     /// The keys, sorted by ID.
+    #[n(0)]
     pub keys: Vec<GossipKey>,
     /// The ID of the active key, which is used for outgoing datagrams; 0 if there is none.
+    #[n(1)]
     pub active: u32,
     /// The ID of the key that becomes active after the propagation delay; 0 if there is none.
+    #[n(2)]
     pub pending: u32,
     /// The most recently assigned key ID.
+    #[n(3)]
     pub last_id: u32,
 }
 
@@ -51,13 +59,17 @@ pub struct GossipKeys {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum GossipKeyOp {
     /// Adds a key, which is accepted for incoming datagrams from now on.
-    Install(GossipSecret),
+    #[n(0)]
+    Install(#[n(0)] GossipSecret),
     /// Activates the key with this ID for outgoing datagrams.
-    Use(u32),
+    #[n(1)]
+    Use(#[n(0)] u32),
     /// Removes the key with this ID.
-    Remove(u32),
+    #[n(2)]
+    Remove(#[n(0)] u32),
     /// Adds a key, activates it after a minute, and removes the older keys after a day.
-    Rotate(GossipSecret),
+    #[n(3)]
+    Rotate(#[n(0)] GossipSecret),
 }
 
 impl GossipKeys {

@@ -14,7 +14,8 @@ mod tests;
 
 pub use keys::{GossipKey, GossipKeyOp, GossipKeys, GossipSecret};
 pub use op::{
-    GossipOp, GossipOpRejection, GossipOutcome, GossipPage, GossipRow, ParticipantStatus,
+    GossipOp, GossipOpRejection, GossipOutcome, GossipPage, GossipQuery, GossipRow,
+    ParticipantStatus,
 };
 pub use state::GossipRegistry;
 

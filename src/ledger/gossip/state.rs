@@ -14,10 +14,11 @@ use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
 use super::keys::{GossipKeyOp, GossipKeys};
 use super::op::{
-    GossipOp, GossipOpRejection, GossipOutcome, GossipPage, GossipRow, ParticipantStatus,
+    GossipOp, GossipOpRejection, GossipOutcome, GossipPage, GossipQuery, GossipRow,
+    ParticipantStatus,
 };
 use super::{GOSSIP_ADDRESS_MAX, GOSSIP_HOSTS_MAX, GOSSIP_WATCH_KEY};
-use crate::base::codec::{Decode, Encode};
+use crate::base::tagged::{Decode, Encode};
 use crate::base::{Result, SessionId};
 
 /// Maximum number of rows in a page or a snapshot part. A full page fits into one client message.
@@ -43,8 +44,17 @@ pub struct GossipRegistry {
 /// One part of the registry in a snapshot.
 #[derive(Debug, Encode, Decode)]
 pub enum GossipImage {
-    Head { rev: u64, floor: u64, keys: GossipKeys },
-    Rows(Vec<(u64, GossipRow)>),
+    #[n(0)]
+    Head {
+        #[n(0)]
+        rev: u64,
+        #[n(1)]
+        floor: u64,
+        #[n(2)]
+        keys: GossipKeys,
+    },
+    #[n(1)]
+    Rows(#[n(0)] Vec<(u64, GossipRow)>),
 }
 
 impl GossipRegistry {
@@ -106,7 +116,7 @@ impl Component for GossipRegistry {
     type Op = GossipOp;
     type Outcome = GossipOutcome;
     /// Selects the rows after this revision.
-    type Query = u64;
+    type Query = GossipQuery;
     type QueryResult = GossipPage;
     type Image = GossipImage;
 
@@ -151,8 +161,9 @@ impl Component for GossipRegistry {
         Ok(GossipOutcome::Joined)
     }
 
-    fn query(&self, after: &u64, cx: &QueryContext<'_>) -> GossipPage {
-        let page: Vec<_> = self.rows.range((Excluded(*after), Unbounded)).take(PAGE_ROWS).collect();
+    fn query(&self, query: &GossipQuery, cx: &QueryContext<'_>) -> GossipPage {
+        let page: Vec<_> =
+            self.rows.range((Excluded(query.after), Unbounded)).take(PAGE_ROWS).collect();
         GossipPage {
             rev: self.rev,
             floor: self.floor,

@@ -8,7 +8,7 @@
 mod entry;
 mod state;
 
-pub use entry::{HistoryEntry, HistoryEvent, HistoryKind, HistoryOp, HistoryPage};
+pub use entry::{HistoryEntry, HistoryEvent, HistoryKind, HistoryOp, HistoryPage, HistoryQuery};
 pub use state::History;
 
 /// The watch key for new history events. Watchers receive the latest event's sequence number in

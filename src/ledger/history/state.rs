@@ -7,9 +7,10 @@ use super::super::parts::split;
 use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
 use super::HISTORY_WATCH_KEY;
-use super::entry::{HistoryEntry, HistoryEvent, HistoryKind, HistoryOp, HistoryPage};
+use super::entry::{HistoryEntry, HistoryEvent, HistoryKind, HistoryOp, HistoryPage, HistoryQuery};
+use crate::base::Result;
+use crate::base::tagged::{self, Decode, Encode};
 use crate::base::text::truncated;
-use crate::base::{Result, codec};
 
 /// Maximum number of retained events.
 const ENTRIES_MAX: usize = 1_000;
@@ -55,12 +56,12 @@ impl History {
             && (self.entries.len() > ENTRIES_MAX || self.bytes > BYTES_MAX)
             && let Some(oldest) = self.entries.pop_front()
         {
-            self.bytes -= codec::length(&oldest.event);
+            self.bytes -= tagged::length(&oldest.event);
         }
     }
 
     fn push(&mut self, entry: HistoryEntry) {
-        self.bytes += codec::length(&entry.event);
+        self.bytes += tagged::length(&entry.event);
         self.entries.push_back(entry);
     }
 
@@ -78,13 +79,21 @@ impl History {
     }
 }
 
+/// One snapshot part.
+#[derive(Debug, Encode, Decode)]
+pub enum HistoryImage {
+    /// Consecutive entries.
+    #[n(0)]
+    Entries(#[n(0)] Vec<HistoryEntry>),
+}
+
 impl Component for History {
     type Op = HistoryOp;
     type Outcome = HistoryOp;
     /// Selects the events after this sequence number; 0 selects all.
-    type Query = u64;
+    type Query = HistoryQuery;
     type QueryResult = HistoryPage;
-    type Image = Vec<HistoryEntry>;
+    type Image = HistoryImage;
 
     fn check(op: &HistoryOp) -> Result<()> {
         match *op {}
@@ -102,8 +111,8 @@ impl Component for History {
         match *op {}
     }
 
-    fn query(&self, after: &u64, cx: &QueryContext<'_>) -> HistoryPage {
-        let newer = self.entries.iter().filter(|entry| entry.seq > *after);
+    fn query(&self, query: &HistoryQuery, cx: &QueryContext<'_>) -> HistoryPage {
+        let newer = self.entries.iter().filter(|entry| entry.seq > query.after);
         HistoryPage { clock_ms: cx.now, last: self.last(), entries: newer.cloned().collect() }
     }
 
@@ -116,11 +125,11 @@ impl Component for History {
         self.entries.iter_mut().for_each(|entry| entry.seq += shift);
     }
 
-    fn write_snapshot(&self, out: &mut dyn FnMut(Vec<HistoryEntry>) -> Result<()>) -> Result<()> {
-        split(self.entries.iter().cloned(), PART_ITEMS, out)
+    fn write_snapshot(&self, out: &mut dyn FnMut(Self::Image) -> Result<()>) -> Result<()> {
+        split(self.entries.iter().cloned(), PART_ITEMS, |part| out(HistoryImage::Entries(part)))
     }
 
-    fn load_snapshot_part(&mut self, image: Vec<HistoryEntry>) {
+    fn load_snapshot_part(&mut self, HistoryImage::Entries(image): HistoryImage) {
         image.into_iter().for_each(|entry| self.push(entry));
     }
 

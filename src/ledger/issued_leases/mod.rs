@@ -22,6 +22,9 @@
 mod op;
 mod state;
 
-pub use op::{IssuedLeaseInfo, IssuedLeaseOp, IssuedLeaseOutcome, IssuedLeaseQuery, RequiredLock};
+pub use op::{
+    IssuedLeaseInfo, IssuedLeaseOp, IssuedLeaseOutcome, IssuedLeasePage, IssuedLeaseQuery,
+    RequiredLock,
+};
 pub use state::IssuedLeases;
 pub(super) use state::LEASES_MAX;

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::codec::{Decode, Encode};
 use crate::base::ids::NODE_ID_MAX;
 use crate::base::mutant::mutant;
+use crate::base::tagged::{Decode, Encode};
 use crate::base::{Key, Result, Token};
 
 use super::super::acl::Item;
@@ -20,7 +20,8 @@ use super::super::parts::split;
 use super::super::recovery::Recovery;
 use super::super::rejection::{InvalidField, LimitKind, Rejection};
 use super::op::{
-    IssuedLeaseInfo, IssuedLeaseOp, IssuedLeaseOutcome, IssuedLeaseQuery, RequiredLock,
+    IssuedLeaseInfo, IssuedLeaseOp, IssuedLeaseOutcome, IssuedLeasePage, IssuedLeaseQuery,
+    RequiredLock,
 };
 
 /// Maximum number of granter-issued leases.
@@ -33,12 +34,17 @@ const EPOCH_END: u64 = 1 << 63;
 /// The stored state of one lease.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct IssuedLeaseRecord {
+    #[n(0)]
     epoch: u64,
+    #[n(1)]
     holder: String,
     /// The ledger time by which the holder's lease has certainly expired, in ms.
+    #[n(2)]
     expires_at: u64,
+    #[n(3)]
     acknowledged: bool,
     /// The token of the granter that promoted the holder.
+    #[n(4)]
     granter_token: Token,
 }
 
@@ -133,12 +139,20 @@ impl IssuedLeases {
     }
 }
 
+/// One snapshot part.
+#[derive(Debug, Encode, Decode)]
+pub enum IssuedLeaseImage {
+    /// Consecutive leases.
+    #[n(0)]
+    Leases(#[n(0)] Vec<(Key, IssuedLeaseRecord)>),
+}
+
 impl Component for IssuedLeases {
     type Op = IssuedLeaseOp;
     type Outcome = IssuedLeaseOutcome;
     type Query = IssuedLeaseQuery;
-    type QueryResult = Vec<IssuedLeaseInfo>;
-    type Image = Vec<(Key, IssuedLeaseRecord)>;
+    type QueryResult = IssuedLeasePage;
+    type Image = IssuedLeaseImage;
 
     fn check(op: &IssuedLeaseOp) -> Result<()> {
         match op {
@@ -208,8 +222,9 @@ impl Component for IssuedLeases {
         }
     }
 
-    fn query(&self, query: &IssuedLeaseQuery, cx: &QueryContext<'_>) -> Vec<IssuedLeaseInfo> {
-        self.infos(&KeyRange::prefix(&query.prefix), limit_to_usize(query.limit), cx.now)
+    fn query(&self, query: &IssuedLeaseQuery, cx: &QueryContext<'_>) -> IssuedLeasePage {
+        let range = KeyRange::prefix(&query.prefix);
+        IssuedLeasePage { leases: self.infos(&range, limit_to_usize(query.limit), cx.now) }
     }
 
     // Nothing to do here: the forced recovery has set a lower bound on tokens. `Promote` starts
@@ -221,11 +236,11 @@ impl Component for IssuedLeases {
         split(
             self.0.iter().map(|(lease_key, record)| (lease_key.clone(), record.clone())),
             PART_ITEMS,
-            out,
+            |part| out(IssuedLeaseImage::Leases(part)),
         )
     }
 
-    fn load_snapshot_part(&mut self, image: Self::Image) {
+    fn load_snapshot_part(&mut self, IssuedLeaseImage::Leases(image): IssuedLeaseImage) {
         self.0.extend(image);
     }
 }

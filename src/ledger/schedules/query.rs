@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Serialize, Serializer};
 
-use crate::base::codec::{Decode, Encode};
 use crate::base::suggestions::did_you_mean;
+use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{SessionId, Token};
 
 use super::schedule::Schedule;
@@ -22,29 +22,40 @@ use super::time::ClusterTime;
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum OrchQuery {
     /// One schedule.
-    Schedule(String),
+    #[n(0)]
+    Schedule(#[n(0)] String),
     /// A page of schedules, ordered by ID.
+    #[n(1)]
     Schedules {
         /// Exclusive lower bound on the ID.
+        #[n(0)]
         after: String,
         /// Maximum number of schedules to return.
+        #[n(1)]
         limit: u32,
     },
     /// Latest history records of a schedule, oldest first.
+    #[n(2)]
     History {
         /// Schedule ID.
+        #[n(0)]
         schedule: String,
         /// Maximum number of records to return.
+        #[n(1)]
         limit: u32,
     },
     /// An active run, or the history record of a finished run.
-    Run(u64),
+    #[n(3)]
+    Run(#[n(0)] u64),
     /// Active runs, ordered by ID.
+    #[n(4)]
     Runs {
         /// Maximum number of runs to return.
+        #[n(0)]
         limit: u32,
     },
     /// The [`OrchestratorStatus`].
+    #[n(5)]
     Status,
 }
 
@@ -53,49 +64,68 @@ pub enum OrchQuery {
 #[serde(untagged)]
 pub enum OrchQueryResult {
     /// The schedule or run does not exist.
+    #[n(0)]
     NotFound,
     /// Result of [`OrchQuery::Schedule`].
-    Schedule(Box<ScheduleInfo>),
+    #[n(1)]
+    Schedule(#[n(0)] Box<ScheduleInfo>),
     /// Result of [`OrchQuery::Schedules`].
-    Schedules(Vec<ScheduleInfo>),
+    #[n(2)]
+    Schedules(#[n(0)] Vec<ScheduleInfo>),
     /// Result of [`OrchQuery::History`].
-    History(Vec<HistoryRecord>),
+    #[n(3)]
+    History(#[n(0)] Vec<HistoryRecord>),
     /// Result of [`OrchQuery::Run`] for an active run.
-    ActiveRun(Box<RunInfo>),
+    #[n(4)]
+    ActiveRun(#[n(0)] Box<RunInfo>),
     /// Result of [`OrchQuery::Run`] for a finished run.
+    #[n(5)]
     FinishedRun {
         /// ID of the run's schedule.
+        #[n(0)]
         schedule: String,
         /// The run's history record.
         #[serde(flatten)]
+        #[n(1)]
         record: Box<HistoryRecord>,
     },
     /// Result of [`OrchQuery::Runs`].
-    Runs(Vec<RunInfo>),
+    #[n(6)]
+    Runs(#[n(0)] Vec<RunInfo>),
     /// Result of [`OrchQuery::Status`].
-    Status(Box<OrchestratorStatus>),
+    #[n(7)]
+    Status(#[n(0)] Box<OrchestratorStatus>),
 }
 
 /// A schedule and its current state.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 pub struct ScheduleInfo {
     /// The definition.
+    #[n(0)]
     pub definition: Schedule,
     /// Revision of the definition.
+    #[n(1)]
     pub revision: u64,
     /// See [`ScheduleEntry::created_ms`].
+    #[n(2)]
     pub created_ms: i64,
     /// Time of the last write, in Unix ms.
+    #[n(3)]
     pub updated_ms: i64,
     /// Set if this schedule is paused.
+    #[cbor(n(4), decode_with = "tagged::optional")]
     pub paused: Option<Pause>,
     /// See [`ScheduleEntry::watermarks`].
+    #[n(5)]
     pub watermarks: BTreeMap<String, i64>,
     /// Number of ticks that are buffered until an active run finishes.
+    #[n(6)]
     pub waiting: u64,
     /// Active runs.
+    #[n(7)]
     pub runs: Vec<RunInfo>,
     /// Most recent history record.
+    #[cbor(n(8), decode_with = "tagged::optional")]
     pub last: Option<HistoryRecord>,
 }
 
@@ -104,27 +134,42 @@ pub struct ScheduleInfo {
 #[allow(missing_docs)]
 pub struct RunInfo {
     /// ID of the run.
+    #[n(0)]
     pub run: u64,
+    #[n(1)]
     pub schedule: String,
+    #[n(2)]
     pub target: String,
+    #[n(3)]
     pub tick_ms: i64,
+    #[n(4)]
     pub state: RunState,
     /// Why the run is waiting or stopping, for example because no worker is eligible.
+    #[n(5)]
     pub reason: String,
+    #[n(6)]
     pub attempt: u32,
+    #[n(7)]
     pub token: Token,
+    #[n(8)]
     pub node: String,
+    #[n(9)]
     pub key: String,
     /// Progress, per mille. Serialized to JSON as a fraction.
     #[serde(serialize_with = "per_mille_as_fraction")]
+    #[n(10)]
     pub progress: u16,
+    #[n(11)]
     pub started_ms: i64,
     /// Time since the run was created, in ms.
+    #[n(12)]
     pub age_ms: u64,
     /// Time until the run's lease expires, in ms. For a waiting run, the time until the run may
     /// start.
+    #[n(13)]
     pub remaining_ms: u64,
     /// The run's tasks, in definition order.
+    #[n(14)]
     pub tasks: Vec<TaskInfo>,
 }
 
@@ -136,10 +181,13 @@ fn per_mille_as_fraction<S: Serializer>(value: &u16, serializer: S) -> Result<S:
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 pub struct TaskInfo {
     /// Name of the task.
+    #[n(0)]
     pub name: String,
     /// `None` until the task finishes, then whether it succeeded.
+    #[n(1)]
     pub ended: Option<bool>,
     /// State of the task.
+    #[n(2)]
     pub state: TaskState,
 }
 
@@ -147,28 +195,40 @@ pub struct TaskInfo {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
 pub struct OrchestratorStatus {
     /// Number of schedules.
+    #[n(0)]
     pub schedules: u64,
     /// Number of active runs.
+    #[n(1)]
     pub runs: u64,
     /// Number of active runs that are waiting for a worker.
+    #[n(2)]
     pub due: u64,
     /// Registered workers.
+    #[n(3)]
     pub workers: Vec<Worker>,
     /// Budgets by name.
+    #[n(4)]
     pub budgets: BTreeMap<String, RunBudget>,
     /// Set if all schedules are paused.
+    #[cbor(n(5), decode_with = "tagged::optional")]
     pub paused: Option<Pause>,
     /// Counters since the ledger was created.
+    #[n(6)]
     pub counts: OrchCounts,
     /// Enabled schedules that no worker can execute, with the reason.
+    #[n(7)]
     pub unschedulable: BTreeMap<String, String>,
     /// Wall time of the latest assignment of work, in Unix ms.
+    #[n(8)]
     pub nominal_ms: i64,
     /// Offset of each node's wall clock from the cluster time, in ms.
+    #[n(9)]
     pub clocks: BTreeMap<String, i64>,
     /// Watermarks that are far in the future, in Unix ms, by schedule ID.
+    #[n(10)]
     pub future_watermarks: BTreeMap<String, i64>,
     /// Order-sensitive digest of all run starts and outcomes, in hexadecimal.
+    #[n(11)]
     pub history_digest: String,
 }
 

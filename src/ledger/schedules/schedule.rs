@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::codec::{Decode, Encode};
+use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{Error, Result};
 use crate::ledger::bounds::{LABELS_MAX, check_bytes, check_count};
 
@@ -40,11 +40,14 @@ const MINUTES_PER_DAY: u16 = 1440;
 #[serde(rename_all = "snake_case")]
 pub enum GapPolicy {
     /// The tick moves to the first instant after the gap. Multiple ticks in one gap are merged.
+    #[n(0)]
     Shift,
     /// The tick is skipped.
+    #[n(1)]
     Skip,
     /// As in cron: `Skip` if the hour field starts with `*`, otherwise `Shift`.
     #[default]
+    #[n(2)]
     Auto,
 }
 
@@ -53,13 +56,17 @@ pub enum GapPolicy {
 #[serde(rename_all = "snake_case")]
 pub enum FoldPolicy {
     /// Fire at the first occurrence.
+    #[n(0)]
     First,
     /// Fire at the second occurrence.
+    #[n(1)]
     Last,
     /// Fire at both occurrences.
+    #[n(2)]
     Both,
     /// As in cron: `Both` if the hour field starts with `*`, otherwise `First`.
     #[default]
+    #[n(3)]
     Auto,
 }
 
@@ -70,11 +77,14 @@ pub enum FoldPolicy {
 #[serde(deny_unknown_fields)]
 pub struct TimeWindow {
     /// Minute of the day at which the window opens, 0 to 1439.
+    #[n(0)]
     pub from_min: u16,
     /// Minute of the day at which the window closes, 0 to 1439.
+    #[n(1)]
     pub to_min: u16,
     /// Days on which the window opens: bit 0 is Sunday, bit 6 Saturday.
     #[serde(default = "every_day")]
+    #[n(2)]
     pub days: u8,
 }
 
@@ -87,23 +97,30 @@ fn every_day() -> u8 {
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum RunScope {
     /// One run, on one node.
+    #[n(0)]
     Singleton,
     /// One run on every node that has the required handlers and labels.
+    #[n(1)]
     EachNode {
         /// Maximum number of nodes running concurrently; 0 for no limit.
         #[serde(default = "one")]
+        #[n(0)]
         max_parallel: u32,
         /// Maximum percentage of eligible nodes running concurrently; 0 for no limit.
         #[serde(default)]
+        #[n(1)]
         max_parallel_percent: u32,
         /// Skips the remaining nodes once a tick has failed this many times; 0 for no limit.
         #[serde(default)]
+        #[n(2)]
         halt_after_failures: u32,
     },
     /// One run for each target that the host reports, on one of that target's nodes.
+    #[n(2)]
     EachTarget {
         /// Maximum number of targets running concurrently; 0 for no limit.
         #[serde(default)]
+        #[n(0)]
         max_parallel: u32,
     },
 }
@@ -118,12 +135,15 @@ fn one() -> u32 {
 pub enum MisfirePolicy {
     /// Run the latest tick only if it is within the start deadline (60 s by default). Record all
     /// other ticks as missed.
+    #[n(0)]
     Skip,
     /// Run the latest tick and record the others as missed.
     #[default]
+    #[n(1)]
     RunOnce,
     /// Run up to this many of the latest ticks and record the others as missed.
-    RunAll(u32),
+    #[n(2)]
+    RunAll(#[n(0)] u32),
 }
 
 /// Policy for a tick that is due while a run of the same schedule and target is still active.
@@ -132,13 +152,17 @@ pub enum MisfirePolicy {
 pub enum OverlapPolicy {
     /// Skip the tick.
     #[default]
+    #[n(0)]
     Skip,
     /// Queue up to this many ticks and skip the rest.
-    Buffer(u32),
+    #[n(1)]
+    Buffer(#[n(0)] u32),
     /// Cancel the active run and start the tick once that run has stopped.
+    #[n(2)]
     CancelOther,
     /// Allow up to this many concurrent runs and skip further ticks.
-    Allow(u32),
+    #[n(3)]
+    Allow(#[n(0)] u32),
 }
 
 /// Policy for a run whose window closes.
@@ -147,11 +171,14 @@ pub enum OverlapPolicy {
 pub enum WindowClosePolicy {
     /// Cancel the run. It has the schedule's grace period to stop.
     #[default]
+    #[n(0)]
     Cancel,
     /// Let the run finish.
+    #[n(1)]
     Finish,
     /// Signal the run to save a checkpoint and stop. It resumes from the checkpoint in the next
     /// window.
+    #[n(2)]
     Checkpoint,
 }
 
@@ -162,8 +189,10 @@ pub enum PlacementPolicy {
     /// Rendezvous hashing on schedule and target. Runs stay on the same worker while it is
     /// available, which keeps its caches warm.
     #[default]
+    #[n(0)]
     Rendezvous,
     /// The worker with the fewest runs.
+    #[n(1)]
     LeastLoaded,
 }
 
@@ -172,12 +201,16 @@ pub enum PlacementPolicy {
 #[serde(default, deny_unknown_fields)]
 pub struct RetryPolicy {
     /// Maximum number of retries; 0 for none.
+    #[n(0)]
     pub max: u32,
     /// Backoff before the first retry, in ms. Doubles with each further retry.
+    #[n(1)]
     pub base_ms: u32,
     /// Maximum backoff, in ms.
+    #[n(2)]
     pub cap_ms: u32,
     /// Randomly shortens each backoff by up to this percentage.
+    #[n(3)]
     pub jitter_percent: u32,
 }
 
@@ -192,9 +225,11 @@ impl Default for RetryPolicy {
 #[serde(deny_unknown_fields)]
 pub struct TaskDependency {
     /// Name of the upstream task.
+    #[n(0)]
     pub task: String,
     /// If true, the upstream task only has to finish. Otherwise it must succeed.
     #[serde(default)]
+    #[n(1)]
     pub allow_failure: bool,
 }
 
@@ -203,23 +238,32 @@ pub struct TaskDependency {
 #[serde(default, deny_unknown_fields)]
 pub struct Task {
     /// Name of the task within the schedule; defaults to `kind` if empty.
+    #[n(0)]
     pub name: String,
     /// Kind of the task, which selects the handler.
+    #[n(1)]
     pub kind: String,
     /// Tasks that must finish before this task starts.
+    #[n(2)]
     pub after: Vec<TaskDependency>,
     /// Retry policy.
+    #[n(3)]
     pub retry: RetryPolicy,
     /// Retry only failures whose message starts with one of these prefixes; empty to retry all.
+    #[n(4)]
     pub retry_on: Vec<String>,
     /// Time limit for one try (handler call), in ms; 0 for no limit. If a try exceeds the limit,
     /// the whole attempt times out.
+    #[n(5)]
     pub max_runtime_ms: u64,
     /// Whether the task is idempotent.
+    #[n(6)]
     pub idempotent: bool,
     /// Minimum worker version for this task.
+    #[n(7)]
     pub min_version: u32,
     /// Handler parameters, usually JSON; empty to use the schedule's parameters.
+    #[n(8)]
     pub params: String,
 }
 
@@ -237,8 +281,10 @@ pub struct Throttle {
     /// Duty cycle: the share of time that the handler works, per mille. At 1000, the handler never
     /// sleeps. After a unit of work that took `d`, the handler sleeps for
     /// `d * (1000 / intensity - 1)`.
+    #[n(0)]
     pub intensity: u32,
     /// Maximum bytes per second; 0 for no limit.
+    #[n(1)]
     pub bytes_per_s: u64,
 }
 
@@ -253,8 +299,10 @@ impl Default for Throttle {
 #[serde(deny_unknown_fields)]
 pub struct ThrottleWindow {
     /// When the throttle applies.
+    #[n(0)]
     pub window: TimeWindow,
     /// The throttle.
+    #[n(1)]
     pub throttle: Throttle,
 }
 
@@ -263,78 +311,110 @@ pub struct ThrottleWindow {
 #[serde(default, deny_unknown_fields)]
 pub struct Schedule {
     /// Caller-chosen ID: 1 to [`NAME_MAX`] printable ASCII characters without spaces.
+    #[n(0)]
     pub id: String,
     /// Cron expression with 5 fields, or 6 with seconds first, or an alias such as `@daily`; empty
     /// for none.
+    #[n(1)]
     pub cron: String,
     /// Fixed interval between ticks, in ms; 0 for none. A schedule with neither a cron expression
     /// nor an interval runs only when triggered.
+    #[n(2)]
     pub every_ms: u64,
     /// Origin of the fixed intervals, in Unix ms. Ticks occur at this time plus a multiple of
     /// `every_ms`.
+    #[n(3)]
     pub anchor_ms: i64,
     /// IANA time zone of the cron expression, the windows and the blackouts.
+    #[n(4)]
     pub zone: String,
     /// Policy for local times that do not exist.
+    #[n(5)]
     pub gap: GapPolicy,
     /// Policy for local times that occur twice.
+    #[n(6)]
     pub fold: FoldPolicy,
     /// Targets of the schedule. Required.
+    #[cbor(n(7), decode_with = "tagged::optional")]
     pub scope: Option<RunScope>,
     /// Tasks of a run.
+    #[n(8)]
     pub tasks: Vec<Task>,
     /// Maximum number of concurrent tasks per run; 0 for no limit.
+    #[n(9)]
     pub max_parallel_tasks: u32,
     /// Stops the whole run when a task fails. Otherwise, tasks that do not depend on the failed
     /// task still run.
+    #[n(10)]
     pub halt_on_failure: bool,
     /// Windows within which runs may start; empty for any time.
+    #[n(11)]
     pub windows: Vec<TimeWindow>,
     /// Blackout periods, during which no run starts.
+    #[n(12)]
     pub blackouts: Vec<TimeWindow>,
     /// Policy for a run whose window closes.
+    #[n(13)]
     pub on_window_close: WindowClosePolicy,
     /// Policy for missed ticks.
+    #[n(14)]
     pub misfire: MisfirePolicy,
     /// Maximum delay before a tick counts as missed, in ms. 0 selects the default: 60 s with
     /// [`MisfirePolicy::Skip`], and no deadline with the other policies.
+    #[n(15)]
     pub start_deadline_ms: u64,
     /// Policy for ticks that are due during a run.
+    #[n(16)]
     pub overlap: OverlapPolicy,
     /// Maximum start jitter, in ms. Each start is delayed by an amount derived from a hash of
     /// schedule, target and tick. The delay always ends before the next tick.
+    #[n(17)]
     pub jitter_ms: u64,
     /// Units of each named budget that a run acquires when it starts.
+    #[n(18)]
     pub budgets: BTreeMap<String, u32>,
     /// Priority, 0 to 255; higher starts first. The priority of a waiting run rises by 1 per
     /// second.
+    #[n(19)]
     pub priority: u8,
     /// Run lease TTL, in ms.
+    #[n(20)]
     pub lease_ms: u32,
     /// Grace period for a handler to stop after cancellation, in ms. A run that takes longer is
     /// marked stuck.
+    #[n(21)]
     pub grace_ms: u32,
     /// Time limit for each attempt of a run, in ms; 0 for no limit.
+    #[n(22)]
     pub max_runtime_ms: u64,
     /// How many times a run is restarted after its lease expires. `None` means 3 if every task is
     /// idempotent, otherwise 0.
+    #[n(23)]
     pub lost_retries: Option<u32>,
     /// Labels that a worker must have.
+    #[n(24)]
     pub requires: BTreeMap<String, String>,
     /// Minimum worker version. Each task's own minimum also applies.
+    #[n(25)]
     pub min_version: u32,
     /// How to choose the worker.
+    #[n(26)]
     pub placement: PlacementPolicy,
     /// Limit on the load that a run causes.
+    #[n(27)]
     pub throttle: Throttle,
     /// Time-of-day throttles. The first entry whose window contains the current time overrides
     /// `throttle`.
+    #[n(28)]
     pub throttle_windows: Vec<ThrottleWindow>,
     /// Whether ticks start runs.
+    #[n(29)]
     pub enabled: bool,
     /// Handler parameters, usually JSON.
+    #[n(30)]
     pub params: String,
     /// Host-defined metadata, such as a description.
+    #[n(31)]
     pub attributes: BTreeMap<String, String>,
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::Result;
-use crate::base::codec::{Decode, Encode};
+use crate::base::tagged::{self, Decode, Encode};
 
 use super::super::parts::split;
 use super::state::{
@@ -18,38 +18,53 @@ const PART_ITEMS: usize = 64;
 #[derive(Debug, Encode, Decode)]
 pub enum OrchImage {
     /// Scalar fields.
+    #[n(0)]
     Common {
         /// `version`, `last_revision`, `last_run`, `history_digest` and `common_version`, in this
         /// order.
+        #[n(0)]
         numbers: [u64; 5],
         /// Latest wall time at which the driver dispatched work, in Unix ms.
+        #[n(1)]
         nominal_ms: i64,
         /// Cumulative counters.
+        #[n(2)]
         counts: OrchCounts,
         /// The global pause, if any.
+        #[cbor(n(3), decode_with = "tagged::optional")]
         paused: Option<Pause>,
     },
     /// Schedules, ordered by ID.
-    Schedules(Vec<ScheduleEntry>),
+    #[n(1)]
+    Schedules(#[n(0)] Vec<ScheduleEntry>),
     /// Runs, ordered by ID.
-    Runs(Vec<Run>),
+    #[n(2)]
+    Runs(#[n(0)] Vec<Run>),
     /// Clock reports and the cluster time offset. Omitted before the first report.
-    Time(ClusterTime),
-    /// Ticks that had already started when cluster time stepped back, as (schedule, target, ticks).
-    Early(Vec<(String, String, BTreeSet<i64>)>),
+    #[n(3)]
+    Time(#[n(0)] ClusterTime),
+    /// Ticks that had already started when cluster time stepped back, as
+    /// (schedule, target, ticks).
+    #[n(4)]
+    Early(#[n(0)] Vec<(String, String, BTreeSet<i64>)>),
     /// Items that belong to no schedule or run.
-    Items(Vec<OrchestratorItem>),
+    #[n(5)]
+    Items(#[n(0)] Vec<OrchestratorItem>),
 }
 
 /// An item of the state that belongs to no schedule or run.
 #[derive(Debug, Encode, Decode)]
 pub enum OrchestratorItem {
-    Worker(Worker),
+    #[n(0)]
+    Worker(#[n(0)] Worker),
     /// A worker name and when it was first seen, in Unix ms.
-    Name(String, i64),
-    Budget(String, RunBudget),
+    #[n(1)]
+    Name(#[n(0)] String, #[n(1)] i64),
+    #[n(2)]
+    Budget(#[n(0)] String, #[n(1)] RunBudget),
     /// The state version at which a schedule was removed, and the schedule's ID.
-    Removed(u64, String),
+    #[n(3)]
+    Removed(#[n(0)] u64, #[n(1)] String),
 }
 
 impl OrchestratorState {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::base::codec::{self, Decode, Encode};
+use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{SessionId, Token};
 
 use super::op::{AttemptOutcome, SkipReason};
@@ -30,27 +30,38 @@ pub const TARGETS_MAX: usize = 65_536;
 #[serde(rename_all = "snake_case")]
 pub enum RunState {
     /// The run is waiting for a worker.
+    #[n(0)]
     Due,
     /// The run is assigned to a worker.
+    #[n(1)]
     Running,
     /// Cancellation was requested, and the worker has not stopped yet.
+    #[n(2)]
     Cancelling,
     /// All tasks succeeded.
+    #[n(3)]
     Succeeded,
     /// A task failed.
+    #[n(4)]
     Failed,
     /// The run was cancelled.
+    #[n(5)]
     Cancelled,
     /// The run exceeded a time limit.
+    #[n(6)]
     TimedOut,
     /// The run's lease expired, and no retries remain. A run that was waiting when the cluster was
     /// restored from a snapshot also ends in this state.
+    #[n(7)]
     Lost,
     /// The handler did not stop within the grace period. Its later operations are rejected.
+    #[n(8)]
     Stuck,
     /// The run or tick was skipped deliberately.
+    #[n(9)]
     Skipped,
     /// The tick could not be started in time.
+    #[n(10)]
     Missed,
 }
 
@@ -94,49 +105,71 @@ impl RunState {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Run {
     /// Run ID.
+    #[n(0)]
     pub id: u64,
     /// Schedule ID.
+    #[n(1)]
     pub schedule: String,
     /// Node or target name; empty for a singleton.
+    #[n(2)]
     pub target: String,
     /// Nominal time of the tick, in Unix ms.
+    #[n(3)]
     pub tick_ms: i64,
     /// Number of attempts so far.
+    #[n(4)]
     pub attempt: u32,
     /// Number of attempts whose lease expired.
+    #[n(5)]
     pub lost: u32,
     /// Fencing token of the current attempt; 0 while the run is waiting.
+    #[n(6)]
     pub token: Token,
     /// Worker session of the current or last attempt.
+    #[n(7)]
     pub worker: SessionId,
     /// Name of that worker.
+    #[n(8)]
     pub node: String,
     /// State of the run.
+    #[n(9)]
     pub state: RunState,
     /// Human-readable reason why the run is waiting or being cancelled.
+    #[n(10)]
     pub reason: String,
     /// Idempotency key of the trigger; empty for none.
+    #[n(11)]
     pub key: String,
     /// True if the run was triggered manually. Manual runs start even if the schedule is disabled.
+    #[n(12)]
     pub manual: bool,
     /// True if the run may start outside the schedule's windows.
+    #[n(13)]
     pub force: bool,
     /// Overrides the schedule's parameters, if set.
+    #[n(14)]
     pub params: Option<String>,
     /// When the run's lease expires, in ms on the ledger clock. For a waiting run, this is the
     /// earliest time at which the run may start.
+    #[n(15)]
     pub until: u64,
     /// When the run first started, in Unix ms; 0 if it has not started.
+    #[n(16)]
     pub started_ms: i64,
     /// Creation time on the ledger clock, in ms.
+    #[n(17)]
     pub since: u64,
     /// The schedule definition that the run executes. Fixed once the first attempt starts.
+    #[cbor(n(18), with = "tagged::adapted")]
     pub definition: Arc<Schedule>,
     /// Task records, in definition order.
+    #[n(19)]
     pub tasks: Vec<TaskRecord>,
     /// Progress, per mille.
+    #[n(20)]
     pub progress: u16,
     /// When the run's window closes, in Unix ms; `i64::MAX` for never.
+    #[n(21)]
     pub closes_ms: i64,
 }
 
@@ -144,31 +177,44 @@ pub struct Run {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 pub struct HistoryRecord {
     /// Run ID; 0 for skipped ticks.
+    #[n(0)]
     pub run: u64,
     /// Node or target name; empty for a singleton.
+    #[n(1)]
     pub target: String,
     /// Nominal time of the tick, or of the last tick in a range, in Unix ms.
+    #[n(2)]
     pub tick_ms: i64,
     /// Number of ticks that the record covers.
+    #[n(3)]
     pub count: u64,
     /// Outcome of the run or of the skipped ticks.
+    #[n(4)]
     pub state: RunState,
     /// Human-readable reason.
+    #[n(5)]
     pub reason: String,
     /// Number of the last attempt.
+    #[n(6)]
     pub attempt: u32,
     /// Fencing token of the last attempt.
+    #[n(7)]
     pub token: Token,
     /// Name of the last worker.
+    #[n(8)]
     pub node: String,
     /// Idempotency key of the trigger.
+    #[n(9)]
     pub key: String,
     /// When the run first started, in Unix ms; 0 if it never started.
+    #[n(10)]
     pub started_ms: i64,
     /// Completion time, in Unix ms.
+    #[n(11)]
     pub ended_ms: i64,
     /// The tasks that did not succeed. Filled only for a run that has several tasks, was started
     /// and did not succeed.
+    #[n(12)]
     pub tasks: BTreeMap<String, TaskState>,
 }
 
@@ -176,8 +222,10 @@ pub struct HistoryRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 pub struct Pause {
     /// Human-readable note.
+    #[n(0)]
     pub note: String,
     /// When the pause expires, in Unix ms.
+    #[n(1)]
     pub until_ms: i64,
 }
 
@@ -185,22 +233,30 @@ pub struct Pause {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 pub struct Worker {
     /// Session of the worker.
+    #[n(0)]
     pub session: SessionId,
     /// Name of the session.
     #[serde(rename = "node")]
+    #[n(1)]
     pub name: String,
     /// Task kinds that the worker has handlers for, sorted.
+    #[n(2)]
     pub kinds: Vec<String>,
     /// Labels of the worker.
+    #[n(3)]
     pub labels: BTreeMap<String, String>,
     /// Version of the worker.
+    #[n(4)]
     pub version: u32,
     /// Maximum number of concurrent runs; 0 for no limit.
+    #[n(5)]
     pub capacity: u32,
     /// Number of runs assigned to the worker.
+    #[n(6)]
     pub running: u32,
     /// When a worker with this name first registered, in Unix ms.
     #[serde(skip)]
+    #[n(7)]
     pub since_ms: i64,
 }
 
@@ -226,8 +282,10 @@ impl Worker {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 pub struct RunBudget {
     /// Total number of units.
+    #[n(0)]
     pub limit: u32,
     /// Units held by runs.
+    #[n(1)]
     pub used: u32,
 }
 
@@ -235,18 +293,25 @@ pub struct RunBudget {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 pub struct SkipCounts {
     /// See [`SkipReason::Misfire`].
+    #[n(0)]
     pub misfire: u64,
     /// See [`SkipReason::Deadline`].
+    #[n(1)]
     pub deadline: u64,
     /// See [`SkipReason::Window`].
+    #[n(2)]
     pub window: u64,
     /// See [`SkipReason::Blackout`].
+    #[n(3)]
     pub blackout: u64,
     /// See [`SkipReason::Overlap`].
+    #[n(4)]
     pub overlap: u64,
     /// See [`SkipReason::Halted`].
+    #[n(5)]
     pub halted: u64,
     /// Runs skipped because another node held the lock that the host requires around each run.
+    #[n(6)]
     pub locked: u64,
 }
 
@@ -271,28 +336,40 @@ impl SkipCounts {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 pub struct OrchCounts {
     /// Attempts assigned to workers.
+    #[n(0)]
     pub claimed: u64,
     /// Runs that succeeded.
+    #[n(1)]
     pub succeeded: u64,
     /// Runs that failed, were lost, timed out or got stuck.
+    #[n(2)]
     pub failed: u64,
     /// Runs that were cancelled.
+    #[n(3)]
     pub cancelled: u64,
     /// Ticks that were skipped deliberately.
+    #[n(4)]
     pub skipped: u64,
     /// Ticks that could not be started in time.
+    #[n(5)]
     pub missed: u64,
     /// Attempts whose lease expired.
+    #[n(6)]
     pub lost: u64,
     /// Runs whose handler did not stop.
+    #[n(7)]
     pub stuck: u64,
     /// Operations rejected because of a stale token.
+    #[n(8)]
     pub stale_tokens: u64,
     /// Requests to start or skip a tick that were rejected because the tick was already processed.
+    #[n(9)]
     pub already_claimed: u64,
     /// Lease renewals.
+    #[n(10)]
     pub renewals: u64,
     /// Missed and skipped ticks by reason.
+    #[n(11)]
     pub reasons: SkipCounts,
 }
 
@@ -321,30 +398,41 @@ impl OrchCounts {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ScheduleEntry {
     /// Definition of the schedule.
+    #[cbor(n(0), with = "tagged::adapted")]
     pub definition: Arc<Schedule>,
     /// Revision of the definition. Unique across all schedules in this ledger, and never reused.
+    #[n(1)]
     pub revision: u64,
     /// A time in Unix ms. No tick at or before this time is due, for any target. Despite the name,
     /// the field is not only the creation time. It is set when the schedule is created or
     /// re-enabled, and when a setting that determines its ticks changes.
+    #[n(2)]
     pub created_ms: i64,
     /// Time of the last write, in Unix ms.
+    #[n(3)]
     pub updated_ms: i64,
     /// The schedule's own pause, if any.
+    #[cbor(n(4), decode_with = "tagged::optional")]
     pub paused: Option<Pause>,
     /// Watermark of each target, in Unix ms. All ticks up to it have been started, buffered or
     /// skipped.
+    #[n(5)]
     pub watermarks: BTreeMap<String, i64>,
     /// Ticks queued behind an active run, as (target, nominal time).
+    #[n(6)]
     pub buffer: VecDeque<(String, i64)>,
     /// IDs of the active runs.
+    #[n(7)]
     pub active: BTreeSet<u64>,
     /// Latest history records, oldest first.
+    #[n(8)]
     pub history: VecDeque<HistoryRecord>,
     /// The nominal time of the most recently started tick, and the number of its runs that failed.
     /// Used for `halt_after_failures`.
+    #[n(9)]
     pub tick_failures: (i64, u32),
     /// State version at which the schedule last changed.
+    #[n(10)]
     pub changed: u64,
 }
 
@@ -416,7 +504,7 @@ impl Run {
 
 /// Returns the encoded size of a schedule, in bytes.
 pub(super) fn encoded_size(schedule: &Schedule) -> u64 {
-    codec::length(schedule) as u64
+    tagged::length(schedule) as u64
 }
 
 impl OrchestratorState {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::codec::{Decode, Encode};
+use crate::base::tagged::{self, Decode, Encode};
 
 use super::schedule::Schedule;
 
@@ -10,9 +10,11 @@ use super::schedule::Schedule;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, serde::Serialize)]
 pub struct TaskRecord {
     /// `None` until the task finishes, then whether it succeeded.
+    #[n(0)]
     pub ended: Option<bool>,
     /// Last checkpoint of the task.
     #[serde(skip)]
+    #[cbor(n(1), with = "tagged::bytes")]
     pub checkpoint: Vec<u8>,
 }
 
@@ -21,12 +23,16 @@ pub struct TaskRecord {
 #[serde(rename_all = "snake_case")]
 pub enum TaskState {
     /// The task is running or has not started.
+    #[n(0)]
     Pending,
     /// The task succeeded.
+    #[n(1)]
     Succeeded,
     /// The task failed.
+    #[n(2)]
     Failed,
     /// The task was skipped because a required dependency failed or was skipped.
+    #[n(3)]
     UpstreamFailed,
 }
 

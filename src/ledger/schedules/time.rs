@@ -27,7 +27,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::SessionId;
-use crate::base::codec::{Decode, Encode};
+use crate::base::tagged::{Decode, Encode};
 
 use super::super::component::ComponentContext;
 use super::op::{OrchInvalidReason, OrchOutcome};
@@ -44,8 +44,10 @@ const LATEST_MS: i64 = 221_845_392_000_000;
 /// One node's wall clock report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ClockReport {
+    #[n(0)]
     pub(super) session: SessionId,
     /// The node's wall clock minus the ledger clock, in ms.
+    #[n(1)]
     offset_ms: i64,
 }
 
@@ -53,8 +55,10 @@ pub struct ClockReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ClusterTime {
     /// Latest report of each node, by node name.
+    #[n(0)]
     pub(super) reports: BTreeMap<String, ClockReport>,
     /// Cluster time minus the ledger clock, in ms; `None` before the first report.
+    #[n(1)]
     offset_ms: Option<i64>,
 }
 

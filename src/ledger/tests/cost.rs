@@ -11,8 +11,10 @@
 use std::collections::BTreeMap;
 
 use crate::base::{Key, SessionId, Token, codec, work};
+use crate::ledger::HistoryQuery;
 use crate::ledger::bounds_probe::{self as probe, SESSION};
 use crate::ledger::catalog::{CatalogOp, CatalogQuery};
+use crate::ledger::gossip::GossipQuery;
 use crate::ledger::gossip::{GossipKeyOp, GossipOp, GossipSecret};
 use crate::ledger::replication::{NodeSpec, PrimaryOp, RouteCommand, RouteOp, RouteQuery};
 use crate::ledger::schedules::{AttemptOutcome, OrchOp, OrchQuery, WindowStatus};
@@ -315,7 +317,7 @@ fn queries() -> Vec<CostRow<Query>> {
             Component(C::IssuedLeases(IssuedLeaseQuery { prefix: f.last_keys(), limit: 10 }));
         Component(C::Claims(_)) =>
             Component(C::Claims(ClaimQuery { prefix: f.last_keys(), limit: 10 }));
-        Component(C::History(_)) => Component(C::History(0));
+        Component(C::History(_)) => Component(C::History(HistoryQuery { after: 0 }));
         Component(C::Acl(AclQuery::Text)) => Component(C::Acl(AclQuery::Text));
         Component(C::Acl(AclQuery::Usage)) => Component(C::Acl(AclQuery::Usage));
 
@@ -338,7 +340,7 @@ fn queries() -> Vec<CostRow<Query>> {
         Component(C::Routes(RouteQuery::Revision)) => Component(C::Routes(RouteQuery::Revision));
         Component(C::Routes(RouteQuery::Progress(_))) =>
             Component(C::Routes(RouteQuery::Progress(vec![1])));
-        Component(C::Gossip(_)) => Component(C::Gossip(0));
+        Component(C::Gossip(_)) => Component(C::Gossip(GossipQuery { after: 0 }));
 
         Component(C::Gates(GateQuery::Leases { .. })) =>
             Component(C::Gates(GateQuery::Leases { name: Vec::new(), after: None, limit: 10 }));

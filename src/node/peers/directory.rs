@@ -19,6 +19,7 @@ use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, SessionId, Status};
 use crate::engine::{ClientEngine, LedgerReader};
 use crate::gossip::{Departure, Directory, KeyRing, ListedHost};
+use crate::ledger::gossip::GossipQuery;
 use crate::ledger::gossip::{
     GOSSIP_HOSTS_MAX, GOSSIP_WATCH_KEY, GossipKeys, GossipOp, GossipOutcome, GossipPage, GossipRow,
     ParticipantStatus,
@@ -53,7 +54,7 @@ pub(crate) struct HostList {
 }
 
 fn query_page(ledger: &impl LedgerReader, after: u64) -> Result<GossipPage> {
-    match ledger.query(Query::Component(ComponentQuery::Gossip(after)))? {
+    match ledger.query(Query::Component(ComponentQuery::Gossip(GossipQuery { after })))? {
         QueryResult::Component(ComponentResult::Gossip(page)) => Ok(page),
         other => Err(Error::new(Status::Internal, format!("unexpected query result: {other:?}"))),
     }
@@ -381,7 +382,9 @@ mod tests {
 
     impl LedgerReader for PagedRows {
         fn query(&self, query: Query) -> Result<QueryResult> {
-            let Query::Component(ComponentQuery::Gossip(after)) = query else { unreachable!() };
+            let Query::Component(ComponentQuery::Gossip(GossipQuery { after })) = query else {
+                unreachable!()
+            };
             let entry = self.rows.iter().find(|(rev, ..)| *rev > after);
             let row = entry.cloned().map(|(_, name, session, status)| GossipRow {
                 name: name.into(),

@@ -16,6 +16,7 @@ use super::host::{HostParams, Record};
 use super::process::{Machine, Pid};
 use super::tree::Tree;
 use crate::base::{Rng, SeededRng, SessionId, Token};
+use crate::ledger::HistoryQuery;
 use crate::ledger::replication::{
     GroupProgress, GroupRow, GroupSpec, ProgressPage, ReplicationMode, RouteCommand, RouteOp,
     RouteOutcome, RoutePage, RouteQuery, RouteQueryResult, RouteRejection, RouteTable, ShardRange,
@@ -330,11 +331,13 @@ impl Cluster {
 
     /// Returns the event that the ledger's history has for the promotion that started `epoch`.
     pub fn promotion_event(&self, epoch: Token) -> HistoryKind {
-        let query =
-            |after| match self.ledger.query(&Query::Component(ComponentQuery::History(after))) {
-                QueryResult::Component(ComponentResult::History(page)) => page,
-                other => panic!("{other:?}"),
-            };
+        let query = |after| match self
+            .ledger
+            .query(&Query::Component(ComponentQuery::History(HistoryQuery { after })))
+        {
+            QueryResult::Component(ComponentResult::History(page)) => page,
+            other => panic!("{other:?}"),
+        };
         let event = query(query(0).last - 1).entries.remove(0).event;
         assert_eq!(event.token, epoch, "{event:?}");
         event.kind

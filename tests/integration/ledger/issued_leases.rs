@@ -1,6 +1,7 @@
 //! Issued leases in the ledger: authorization, snapshots and encoding.
 
 use tenure::base::codec::{self, EnvelopeKind};
+use tenure::base::tagged;
 use tenure::base::{Key, SessionId, Token};
 use tenure::ledger::{
     ComponentOutcome, IssuedLeaseOp, IssuedLeaseOutcome, Ledger, LogEntry, LogId, Op, Outcome,
@@ -222,11 +223,11 @@ fn golden_bytes_of_issued_leases() {
         },
         IssuedLeaseOp::Acknowledge { by: granter_lock(Token(3)), lease_key: key("o"), epoch: 2 },
     ];
-    let bytes = codec::encode(EnvelopeKind::Meta, &ops.to_vec()).unwrap();
+    let bytes = tagged::encode(EnvelopeKind::Meta, &ops.to_vec()).unwrap();
     let text: String = bytes[codec::HEADER..].iter().map(|b| format!("{b:02x}")).collect();
     assert_eq!(
         text,
-        "03000a636f6e74726f6c6c657203016f016e02010a636f6e74726f6c6c657203\
-         016f02fb2c01020a636f6e74726f6c6c657203016f02"
+        "013f83820084824a636f6e74726f6c6c657203416f616e02820184824a636f6e74\
+         726f6c6c657203416f0219012c820283824a636f6e74726f6c6c657203416f02"
     );
 }

@@ -14,6 +14,9 @@ use super::super::{
 };
 use super::*;
 use crate::base::{Key, SessionId, Status, Token};
+use crate::ledger::ClaimPage;
+use crate::ledger::HistoryQuery;
+use crate::ledger::gossip::GossipQuery;
 
 const TEXT: &str = "
 # client   prefix    permissions
@@ -274,7 +277,7 @@ fn queries_are_filtered_by_read_permission() {
     ledger.apply(at, &entry, &mut Vec::new(), &mut Vec::new());
     let jobs = ClaimQuery { prefix: Vec::new(), limit: 1 };
     let jobs = Query::Component(ComponentQuery::Claims(jobs));
-    let QueryResult::Component(ComponentResult::Claims(seen)) =
+    let QueryResult::Component(ComponentResult::Claims(ClaimPage { claims: seen })) =
         ledger.query_as(&table, Some("web"), &jobs)
     else {
         unreachable!()
@@ -296,7 +299,7 @@ fn events_are_filtered_by_read_permission() {
     let entry = crate::ledger::LogEntry { ops, ..Default::default() };
     let at = crate::ledger::LogId { term: 1, index: 1 };
     ledger.apply(at, &entry, &mut Vec::new(), &mut Vec::new());
-    let query = Query::Component(ComponentQuery::History(0));
+    let query = Query::Component(ComponentQuery::History(HistoryQuery { after: 0 }));
     table.check_query(Some("web"), &query).unwrap();
     let seen = |client| match ledger.query_as(&table, Some(client), &query) {
         QueryResult::Component(ComponentResult::History(page)) => {
@@ -331,7 +334,7 @@ fn only_participants_can_read_gossip_keys() {
     assert!(allows("web", &join) && !allows("metrics", &join));
     assert!(allows("ops", &rotate) && !allows("web", &rotate));
 
-    let query = Query::Component(ComponentQuery::Gossip(0));
+    let query = Query::Component(ComponentQuery::Gossip(GossipQuery { after: 0 }));
     let sees = |client| table.check_query(Some(client), &query).is_ok();
     assert!(sees("web") && !sees("metrics"));
 }

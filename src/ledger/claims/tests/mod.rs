@@ -38,7 +38,7 @@ impl ClaimsFixture {
     fn infos(&self) -> Vec<ClaimInfo> {
         let query = ClaimQuery { prefix: Vec::new(), limit: u64::MAX };
         match self.ledger.query(&Query::Component(ComponentQuery::Claims(query))) {
-            QueryResult::Component(ComponentResult::Claims(infos)) => infos,
+            QueryResult::Component(ComponentResult::Claims(page)) => page.claims,
             other => panic!("{other:?}"),
         }
     }

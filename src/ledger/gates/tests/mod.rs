@@ -6,6 +6,7 @@ use super::super::{
 };
 use super::{GateOp, GateOutcome, GateQuery, GateQueryResult, GateRejection, SwitchoverResult};
 use crate::base::{Key, SessionId, Token};
+use crate::ledger::HistoryQuery;
 
 /// A ledger with a manual clock, in which session `a` holds the lease.
 struct GatesFixture {
@@ -79,7 +80,7 @@ impl GatesFixture {
     }
 
     fn history(&self) -> Vec<HistoryKind> {
-        let query = Query::Component(ComponentQuery::History(0));
+        let query = Query::Component(ComponentQuery::History(HistoryQuery { after: 0 }));
         let QueryResult::Component(ComponentResult::History(page)) = self.ledger.query(&query)
         else {
             panic!("no history")

@@ -57,7 +57,7 @@ impl GossipLedger {
     }
 
     fn page(&self, after: u64) -> GossipPage {
-        match self.ledger.query(&Query::Component(ComponentQuery::Gossip(after))) {
+        match self.ledger.query(&Query::Component(ComponentQuery::Gossip(GossipQuery { after }))) {
             QueryResult::Component(ComponentResult::Gossip(page)) => page,
             other => panic!("{other:?}"),
         }

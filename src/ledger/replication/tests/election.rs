@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use super::fixture::{MAX_LOSS_MS, PROMOTION_TIMEOUT_MS, RoutesFixture, TTL_MS};
+use crate::ledger::HistoryQuery;
 use crate::ledger::replication::ReplicaPosition::{At, Empty, Resyncing, Unknown};
 use crate::ledger::replication::ReplicationMode::{Async, Sync};
 use crate::ledger::replication::*;
@@ -51,7 +52,9 @@ impl RoutesFixture {
     /// bound on the time span of the lost writes, in ms.
     fn reported_loss_ms(&mut self) -> Option<u64> {
         self.promote(1);
-        let result = self.ledger.query(&Query::Component(ComponentQuery::History(0)));
+        let result = self
+            .ledger
+            .query(&Query::Component(ComponentQuery::History(HistoryQuery { after: 0 })));
         let QueryResult::Component(ComponentResult::History(page)) = result else { panic!() };
         match page.entries.last().unwrap().event.kind {
             HistoryKind::Failover { max_loss_ms } => max_loss_ms,
