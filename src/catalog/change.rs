@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use super::checks;
 use super::core::{CatalogCore, outcome};
-use super::reads::{
-    RejectedCall, read_lagging_hosts, read_pending_hosts, read_position, rejection_error,
-};
+use super::reads::{RejectedCall, read_lagging_hosts, read_pending_hosts, rejection_error};
 use crate::base::interrupt::{self, is_interrupted};
 use crate::base::status::{FATAL, MAYBE_APPLIED};
 use crate::base::{Error, Result, Status, thread};
+use crate::engine::LedgerReader;
 use crate::ledger::catalog::{
     CatalogOp, CatalogOutcome, CatalogPosition, CatalogRejection, CatalogStep,
 };
+use crate::ledger::queries::LatestCatalogPosition;
 use crate::ledger::{ComponentOp, Op, Request};
 use crate::node::change_check;
 use crate::node::delivery::check_may_block;
@@ -242,8 +242,9 @@ impl CatalogChange {
     fn wait_converged(&self, version: u64, deadline: &Deadline) -> CommittedChange {
         let engine = &self.session.context.engine;
         let local = self.core.as_ref().and_then(|core| core.position());
-        let incarnation =
-            local.or_else(|| read_position(engine).ok()).map_or(0, |local| local.incarnation);
+        let incarnation = local
+            .or_else(|| engine.read(LatestCatalogPosition).ok())
+            .map_or(0, |local| local.incarnation);
         let position = CatalogPosition { incarnation, version };
         loop {
             let generation = self.generation();

@@ -25,14 +25,13 @@ pub use crate::ledger::catalog::{
     CatalogTable, ObjectEdit, ObjectName,
 };
 
-pub(super) use self::reads::read_hosts;
-
 use self::core::{CatalogCore, CatalogFollower};
-use self::reads::{query_catalog, read_catalog};
+use self::reads::read_catalog;
 use crate::base::sync::lock;
 use crate::base::thread::JoinHandle;
 use crate::base::{Error, Result, Status, process};
-use crate::ledger::catalog::{CatalogQuery, CatalogQueryResult};
+use crate::engine::LedgerReader;
+use crate::ledger::queries::{LatestCatalogPosition, LiveCatalogHosts, RecentChanges};
 use crate::node::Node;
 use crate::node::context::NodeContext;
 use crate::node::delivery::check_may_block;
@@ -108,7 +107,7 @@ impl Node {
     /// As [`Node::catalog_change`].
     pub fn catalog_position(&self) -> Result<CatalogPosition> {
         check_engine(&self.0.context)?;
-        reads::read_position(&self.0.context.engine)
+        self.0.context.engine.read(LatestCatalogPosition)
     }
 
     /// Returns the live catalog hosts.
@@ -117,7 +116,7 @@ impl Node {
     /// As [`Node::catalog_change`].
     pub fn catalog_hosts(&self) -> Result<Vec<CatalogHostRow>> {
         check_engine(&self.0.context)?;
-        read_hosts(&self.0.context.engine)
+        self.0.context.engine.read(LiveCatalogHosts)
     }
 
     /// Formats the host names in `lagging` as a list. If a host cannot apply a change, its error
@@ -132,13 +131,7 @@ impl Node {
     /// As [`Node::catalog_change`].
     pub fn catalog_changes(&self, limit: usize) -> Result<Vec<CatalogChangeRow>> {
         check_engine(&self.0.context)?;
-        match query_catalog(&self.0.context.engine, CatalogQuery::Changes(limit as u64))? {
-            CatalogQueryResult::Changes(changes) => Ok(changes),
-            other => Err(Error::new(
-                Status::Internal,
-                format!("unexpected catalog query result: {other:?}"),
-            )),
-        }
+        self.0.context.engine.read(RecentChanges(limit as u64))
     }
 }
 

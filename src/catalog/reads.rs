@@ -4,10 +4,12 @@ use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Result, Status};
 use crate::engine::{Engine, LedgerReader, LocalLedger};
 use crate::ledger::catalog::{
-    CatalogBatches, CatalogHostRow, CatalogPosition, CatalogQuery, CatalogQueryResult,
-    CatalogRejection, CatalogStep, CatalogTable, ObjectEdit, ObjectName,
+    CatalogBatches, CatalogPosition, CatalogRejection, CatalogStep, CatalogTable, ObjectEdit,
+    ObjectName,
 };
-use crate::ledger::{ComponentQuery, ComponentResult, Query, QueryResult};
+use crate::ledger::queries::{
+    BatchesAfter, LatestCatalogPosition, LiveCatalogHosts, ObjectKinds, ObjectsAfter, PendingHosts,
+};
 
 /// Maximum number of children listed in an error message.
 const MAX_LISTED_CHILDREN: usize = 10;
@@ -15,48 +17,6 @@ const MAX_LISTED_CHILDREN: usize = 10;
 /// Returns the node's own copy of the ledger; `None` on a client.
 fn local_replica(engine: &Engine) -> Option<LocalLedger<'_>> {
     (!engine.is_client()).then_some(LocalLedger(engine))
-}
-
-/// Runs a catalog query.
-///
-/// # Errors
-/// Any engine error.
-pub(super) fn query_catalog(
-    ledger: &impl LedgerReader,
-    query: CatalogQuery,
-) -> Result<CatalogQueryResult> {
-    match ledger.query(Query::Component(ComponentQuery::Catalog(query)))? {
-        QueryResult::Component(ComponentResult::Catalog(result)) => Ok(result),
-        other => {
-            Err(Error::new(Status::Internal, format!("unexpected catalog query result: {other:?}")))
-        }
-    }
-}
-
-fn unexpected_result(result: &CatalogQueryResult) -> Error {
-    Error::new(Status::Internal, format!("unexpected catalog query result: {result:?}"))
-}
-
-/// Returns the catalog's latest position, which a host reaches once it has applied every change.
-///
-/// # Errors
-/// Any engine error.
-pub(super) fn read_position(ledger: &impl LedgerReader) -> Result<CatalogPosition> {
-    match query_catalog(ledger, CatalogQuery::Position)? {
-        CatalogQueryResult::Position(position) => Ok(position),
-        other => Err(unexpected_result(&other)),
-    }
-}
-
-/// Returns the live hosts.
-///
-/// # Errors
-/// Any engine error.
-pub(crate) fn read_hosts(ledger: &impl LedgerReader) -> Result<Vec<CatalogHostRow>> {
-    match query_catalog(ledger, CatalogQuery::Hosts)? {
-        CatalogQueryResult::Hosts(hosts) => Ok(hosts),
-        other => Err(unexpected_result(&other)),
-    }
 }
 
 /// Returns the names of the hosts on which the selected changes have not converged. `version`
@@ -70,10 +30,7 @@ pub(super) fn read_pending_hosts(
     version: u64,
     family: u64,
 ) -> Result<Vec<String>> {
-    match query_catalog(ledger, CatalogQuery::PendingHosts { version, family })? {
-        CatalogQueryResult::Names(names) => Ok(names),
-        other => Err(unexpected_result(&other)),
-    }
+    ledger.read(PendingHosts { version, family })
 }
 
 /// Returns the names of the hosts on which a committed change has not converged. Reads this node's
@@ -84,7 +41,7 @@ pub(super) fn read_pending_hosts(
 /// Any engine error.
 pub(super) fn read_lagging_hosts(engine: &Engine, version: u64) -> Result<Vec<String>> {
     let has_change = |replica: &LocalLedger<'_>| {
-        read_position(replica).is_ok_and(|position| position.version >= version)
+        replica.read(LatestCatalogPosition).is_ok_and(|position| position.version >= version)
     };
     match local_replica(engine).filter(has_change) {
         Some(replica) => read_pending_hosts(&replica, version, 0),
@@ -101,21 +58,15 @@ pub(super) fn read_batches(
     engine: &Engine,
     position: CatalogPosition,
 ) -> Result<Option<CatalogBatches>> {
-    let query = CatalogQuery::Batches(position.version);
-    let later = |result| match result {
-        CatalogQueryResult::Batches(later) if later.incarnation == position.incarnation => {
-            Some(later)
-        }
-        _ => None,
-    };
+    let is_same_catalog = |batches: &CatalogBatches| batches.incarnation == position.incarnation;
     if let Some(replica) = local_replica(engine)
-        && let Some(batches) = later(query_catalog(&replica, query.clone())?)
+        && let Some(batches) = replica.read(BatchesAfter(position.version))?.filter(is_same_catalog)
     {
         return Ok(Some(batches));
     }
     // This node's copy of the ledger may lack the host's position merely because that copy has not
     // caught up yet. Confirm with a linearizable read before forcing a reload.
-    Ok(later(query_catalog(engine, query)?))
+    Ok(engine.read(BatchesAfter(position.version))?.filter(is_same_catalog))
 }
 
 /// Reads a consistent snapshot of all objects, and its position.
@@ -125,10 +76,7 @@ pub(super) fn read_batches(
 pub(super) fn read_catalog(ledger: &impl LedgerReader) -> Result<(CatalogTable, CatalogPosition)> {
     let (mut table, mut first, mut after) = (CatalogTable::default(), None, 0);
     loop {
-        let page = match query_catalog(ledger, CatalogQuery::Objects(after))? {
-            CatalogQueryResult::Objects(page) => page,
-            other => return Err(unexpected_result(&other)),
-        };
+        let page = ledger.read(ObjectsAfter(after))?;
         first.get_or_insert(page.version);
         page.objects.into_iter().for_each(|object| drop(table.put(object)));
         let Some(next) = page.next else { break };
@@ -138,9 +86,7 @@ pub(super) fn read_catalog(ledger: &impl LedgerReader) -> Result<(CatalogTable, 
     // first page makes the table consistent.
     let mut version = first.unwrap_or(0);
     loop {
-        let CatalogQueryResult::Batches(batches) =
-            query_catalog(ledger, CatalogQuery::Batches(version))?
-        else {
+        let Some(batches) = ledger.read(BatchesAfter(version))? else {
             let message =
                 "cannot read a catalog snapshot: the catalog is changing too quickly; retry";
             return Err(Error::new(Status::Unavailable, message));
@@ -215,7 +161,7 @@ fn suggestion(engine: &Engine, call: &RejectedCall<'_>) -> String {
 /// Formats the host names in `lagging` as a list. If a host cannot apply a change, its error
 /// follows its name. Such a host blocks further changes until it is stopped or repaired.
 pub(super) fn describe_lagging_hosts(engine: &Engine, lagging: &[String]) -> String {
-    let hosts = read_hosts(engine).unwrap_or_default();
+    let hosts = engine.read(LiveCatalogHosts).unwrap_or_default();
     let describe = |name: &String| {
         let stalled = hosts.iter().find(|row| row.node == *name && !row.stalled.is_empty());
         match stalled {
@@ -320,7 +266,7 @@ pub(super) fn rejection_error(
             error(Status::Unsafe, message)
         }
         CatalogRejection::UnknownKind { host } => {
-            let hosts = read_hosts(engine).unwrap_or_default();
+            let hosts = engine.read(LiveCatalogHosts).unwrap_or_default();
             let host = hosts.into_iter().find(|row| row.session == host);
             let host = host.map_or("another node".to_owned(), |row| row.node);
             let message = format!(
@@ -334,8 +280,8 @@ pub(super) fn rejection_error(
                 RejectedCall::Open(kinds) => *kinds,
                 RejectedCall::Commit { .. } => &[],
             };
-            let missing = match query_catalog(engine, CatalogQuery::Kinds) {
-                Ok(CatalogQueryResult::Names(mut kinds)) => {
+            let missing = match engine.read(ObjectKinds) {
+                Ok(mut kinds) => {
                     kinds.retain(|kind| !supported.contains(kind));
                     kinds.join(", ")
                 }

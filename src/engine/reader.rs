@@ -1,14 +1,14 @@
 //! Typed ledger queries, shared by all engines.
 
 use crate::base::suggestions::did_you_mean;
-use crate::base::{Error, Key, Result, SessionId, Status};
+use crate::base::{Key, Result, SessionId};
+use crate::ledger::queries::{TypedQuery, unexpected};
 use crate::ledger::schedules::{
     HistoryRecord, OrchQuery, OrchQueryResult, OrchestratorStatus, RunInfo, ScheduleInfo,
 };
 use crate::ledger::{
-    AclQuery, AclQueryResult, ClaimInfo, ClaimQuery, ComponentQuery, ComponentResult,
-    IssuedLeaseInfo, IssuedLeaseQuery, LedgerCounts, LockView, PAGE_MAX, Query, QueryResult,
-    SessionGrant, SessionInfo,
+    ClaimInfo, ClaimQuery, IssuedLeaseInfo, IssuedLeaseQuery, LedgerCounts, LockView, PAGE_MAX,
+    Query, QueryResult, SessionGrant, SessionInfo,
 };
 
 /// Read access to a ledger. An engine implements [`LedgerReader::query`], and the other methods
@@ -17,9 +17,20 @@ pub trait LedgerReader {
     /// Executes a query. In a cluster, reads are linearizable unless a method states otherwise.
     ///
     /// # Errors
-    /// [`Status::Closed`] or [`Status::Poisoned`] if the engine has stopped, and
-    /// [`Status::Unavailable`] if a cluster has no reachable quorum.
+    /// [`crate::base::Status::Closed`] or [`crate::base::Status::Poisoned`] if the engine has
+    /// stopped, and [`crate::base::Status::Unavailable`] if a cluster has no reachable quorum.
     fn query(&self, query: Query) -> Result<QueryResult>;
+
+    /// Executes a query that knows its result type.
+    ///
+    /// # Errors
+    /// Same as [`LedgerReader::query`].
+    fn read<Q: TypedQuery>(&self, query: Q) -> Result<Q::Output>
+    where
+        Self: Sized,
+    {
+        query.execute(|query| self.query(query))
+    }
 
     /// Returns a lock with its holders and waiters, or `None` if it has no holder, waiter or
     /// lock-delay.
@@ -52,10 +63,7 @@ pub trait LedgerReader {
     /// Same as [`LedgerReader::query`].
     fn issued_leases(&self, prefix: &[u8], limit: usize) -> Result<Vec<IssuedLeaseInfo>> {
         let query = IssuedLeaseQuery { prefix: prefix.to_vec(), limit: limit as u64 };
-        match self.query(Query::Component(ComponentQuery::IssuedLeases(query)))? {
-            QueryResult::Component(ComponentResult::IssuedLeases(page)) => Ok(page.leases),
-            other => Err(unexpected(&other)),
-        }
+        Ok(query.execute(|query| self.query(query))?.leases)
     }
 
     /// Returns the latest claim of each job whose name starts with `prefix`. The result has at most
@@ -65,10 +73,7 @@ pub trait LedgerReader {
     /// Same as [`LedgerReader::query`].
     fn claims(&self, prefix: &[u8], limit: usize) -> Result<Vec<ClaimInfo>> {
         let query = ClaimQuery { prefix: prefix.to_vec(), limit: limit as u64 };
-        match self.query(Query::Component(ComponentQuery::Claims(query)))? {
-            QueryResult::Component(ComponentResult::Claims(page)) => Ok(page.claims),
-            other => Err(unexpected(&other)),
-        }
+        Ok(query.execute(|query| self.query(query))?.claims)
     }
 
     /// Returns a session's oldest [`PAGE_MAX`] grants, ordered by token.
@@ -110,10 +115,7 @@ pub trait LedgerReader {
     /// # Errors
     /// Same as [`LedgerReader::query`].
     fn query_orchestrator(&self, query: OrchQuery) -> Result<OrchQueryResult> {
-        match self.query(Query::Component(ComponentQuery::Schedules(query)))? {
-            QueryResult::Component(ComponentResult::Schedules(result)) => Ok(result),
-            other => Err(unexpected(&other)),
-        }
+        query.execute(|query| self.query(query))
     }
 
     /// Returns up to `limit` schedules whose IDs sort after `after`, ordered by ID.
@@ -168,19 +170,4 @@ pub trait LedgerReader {
         let first = self.list_schedules("", 200).unwrap_or_default();
         did_you_mean(id, first.iter().map(|schedule| schedule.definition.id.as_str()))
     }
-
-    /// Executes a query about client permissions.
-    ///
-    /// # Errors
-    /// Same as [`LedgerReader::query`].
-    fn query_acl(&self, query: AclQuery) -> Result<AclQueryResult> {
-        match self.query(Query::Component(ComponentQuery::Acl(query)))? {
-            QueryResult::Component(ComponentResult::Acl(result)) => Ok(result),
-            other => Err(unexpected(&other)),
-        }
-    }
-}
-
-fn unexpected(result: &impl std::fmt::Debug) -> Error {
-    Error::new(Status::Internal, format!("unexpected query result: {result:?}"))
 }

@@ -19,6 +19,8 @@ use super::gates::GateCampaigns;
 use super::gossip::GossipRegistry;
 use super::history::History;
 use super::issued_leases::{IssuedLeases, RequiredLock};
+use super::queries::{TypedQuery, unexpected};
+use super::reads::{Query, QueryResult};
 use super::rejection::Rejection;
 use super::replication::Routes;
 use super::schedules::OrchestratorState;
@@ -165,6 +167,20 @@ macro_rules! components {
             $(#[doc = concat!("A query of [`", stringify!($state), "`].")]
             #[n($tag)] $name(#[n(0)] <$state as Component>::Query),)*
         }
+
+        $(impl TypedQuery for <$state as Component>::Query {
+            type Output = <$state as Component>::QueryResult;
+
+            fn execute(
+                self,
+                run: impl FnOnce(Query) -> Result<QueryResult>,
+            ) -> Result<Self::Output> {
+                match run(Query::Component(ComponentQuery::$name(self)))? {
+                    QueryResult::Component(ComponentResult::$name(result)) => Ok(result),
+                    other => Err(unexpected(&other)),
+                }
+            }
+        })*
 
         impl ComponentQuery {
             /// Dispatches to [`Component::query_level`].

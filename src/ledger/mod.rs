@@ -29,6 +29,7 @@ mod outcome;
 mod params;
 mod parts;
 mod pattern_map;
+pub mod queries;
 mod reads;
 mod recovery;
 mod rejection;

@@ -396,6 +396,12 @@ impl Ledger {
         read(&lock(&self.common.components.schedules))
     }
 
+    /// Executes a typed query.
+    #[cfg(test)]
+    pub fn read<Q: super::queries::TypedQuery>(&self, query: Q) -> crate::base::Result<Q::Output> {
+        query.execute(|query| Ok(self.query(&query)))
+    }
+
     /// Executes an orchestrator query.
     #[cfg(test)]
     pub fn query_orchestrator(&self, query: &schedules::OrchQuery) -> schedules::OrchQueryResult {

@@ -16,10 +16,9 @@ use crate::base::codec::{Decode, Encode};
 use crate::base::mutant::mutant;
 use crate::base::{Error, Result, Status, WireError, interrupt};
 use crate::engine::{CallOrigin, LedgerReader};
-use crate::ledger::catalog::{CatalogOp, CatalogQuery, CatalogQueryResult, CatalogStep};
-use crate::ledger::{
-    ComponentOp, ComponentQuery, ComponentResult, Op, Query, QueryResult, Request,
-};
+use crate::ledger::catalog::{CatalogOp, CatalogStep};
+use crate::ledger::queries::CatalogCheckers;
+use crate::ledger::{ComponentOp, Op, Request};
 
 /// The response to [`NodeCall::CheckChange`]. If the check could not run, the call returns an error
 /// instead of this response.
@@ -85,16 +84,6 @@ fn payload(change: &Request, timeout: Duration) -> Result<Vec<u8>> {
     rpc::encode(&NodeCall::CheckChange { change: change.clone(), timeout_ms })
 }
 
-/// Returns the names of the members that have a checker.
-fn read_checkers(ledger: &impl LedgerReader) -> Result<Vec<String>> {
-    match ledger.query(Query::Component(ComponentQuery::Catalog(CatalogQuery::Checkers)))? {
-        QueryResult::Component(ComponentResult::Catalog(CatalogQueryResult::Names(names))) => {
-            Ok(names)
-        }
-        other => Err(Error::new(Status::Internal, format!("unexpected query result: {other:?}"))),
-    }
-}
-
 fn unavailable(message: String) -> Error {
     Error::new(Status::Unavailable, message)
 }
@@ -116,7 +105,7 @@ fn check_on_any_host(
     }
     // The read is linearizable, so its result includes every checker that registered before this
     // call.
-    let mut members = read_checkers(&context.engine)?;
+    let mut members = context.engine.read(CatalogCheckers)?;
     members.retain(|member| member != local_id);
     for (index, member) in members.iter().enumerate() {
         // Split the remaining time evenly, so that a hung host leaves time for the others.

@@ -11,9 +11,8 @@ use crate::engine::{ClusterEngine, LedgerReader};
 use crate::ledger::gossip::{
     GOSSIP_KEYS_MAX, GossipKeyOp, GossipOp, GossipOpRejection, GossipOutcome,
 };
-use crate::ledger::{
-    AclOp, AclOutcome, AclQuery, AclQueryResult, AclTable, ClientUsage, ComponentOutcome, Outcome,
-};
+use crate::ledger::queries::{AclText, AclUsage};
+use crate::ledger::{AclOp, AclOutcome, AclTable, ClientUsage, ComponentOutcome, Outcome};
 use crate::net::AdminCommand;
 
 /// Minimum TTL of a join token.
@@ -123,13 +122,7 @@ impl Node {
     /// the `read` permission on all names; the common administration errors.
     pub fn acl(&self) -> Result<String> {
         self.cluster_engine()?;
-        match self.0.context.engine.query_acl(AclQuery::Text)? {
-            AclQueryResult::Text(text) => Ok(text),
-            other => Err(Error::new(
-                Status::Internal,
-                format!("unexpected result of an ACL query: {other:?}"),
-            )),
-        }
+        self.0.context.engine.read(AclText)
     }
 
     /// Replaces the client ACL and quotas on all members at once. Each line has the form `CLIENT
@@ -197,13 +190,7 @@ impl Node {
     /// See [`Node::acl`].
     pub fn client_usage(&self) -> Result<Vec<ClientUsage>> {
         self.cluster_engine()?;
-        match self.0.context.engine.query_acl(AclQuery::Usage)? {
-            AclQueryResult::Usage(usage) => Ok(usage),
-            other => Err(Error::new(
-                Status::Internal,
-                format!("unexpected result of a usage query: {other:?}"),
-            )),
-        }
+        self.0.context.engine.read(AclUsage)
     }
 
     /// Creates a single-use token that lets `node_id` join the cluster within `ttl`. The TTL is

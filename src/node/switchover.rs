@@ -19,17 +19,17 @@ use serde::Serialize;
 
 use super::Node;
 use super::delivery::check_may_block;
-use super::gate::{commands, execute_gate_op};
+use super::gate::execute_gate_op;
 use super::granter::serialize_key;
 use super::wake::Deadline;
 use crate::base::escape::escape;
 use crate::base::suggestions::did_you_mean_name;
 use crate::base::{Error, Key, NodeId, Result, Status, Token, interrupt};
 use crate::engine::LedgerReader;
+use crate::ledger::queries::{LatestCommand, LeasesNamed};
 use crate::ledger::replication::{GROUP_LOCK_PREFIX, group_of};
 use crate::ledger::{
-    CampaignedLease, ComponentQuery, ComponentResult, GATES_WATCH_KEY, GateOp, GateOutcome,
-    GateQuery, GateQueryResult, GateRejection, KeyPattern, LockView, Query, QueryResult,
+    CampaignedLease, GATES_WATCH_KEY, GateOp, GateOutcome, GateRejection, KeyPattern, LockView,
     SwitchoverCommand, SwitchoverResult,
 };
 
@@ -196,8 +196,8 @@ impl Node {
         // outcome later.
         let deadline = Deadline::after(timeout.saturating_add(session.request_timeout() * 2));
         loop {
-            let entries = commands(&context.engine, GateQuery::Command(lease_key.clone()))?;
-            let command = entries.into_iter().find(|command| command.id == command_id);
+            let latest = context.engine.read(LatestCommand(lease_key.clone()))?;
+            let command = latest.filter(|command| command.id == command_id);
             match command {
                 Some(SwitchoverCommand { result: Some(result), .. }) => return Ok(result),
                 Some(SwitchoverCommand { is_accepted: false, remaining_ms: 0, .. }) => {
@@ -264,13 +264,7 @@ impl Node {
 /// matches every lease.
 fn find_leases(ledger: &impl LedgerReader, name: &[u8]) -> Result<Vec<CampaignedLease>> {
     let limit = LISTED_LEASES_MAX as u64;
-    let query = GateQuery::Leases { name: name.to_vec(), after: None, limit };
-    match ledger.query(Query::Component(ComponentQuery::Gates(query)))? {
-        QueryResult::Component(ComponentResult::Gates(GateQueryResult::Leases(entries))) => {
-            Ok(entries)
-        }
-        other => Err(Error::new(Status::Internal, format!("unexpected query result: {other:?}"))),
-    }
+    ledger.read(LeasesNamed { name: name.to_vec(), limit })
 }
 
 /// Returns the leases of all registered gates, held or not, followed by the leases of replica

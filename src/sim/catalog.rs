@@ -27,8 +27,7 @@ use crate::ledger::catalog::{
     ObjectEdit, ObjectName,
 };
 use crate::ledger::{
-    ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, Ledger, LogEntry, LogId, Op,
-    Outcome, Params, Query, QueryResult, Request, Stamp,
+    ComponentOp, ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Stamp,
 };
 
 const HOSTS: usize = 4;
@@ -218,10 +217,7 @@ impl CatalogSim {
     }
 
     fn query(ledger: &Ledger, query: CatalogQuery) -> CatalogQueryResult {
-        match ledger.query(&Query::Component(ComponentQuery::Catalog(query))) {
-            QueryResult::Component(ComponentResult::Catalog(result)) => result,
-            other => panic!("{other:?}"),
-        }
+        ledger.read(query).unwrap()
     }
 
     fn version(&self) -> u64 {

@@ -2,16 +2,13 @@
 
 use serde::Serialize;
 
+use crate::base::Result;
 use crate::base::clock::NS_PER_MS;
 use crate::base::escape::escape;
 use crate::base::sync::lock;
-use crate::base::{Error, Result, Status};
 use crate::engine::LedgerReader;
-use crate::ledger::HistoryQuery;
 use crate::ledger::replication::GROUP_LOCK_PREFIX;
-use crate::ledger::{
-    ComponentQuery, ComponentResult, HistoryEntry, HistoryKind, HistoryPage, Query, QueryResult,
-};
+use crate::ledger::{HistoryEntry, HistoryKind, HistoryPage, HistoryQuery};
 use crate::node::Node;
 use crate::node::event::LossReason;
 
@@ -74,7 +71,7 @@ impl Node {
     /// latest 1,000. A client sees only events whose names it has permission to read.
     ///
     /// # Errors
-    /// The common errors; [`Status::Misuse`] on a lock service.
+    /// The common errors; [`crate::base::Status::Misuse`] on a lock service.
     pub fn ledger_events(&self, after: u64) -> Result<LedgerEvents> {
         self.0.context.check()?;
         self.read_events(&self.0.context.engine, after)
@@ -86,17 +83,7 @@ impl Node {
         ledger: &impl LedgerReader,
         after: u64,
     ) -> Result<LedgerEvents> {
-        let page = match ledger
-            .query(Query::Component(ComponentQuery::History(HistoryQuery { after })))?
-        {
-            QueryResult::Component(ComponentResult::History(page)) => page,
-            other => {
-                return Err(Error::new(
-                    Status::Internal,
-                    format!("unexpected query result: {other:?}"),
-                ));
-            }
-        };
+        let page = ledger.read(HistoryQuery { after })?;
         let offset_ms = self.wall_clock_offset_ms(&page);
         let events =
             page.entries.into_iter().map(|entry| convert_entry(entry, offset_ms)).collect();

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use crate::ledger::queries::LiveCatalogHosts;
 use super::ledger_events::LedgerEvent;
 use crate::base::clock::NS_PER_MS;
 use crate::base::{Key, Result};
@@ -156,7 +157,7 @@ impl Node {
             orchestrator,
             routes: self.routes(&ledger).ok(),
             events: self.read_events(&ledger, 0).unwrap_or_default().events,
-            hosts: crate::catalog::read_hosts(&ledger).unwrap_or_default(),
+            hosts: ledger.read(LiveCatalogHosts).unwrap_or_default(),
         })
     }
 

@@ -29,10 +29,8 @@ use crate::base::mutant::mutant;
 use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, SessionId, Status, Token};
 use crate::engine::LedgerReader;
-use crate::ledger::{
-    ComponentQuery, ComponentResult, GateOp, GateOutcome, GateQuery, GateQueryResult,
-    HANDOVER_RECORD_MAX, Op, Outcome, Query, QueryResult,
-};
+use crate::ledger::queries::HandoverRecordOf;
+use crate::ledger::{GateOp, GateOutcome, HANDOVER_RECORD_MAX, Op, Outcome};
 use crate::node::convert::unexpected;
 use crate::node::delivery::check_may_block;
 use crate::node::wake::Deadline;
@@ -148,14 +146,7 @@ impl Gate {
         if let Some(calls) = engine.handover_service() {
             return calls.call(key, |service, key, timeout| service.record(key, timeout));
         }
-        match engine.query(Query::Component(ComponentQuery::Gates(GateQuery::Record(key))))? {
-            QueryResult::Component(ComponentResult::Gates(GateQueryResult::Record(record))) => {
-                Ok(record)
-            }
-            other => {
-                Err(Error::new(Status::Internal, format!("unexpected query result: {other:?}")))
-            }
-        }
+        engine.read(HandoverRecordOf(key))
     }
 
     /// Replaces the handover record while this gate holds the grant `epoch`. An empty `record`

@@ -27,7 +27,7 @@ mod watchdog;
 pub(super) use self::activation::GROUP_GATE_PREFIX;
 pub use self::handover::PendingGrant;
 pub(crate) use self::registry::GateRegistry;
-pub(super) use self::switchover::{commands, execute_gate_op};
+pub(super) use self::switchover::execute_gate_op;
 
 use std::sync::Arc;
 use std::time::Duration;

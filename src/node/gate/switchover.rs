@@ -15,11 +15,11 @@ use super::{Gate, GateRegistry};
 use crate::base::sync::lock;
 use crate::base::text::truncated;
 use crate::base::{Error, Key, Result, SessionId, Status};
-use crate::engine::{Engine, LedgerReader};
+use crate::engine::LedgerReader;
+use crate::ledger::queries::CommandsFor;
 use crate::ledger::{
-    ComponentOutcome, ComponentQuery, ComponentResult, GATES_WATCH_KEY, GateOp, GateOutcome,
-    GateQuery, GateQueryResult, KeyPattern, Outcome, Query, QueryResult, SWITCHOVER_FAILURE_MAX,
-    SwitchoverCommand, SwitchoverResult,
+    ComponentOutcome, GATES_WATCH_KEY, GateOp, GateOutcome, KeyPattern, Outcome,
+    SWITCHOVER_FAILURE_MAX, SwitchoverCommand, SwitchoverResult,
 };
 use crate::node::context::NodeContext;
 use crate::node::convert::unexpected;
@@ -104,7 +104,7 @@ impl GateRegistry {
         let Some(session) = self.iter().next().map(|gate| gate.session.clone()) else {
             return Ok(());
         };
-        for command in commands(&context.engine, GateQuery::CommandsFor(session.id()))? {
+        for command in context.engine.read(CommandsFor(session.id()))? {
             let SwitchoverCommand { lease_key, id: command_id, .. } = command.clone();
             let sent = context.now();
             let accept = GateOp::Accept { lease_key: lease_key.clone(), command_id };
@@ -167,22 +167,6 @@ fn next_candidate(session: &Session, lease_key: &Key) -> Result<String> {
     let waiters = session.contenders(lease_key.as_bytes())?.waiters.into_iter();
     let next = waiters.map(|waiter| waiter.node).find(|node| node != session.name());
     next.ok_or_else(|| Error::new(Status::Unsafe, "the lease has no candidate"))
-}
-
-/// Queries the ledger for switchover commands.
-///
-/// # Errors
-/// Any engine error.
-pub(in crate::node) fn commands(
-    engine: &Engine,
-    query: GateQuery,
-) -> Result<Vec<SwitchoverCommand>> {
-    match engine.query(Query::Component(ComponentQuery::Gates(query)))? {
-        QueryResult::Component(ComponentResult::Gates(GateQueryResult::Commands(commands))) => {
-            Ok(commands)
-        }
-        other => Err(Error::new(Status::Internal, format!("unexpected query result: {other:?}"))),
-    }
 }
 
 /// Executes a gate operation in the ledger on behalf of `session`.

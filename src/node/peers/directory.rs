@@ -19,16 +19,12 @@ use crate::base::sync::lock;
 use crate::base::{Error, Key, Result, SessionId, Status};
 use crate::engine::{ClientEngine, LedgerReader};
 use crate::gossip::{Departure, Directory, KeyRing, ListedHost};
-use crate::ledger::gossip::GossipQuery;
 use crate::ledger::gossip::{
-    GOSSIP_HOSTS_MAX, GOSSIP_WATCH_KEY, GossipKeys, GossipOp, GossipOutcome, GossipPage, GossipRow,
-    ParticipantStatus,
+    GOSSIP_HOSTS_MAX, GOSSIP_WATCH_KEY, GossipKeys, GossipOp, GossipOutcome, GossipQuery,
+    GossipRow, ParticipantStatus,
 };
 use crate::ledger::replication::{self, RouteQuery, RouteQueryResult};
-use crate::ledger::{
-    ComponentOutcome, ComponentQuery, ComponentResult, KeyPattern, Outcome, Query, QueryResult,
-    Request,
-};
+use crate::ledger::{ComponentOutcome, KeyPattern, Outcome, Request};
 use crate::node::convert::unexpected;
 use crate::node::session::Session;
 use crate::node::table_feed::{LockFeed, query_table};
@@ -53,28 +49,21 @@ pub(crate) struct HostList {
     clock_ms: u64,
 }
 
-fn query_page(ledger: &impl LedgerReader, after: u64) -> Result<GossipPage> {
-    match ledger.query(Query::Component(ComponentQuery::Gossip(GossipQuery { after })))? {
-        QueryResult::Component(ComponentResult::Gossip(page)) => Ok(page),
-        other => Err(Error::new(Status::Internal, format!("unexpected query result: {other:?}"))),
-    }
-}
-
 impl HostList {
     /// Reads the changes since the last update. Returns the participants that have departed.
     pub(crate) fn update(
         &mut self,
         ledger: &impl LedgerReader,
     ) -> Result<Vec<(ListedHost, Departure)>> {
-        let mut page = query_page(ledger, self.rev)?;
+        let mut page = ledger.read(GossipQuery { after: self.rev })?;
         let is_reload = !(page.floor..=page.rev).contains(&self.rev);
         if is_reload {
-            page = query_page(ledger, 0)?;
+            page = ledger.read(GossipQuery { after: 0 })?;
         }
         let since = if is_reload { page.rev } else { self.rev };
         let mut rows = std::mem::take(&mut page.rows);
         while let Some(after) = page.next {
-            page = query_page(ledger, after)?;
+            page = ledger.read(GossipQuery { after })?;
             rows.append(&mut page.rows);
         }
         if page.floor > since {

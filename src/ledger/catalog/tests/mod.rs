@@ -13,8 +13,8 @@ use crate::base::SessionId;
 use crate::base::sync::lock;
 use crate::ledger::schedules::{RunScope, Schedule, Task};
 use crate::ledger::{
-    ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, Ledger, LogEntry, LogId, Op,
-    Outcome, Params, Query, QueryResult, Request, Restore, Stamp,
+    ComponentOp, ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params, Request, Restore,
+    Stamp,
 };
 
 /// A ledger with registered catalog hosts.
@@ -110,10 +110,7 @@ impl CatalogLedger {
     }
 
     fn query(&self, query: CatalogQuery) -> CatalogQueryResult {
-        match self.ledger.query(&Query::Component(ComponentQuery::Catalog(query))) {
-            QueryResult::Component(ComponentResult::Catalog(result)) => result,
-            other => panic!("{other:?}"),
-        }
+        self.ledger.read(query).unwrap()
     }
 
     fn pending_hosts(&self, version: u64) -> Vec<String> {

@@ -1,9 +1,8 @@
 //! Tests for tick claims: conflicts, retries, limits and snapshots.
 
 use super::super::command::{LogEntry, Op, Request};
-use super::super::components::{ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult};
+use super::super::components::{ComponentOp, ComponentOutcome};
 use super::super::outcome::Outcome;
-use super::super::reads::{Query, QueryResult};
 use super::super::{Ledger, LimitKind, LogId, Params, Rejection, Restore, Stamp};
 use super::state::{JOBS_MAX, RETAINED_CLAIMS, RETENTION_MS};
 use super::{ClaimInfo, ClaimOp, ClaimOutcome, ClaimQuery};
@@ -37,10 +36,7 @@ impl ClaimsFixture {
 
     fn infos(&self) -> Vec<ClaimInfo> {
         let query = ClaimQuery { prefix: Vec::new(), limit: u64::MAX };
-        match self.ledger.query(&Query::Component(ComponentQuery::Claims(query))) {
-            QueryResult::Component(ComponentResult::Claims(page)) => page.claims,
-            other => panic!("{other:?}"),
-        }
+        self.ledger.read(query).unwrap().claims
     }
 }
 

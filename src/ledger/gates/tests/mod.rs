@@ -1,12 +1,13 @@
 //! Tests for switchover commands, applied one log entry at a time.
 
 use super::super::{
-    ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, HistoryKind, Ledger, LogEntry,
-    LogId, Op, Outcome, Params, Query, QueryResult, RenewalMode, Request, Restore, Spec, Stamp,
+    ComponentOp, ComponentOutcome, HistoryKind, Ledger, LogEntry, LogId, Op, Outcome, Params,
+    Query, QueryResult, RenewalMode, Request, Restore, Spec, Stamp,
 };
-use super::{GateOp, GateOutcome, GateQuery, GateQueryResult, GateRejection, SwitchoverResult};
+use super::{GateOp, GateOutcome, GateRejection, SwitchoverResult};
 use crate::base::{Key, SessionId, Token};
 use crate::ledger::HistoryQuery;
+use crate::ledger::queries::{HandoverRecordOf, LatestCommand};
 
 /// A ledger with a manual clock, in which session `a` holds the lease.
 struct GatesFixture {
@@ -70,21 +71,11 @@ impl GatesFixture {
     }
 
     fn result(&self) -> Option<SwitchoverResult> {
-        let query = Query::Component(ComponentQuery::Gates(GateQuery::Command(lease_key())));
-        let QueryResult::Component(ComponentResult::Gates(result)) = self.ledger.query(&query)
-        else {
-            panic!("not a gate result")
-        };
-        let GateQueryResult::Commands(mut commands) = result else { panic!("no commands") };
-        commands.pop().unwrap().result
+        self.ledger.read(LatestCommand(lease_key())).unwrap().unwrap().result
     }
 
     fn history(&self) -> Vec<HistoryKind> {
-        let query = Query::Component(ComponentQuery::History(HistoryQuery { after: 0 }));
-        let QueryResult::Component(ComponentResult::History(page)) = self.ledger.query(&query)
-        else {
-            panic!("no history")
-        };
+        let page = self.ledger.read(HistoryQuery { after: 0 }).unwrap();
         page.entries.iter().map(|entry| entry.event.kind).collect()
     }
 }
@@ -176,9 +167,7 @@ fn only_the_current_grant_can_store_the_handover_record() {
 
     let mut restore = Restore::new();
     fixture.ledger.snapshot(&mut |part| restore.push(part)).unwrap();
-    let query = Query::Component(ComponentQuery::Gates(GateQuery::Record(lease_key())));
-    let expected = ComponentResult::Gates(GateQueryResult::Record(b"stored".to_vec()));
-    assert_eq!(restore.finish().unwrap().query(&query), QueryResult::Component(expected));
+    assert_eq!(restore.finish().unwrap().read(HandoverRecordOf(lease_key())).unwrap(), b"stored");
 }
 
 #[test]
@@ -193,11 +182,7 @@ fn delayed_update_does_not_restore_a_deleted_handover_record() {
         let record = record.to_vec();
         let op = GateOp::SetRecord { lease_key: lease_key(), token, sequence, record };
         assert_eq!(fixture.execute(fixture.holder, op), GateOutcome::Done);
-        let query = Query::Component(ComponentQuery::Gates(GateQuery::Record(lease_key())));
-        match fixture.ledger.query(&query) {
-            QueryResult::Component(ComponentResult::Gates(GateQueryResult::Record(r))) => r,
-            other => panic!("{other:?}"),
-        }
+        fixture.ledger.read(HandoverRecordOf(lease_key())).unwrap()
     };
     assert_eq!(set(&mut fixture, 0, b"first"), b"first");
     assert_eq!(set(&mut fixture, 1, b""), b"");

@@ -4,8 +4,8 @@ use super::state::{DEPARTURES_MAX, PAGE_ROWS};
 use super::*;
 use crate::base::SessionId;
 use crate::ledger::{
-    ComponentOutcome, ComponentQuery, ComponentResult, Ledger, LogEntry, LogId, Op, Outcome,
-    Params, Query, QueryResult, Rejection, Request, Restore, Stamp,
+    ComponentOutcome, Ledger, LogEntry, LogId, Op, Outcome, Params, Rejection, Request, Restore,
+    Stamp,
 };
 
 const DAY_MS: u64 = 86_400_000;
@@ -57,10 +57,7 @@ impl GossipLedger {
     }
 
     fn page(&self, after: u64) -> GossipPage {
-        match self.ledger.query(&Query::Component(ComponentQuery::Gossip(GossipQuery { after }))) {
-            QueryResult::Component(ComponentResult::Gossip(page)) => page,
-            other => panic!("{other:?}"),
-        }
+        self.ledger.read(GossipQuery { after }).unwrap()
     }
 
     fn statuses(&self, after: u64) -> Vec<(SessionId, ParticipantStatus)> {

@@ -1,0 +1,171 @@
+//! Queries that know their result type: `engine.read(CommandsFor(session))`.
+//!
+//! Each component's own query type is a [`TypedQuery`]. If that type is an enum, a struct in this
+//! module pairs one of its variants with the matching variant of the result.
+
+use crate::base::{Error, Key, Result, SessionId, Status};
+
+use super::acl::{AclQuery, AclQueryResult, ClientUsage};
+use super::catalog::{
+    CatalogBatches, CatalogChangeRow, CatalogHostRow, CatalogObjects, CatalogPosition,
+    CatalogQuery, CatalogQueryResult,
+};
+use super::gates::{CampaignedLease, GateQuery, GateQueryResult, SwitchoverCommand};
+use super::reads::{Query, QueryResult};
+
+/// A query with a known result type.
+pub trait TypedQuery {
+    /// The result.
+    type Output;
+
+    /// Passes the query to `run` in its wire form, and extracts the result.
+    ///
+    /// # Errors
+    /// Any error from `run`; [`Status::Internal`] if it answers another query.
+    fn execute(self, run: impl FnOnce(Query) -> Result<QueryResult>) -> Result<Self::Output>;
+}
+
+/// Returns the error for a result that does not match its query.
+pub(crate) fn unexpected(result: &impl std::fmt::Debug) -> Error {
+    Error::new(Status::Internal, format!("unexpected query result: {result:?}"))
+}
+
+/// Implements [`TypedQuery`] from a component's query and the results that answer it.
+macro_rules! typed_query {
+    (|$this:tt: $name:ty| -> $output:ty { $query:expr; $($result:pat => $value:expr,)+ }) => {
+        impl TypedQuery for $name {
+            type Output = $output;
+
+            fn execute(self, run: impl FnOnce(Query) -> Result<QueryResult>) -> Result<$output> {
+                let $this = self;
+                match $query.execute(run)? {
+                    $($result => Ok($value),)+
+                    other => Err(unexpected(&other)),
+                }
+            }
+        }
+    };
+}
+
+/// Returns the client ACL as text.
+pub struct AclText;
+
+typed_query!(|_: AclText| -> String {
+    AclQuery::Text;
+    AclQueryResult::Text(text) => text,
+});
+
+/// Returns the resource usage of each client.
+pub struct AclUsage;
+
+typed_query!(|_: AclUsage| -> Vec<ClientUsage> {
+    AclQuery::Usage;
+    AclQueryResult::Usage(usage) => usage,
+});
+
+/// Returns the latest switchover command for a lease.
+pub struct LatestCommand(pub Key);
+
+typed_query!(|query: LatestCommand| -> Option<SwitchoverCommand> {
+    GateQuery::Command(query.0);
+    GateQueryResult::Commands(mut commands) => commands.pop(),
+});
+
+/// Returns the unexpired switchover commands that a session has not yet accepted.
+pub struct CommandsFor(pub SessionId);
+
+typed_query!(|query: CommandsFor| -> Vec<SwitchoverCommand> {
+    GateQuery::CommandsFor(query.0);
+    GateQueryResult::Commands(commands) => commands,
+});
+
+/// Returns a lease's handover record.
+pub struct HandoverRecordOf(pub Key);
+
+typed_query!(|query: HandoverRecordOf| -> Vec<u8> {
+    GateQuery::Record(query.0);
+    GateQueryResult::Record(record) => record,
+});
+
+/// Returns the first page of [`GateQuery::Leases`].
+pub struct LeasesNamed {
+    /// The lease key or gate name to match; empty matches all.
+    pub name: Vec<u8>,
+    /// Maximum number of leases.
+    pub limit: u64,
+}
+
+typed_query!(|query: LeasesNamed| -> Vec<CampaignedLease> {
+    GateQuery::Leases { name: query.name, after: None, limit: query.limit };
+    GateQueryResult::Leases(leases) => leases,
+});
+
+/// Returns a page of the catalog's batches after a schema version, or `None` if they are compacted.
+pub struct BatchesAfter(pub u64);
+
+typed_query!(|query: BatchesAfter| -> Option<CatalogBatches> {
+    CatalogQuery::Batches(query.0);
+    CatalogQueryResult::Batches(batches) => Some(batches),
+    CatalogQueryResult::Compacted => None,
+});
+
+/// Returns a page of the catalog's objects after an object ID.
+pub struct ObjectsAfter(pub u64);
+
+typed_query!(|query: ObjectsAfter| -> CatalogObjects {
+    CatalogQuery::Objects(query.0);
+    CatalogQueryResult::Objects(page) => page,
+});
+
+/// Returns the kinds that have at least one object in the catalog.
+pub struct ObjectKinds;
+
+typed_query!(|_: ObjectKinds| -> Vec<String> {
+    CatalogQuery::Kinds;
+    CatalogQueryResult::Names(kinds) => kinds,
+});
+
+/// Returns the result of [`CatalogQuery::PendingHosts`].
+pub struct PendingHosts {
+    /// The schema version of the changes.
+    pub version: u64,
+    /// The family of the changes.
+    pub family: u64,
+}
+
+typed_query!(|query: PendingHosts| -> Vec<String> {
+    CatalogQuery::PendingHosts { version: query.version, family: query.family };
+    CatalogQueryResult::Names(names) => names,
+});
+
+/// Returns the live catalog hosts.
+pub struct LiveCatalogHosts;
+
+typed_query!(|_: LiveCatalogHosts| -> Vec<CatalogHostRow> {
+    CatalogQuery::Hosts;
+    CatalogQueryResult::Hosts(hosts) => hosts,
+});
+
+/// Returns up to this many recent catalog changes, newest first.
+pub struct RecentChanges(pub u64);
+
+typed_query!(|query: RecentChanges| -> Vec<CatalogChangeRow> {
+    CatalogQuery::Changes(query.0);
+    CatalogQueryResult::Changes(changes) => changes,
+});
+
+/// Returns the position of a catalog host that has applied every change.
+pub struct LatestCatalogPosition;
+
+typed_query!(|_: LatestCatalogPosition| -> CatalogPosition {
+    CatalogQuery::Position;
+    CatalogQueryResult::Position(position) => position,
+});
+
+/// Returns the names of the members whose hosts validate proposed catalog changes.
+pub struct CatalogCheckers;
+
+typed_query!(|_: CatalogCheckers| -> Vec<String> {
+    CatalogQuery::Checkers;
+    CatalogQueryResult::Names(names) => names,
+});
