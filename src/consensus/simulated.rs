@@ -52,7 +52,7 @@ type SeededRuntime = DeterministicRng<TokioRuntime>;
 /// The tokio runtime, with per-machine tasks and randomness derived from the machine's seed. Tasks
 /// without a machine get tokio's default behaviour.
 #[derive(Debug)]
-pub(super) struct SimulatedRuntime(TokioRuntime);
+pub struct SimulatedRuntime(TokioRuntime);
 
 impl AsyncRuntime for SimulatedRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
