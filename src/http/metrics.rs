@@ -12,12 +12,12 @@ use prometheus_client::registry::Registry;
 use super::access::Audience;
 use crate::base::histogram::DurationSummary;
 use crate::base::platform;
+use crate::node::reported::{ReportedNode, ReportedStatus};
 use crate::node::{Node, NodeMetrics, RaftMetrics};
 use crate::replication::{GroupStatus, ReplicaStatus};
 use crate::status;
 use crate::status::NodeCallbackError;
 use crate::status::alerts::RULES;
-use crate::status::reported::{ReportedNode, ReportedStatus};
 use crate::status::view::StatusView;
 
 /// The samples of one metric, each with its labels.
@@ -402,8 +402,8 @@ fn snake_case(name: &str) -> String {
 
 fn add_gate_metrics(table: &mut MetricTable, report: &ReportedNode) {
     let gates = &report.status.gates;
-    let name = |gate: &crate::status::reported::ReportedGate| vec![("gate", gate.name.clone())];
-    let each = |value: fn(&crate::status::reported::ReportedGate) -> Option<f64>| -> Series<f64> {
+    let name = |gate: &crate::node::reported::ReportedGate| vec![("gate", gate.name.clone())];
+    let each = |value: fn(&crate::node::reported::ReportedGate) -> Option<f64>| -> Series<f64> {
         gates.iter().filter_map(|gate| Some((name(gate), value(gate)?))).collect()
     };
     table.gauges(

@@ -40,6 +40,8 @@ mod readiness;
 #[cfg(feature = "cluster")]
 pub(crate) mod report;
 #[cfg(feature = "cluster")]
+pub(crate) mod reported;
+#[cfg(feature = "cluster")]
 mod rpc;
 pub(crate) mod session;
 mod status;

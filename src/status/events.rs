@@ -9,9 +9,9 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::format::{count, format_duration};
-use super::reported::ReportedNode;
 use crate::base::escape::escape;
 use crate::node::Node;
+use crate::node::reported::ReportedNode;
 use crate::status::LedgerEvent;
 
 /// Identical cluster-wide events within this many milliseconds are treated as duplicates.

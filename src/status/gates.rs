@@ -6,9 +6,9 @@
 //! not whether the holder has opened its gate. Whatever neither source shows is listed as unknown.
 
 use super::alerts::AlertLevel;
-use super::reported::ReportedGate;
 use super::view::GateRow;
 use crate::node::LedgerLease;
+use crate::node::reported::ReportedGate;
 
 /// Converts a gate that `node` has reported.
 pub(super) fn reported_row(node: &str, gate: &ReportedGate) -> GateRow {

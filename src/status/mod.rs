@@ -9,7 +9,6 @@ mod gates;
 mod ledger_events;
 mod overview;
 mod reader;
-pub(crate) mod reported;
 mod summary;
 pub mod view;
 
@@ -29,7 +28,6 @@ use serde_json::{Value, json};
 
 use self::events::EventLine;
 use self::format::shell_quote;
-use self::reported::{ReportedMember, ReportedNode};
 use self::view::{
     CountsRow, GateRow, LockRow, MemberRow, MigrationRow, NextTicks, RunRow, SCHEMA, ScheduleRow,
     ShardMap, StatusView,
@@ -38,6 +36,7 @@ use crate::base::Config;
 use crate::base::clock::NS_PER_MS;
 use crate::base::escape::escape;
 use crate::base::sync::lock;
+use crate::node::reported::{ReportedMember, ReportedNode};
 use crate::node::{LedgerLease, LockMode, MemberHealth, MemberReportResult, Node};
 use crate::orchestrator::{RunScope, RunState};
 use crate::replication::{MigrationStatus, MigrationSubject};
