@@ -129,32 +129,54 @@ impl<'de> Visitor<'de> for UniqueKeys {
     }
 }
 
-/// Represents a `Duration` field as whole milliseconds, with `#[serde(with = "millis")]`.
-pub(crate) mod millis {
+/// `#[serde(with)]` for a `Duration` in milliseconds.
+pub mod millis {
     use std::time::Duration;
 
-    use serde::{Deserialize, Deserializer, Serializer};
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    pub(crate) fn serialize<S: Serializer>(value: &Duration, out: S) -> Result<S::Ok, S::Error> {
-        out.serialize_u64(crate::base::time::millis(*value))
+    /// Writes the number, rounded down.
+    pub fn serialize<S: Serializer>(time: &Duration, out: S) -> Result<S::Ok, S::Error> {
+        u64::try_from(time.as_millis()).unwrap_or(u64::MAX).serialize(out)
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Duration, D::Error> {
+    /// Reads the number.
+    pub fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Duration, D::Error> {
         u64::deserialize(input).map(Duration::from_millis)
     }
 }
 
-/// Like [`millis`], for an `Option<Duration>`.
-pub(crate) mod optional_millis {
+/// `#[serde(with)]` for an `Option<Duration>` in milliseconds.
+pub mod optional_millis {
     use std::time::Duration;
 
-    use serde::{Serialize, Serializer};
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    pub(crate) fn serialize<S: Serializer>(
-        value: &Option<Duration>,
-        out: S,
-    ) -> Result<S::Ok, S::Error> {
-        value.map(crate::base::time::millis).serialize(out)
+    /// Writes the number, rounded down.
+    pub fn serialize<S: Serializer>(time: &Option<Duration>, out: S) -> Result<S::Ok, S::Error> {
+        time.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)).serialize(out)
+    }
+
+    /// Reads the number.
+    pub fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Duration>, D::Error> {
+        Ok(Option::deserialize(input)?.map(Duration::from_millis))
+    }
+}
+
+/// `#[serde(with)]` for an `Option<Duration>` in microseconds.
+pub mod optional_micros {
+    use std::time::Duration;
+
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    /// Writes the number, rounded down.
+    pub fn serialize<S: Serializer>(time: &Option<Duration>, out: S) -> Result<S::Ok, S::Error> {
+        time.map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)).serialize(out)
+    }
+
+    /// Reads the number.
+    pub fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Duration>, D::Error> {
+        Ok(Option::deserialize(input)?.map(Duration::from_micros))
     }
 }
 

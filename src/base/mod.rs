@@ -4,6 +4,7 @@
 pub mod change_feed;
 pub mod clock;
 pub mod close_on_fork;
+pub(crate) mod code;
 pub mod codec;
 pub mod config;
 pub mod descriptor;

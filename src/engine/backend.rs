@@ -8,6 +8,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use super::{Completion, HandoverCalls, KeyWatch, LedgerReader, LocalRead, MemoryEngine};
+use crate::base::code::code_enum;
 use crate::base::interrupt::receive;
 use crate::base::{Error, FeatureLevel, Key, Moment, Result, SessionId, Status, Token};
 use crate::engine::lock_service::plug::Capabilities;
@@ -24,19 +25,22 @@ pub const GRANTS_PER_QUERY: usize = 512;
 /// Receives the result of a query.
 pub type QueryCompletion = Box<dyn FnOnce(Result<QueryResult>) + Send>;
 
-/// Location of a node's ledger.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EngineKind {
-    /// In this process's memory.
-    Memory,
-    /// In a data directory, as a single-member Raft group without networking.
-    Standalone,
-    /// In a cluster of which this node is a member.
-    Member,
-    /// In a cluster of which this node is a client.
-    Client,
-    /// In a lock service that the host provides.
-    LockService,
+code_enum! {
+    /// Location of a node's ledger.
+    #[derive(Default)]
+    pub enum EngineKind {
+        /// In this process's memory.
+        #[default]
+        Memory = "memory",
+        /// In a data directory, as a single-member Raft group without networking.
+        Standalone = "durable",
+        /// In a cluster of which this node is a member.
+        Member = "raft",
+        /// In a cluster of which this node is a client.
+        Client = "client",
+        /// In a lock service that the host provides.
+        LockService = "lock_service",
+    }
 }
 
 /// State of a node's log and data directory.

@@ -68,7 +68,9 @@ pub mod kind {
 /// Why a write was rejected. The values are part of the C ABI: append new ones and never change
 /// existing ones.
 #[repr(u32)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum DenialReason {
     /// No lease has been granted since the gate was created or reset.

@@ -3,7 +3,7 @@
 use crate::base::{Config, Error, Result};
 
 /// How a gate treats writes while it has no valid lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum GateMode {
     /// Unsafe option: every write is admitted without a check.
     #[serde(rename = "disabled")]

@@ -12,7 +12,7 @@ use super::permit::GateRef;
 use super::{protocol, region, threads};
 
 /// Phase of a gate, independent of its enforcement mode.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GatePhase {
     /// Writes are admitted.

@@ -17,7 +17,8 @@ const HOSTS_MAX: usize = 16_384;
 const DEPARTED_RETENTION_MS: u64 = 3_600_000;
 
 /// This process's status in the directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
 pub enum OwnListing {
     /// Not registered. This process responds to probes but does not suspect other peers.
     Missing,

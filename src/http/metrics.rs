@@ -12,8 +12,9 @@ use prometheus_client::registry::Registry;
 use super::access::Audience;
 use crate::base::histogram::DurationSummary;
 use crate::base::platform;
-use crate::node::reported::{ReportedNode, ReportedStatus};
-use crate::node::{Node, NodeMetrics, RaftMetrics};
+use crate::gate::GatePhase;
+use crate::node::reported::{ReportedGate, ReportedNode, ReportedStatus};
+use crate::node::{ClusterRole, EngineKind, Node, NodeMetrics, RaftMetrics};
 use crate::replication::{GroupStatus, ReplicaStatus};
 use crate::status;
 use crate::status::NodeCallbackError;
@@ -163,7 +164,7 @@ pub fn metrics(node: &Node, open_metrics: bool) -> String {
 
 /// Like [`metrics`], but omits what `audience` may not see.
 pub(super) fn metrics_for(node: &Node, open_metrics: bool, audience: Audience) -> String {
-    let report = ReportedNode::parse(serde_json::to_value(node.report()).unwrap_or_default());
+    let report = ReportedNode::from(node.report());
     let mut table = table(&report, &status::view(node, true), node.metrics());
     if audience == Audience::Public {
         table.redact();
@@ -219,7 +220,7 @@ fn table(report: &ReportedNode, cluster: &StatusView, node_metrics: NodeMetrics)
         add_raft_metrics(&mut table, raft);
     }
     add_alert_metrics(&mut table, cluster);
-    let version = labeled("version", [(status.version.clone(), 1.0)]);
+    let version = labeled("version", status.version.clone().map(|version| (version, 1.0)));
     table.gauges("build_info", "Always 1. The label is the library version.", version);
     table.histogram("fsync_seconds", "Latency of write-ahead log fsync calls.", node_metrics.syncs);
     let counts = &cluster.counts;
@@ -279,7 +280,9 @@ fn add_alert_metrics(table: &mut MetricTable, cluster: &StatusView) {
     );
     let mut active = BTreeMap::new();
     for alert in &cluster.alerts {
-        let labels = [("id", alert.id), ("node", &alert.node), ("subject", &alert.subject)];
+        let node = alert.node.as_deref().unwrap_or_default();
+        let subject = alert.subject.as_deref().unwrap_or_default();
+        let labels = [("id", alert.id), ("node", node), ("subject", subject)];
         active.insert(labels.map(|(name, value)| (name, value.to_owned())).to_vec(), 1.0);
     }
     table.gauges(
@@ -291,7 +294,7 @@ fn add_alert_metrics(table: &mut MetricTable, cluster: &StatusView) {
 
 fn add_cluster_metrics(table: &mut MetricTable, status: &ReportedStatus, cluster: &StatusView) {
     let own = status.cluster.as_ref();
-    let member = own.filter(|own| own.role != "client");
+    let member = own.filter(|own| own.role != Some(ClusterRole::Client));
     table.gauge(
         "raft_has_leader",
         "1 if this process knows a leader that can reach a quorum.",
@@ -301,7 +304,7 @@ fn add_cluster_metrics(table: &mut MetricTable, status: &ReportedStatus, cluster
     table.gauge(
         "raft_is_leader",
         "1 if this member is the leader and can reach a quorum.",
-        member.map(|member| flag(member.role == "leader")),
+        member.map(|member| flag(member.role == Some(ClusterRole::Leader))),
     );
     table.gauge("raft_term", "Current Raft term.", member.map(|member| member.term as f64));
     table.counters(
@@ -319,7 +322,7 @@ fn add_cluster_metrics(table: &mut MetricTable, status: &ReportedStatus, cluster
         "sessions",
         "Number of sessions in the ledger.",
         // A client knows only its own sessions.
-        (status.engine != "client").then_some(status.sessions as f64),
+        (status.engine != EngineKind::Client).then_some(status.sessions as f64),
     );
 }
 
@@ -402,14 +405,14 @@ fn snake_case(name: &str) -> String {
 
 fn add_gate_metrics(table: &mut MetricTable, report: &ReportedNode) {
     let gates = &report.status.gates;
-    let name = |gate: &crate::node::reported::ReportedGate| vec![("gate", gate.name.clone())];
-    let each = |value: fn(&crate::node::reported::ReportedGate) -> Option<f64>| -> Series<f64> {
+    let name = |gate: &ReportedGate| vec![("gate", gate.name.clone())];
+    let each = |value: fn(&ReportedGate) -> Option<f64>| -> Series<f64> {
         gates.iter().filter_map(|gate| Some((name(gate), value(gate)?))).collect()
     };
     table.gauges(
         "gate_open",
         "1 if the gate is admitting writes under a lease.",
-        each(|gate| Some(flag(gate.phase == "open"))),
+        each(|gate| Some(flag(gate.phase == Some(GatePhase::Open)))),
     );
     table.gauges(
         "gate_epoch",
@@ -419,16 +422,16 @@ fn add_gate_metrics(table: &mut MetricTable, report: &ReportedNode) {
     table.gauges(
         "gate_lease_remaining_seconds",
         "Time until the lease expires unless renewed.",
-        each(|gate| Some(gate.remaining_ms as f64 / 1e3)),
+        each(|gate| Some(gate.remaining.as_secs_f64())),
     );
     table.gauges(
         "gate_min_remaining_seconds",
         "Minimum remaining lease time at any renewal.",
-        each(|gate| gate.min_remaining_us.map(|us| us as f64 / 1e6)),
+        each(|gate| gate.min_remaining.map(|time| time.as_secs_f64())),
     );
     let rejected = gates.iter().flat_map(|gate| {
         gate.rejected.iter().map(move |(reason, count)| {
-            (vec![("gate", gate.name.clone()), ("reason", reason.clone())], *count)
+            (vec![("gate", gate.name.clone()), ("reason", reason.name().to_owned())], *count)
         })
     });
     table.counters("gate_rejected", "Number of rejected writes.", rejected.collect());

@@ -27,6 +27,7 @@ use percent_encoding::percent_decode_str;
 use self::access::Audience;
 use crate::node::Node;
 use crate::status;
+use crate::status::view::SCHEMA;
 
 /// Default `limit` for a lock search.
 const DEFAULT_LOCK_LIMIT: usize = 50;
@@ -179,7 +180,7 @@ fn dispatch(node: Option<&Node>, request: &OpsRequest<'_>, audience: Audience) -
         _ if health::READINESS_PATHS.contains(&path) => health::ready(node, request, audience),
         "/health/drain" => drain::handle(node, request),
         "/metrics" => metrics_page(node, request, audience),
-        "/status" => json(&status::status(node, request.parameter("cluster").is_some())),
+        "/status" => json(&*status::view(node, request.parameter("cluster").is_some())),
         "/status/locks" => locks(node, request),
         _ => match path.strip_prefix("/health/gate/") {
             Some(name) => health::gate(node, &decoded(name)),
@@ -188,8 +189,11 @@ fn dispatch(node: Option<&Node>, request: &OpsRequest<'_>, audience: Audience) -
     }
 }
 
-fn json(value: &serde_json::Value) -> OpsResponse {
-    OpsResponse::new(200, "application/json", value.to_string())
+fn json(value: &impl serde::Serialize) -> OpsResponse {
+    match serde_json::to_string(value) {
+        Ok(text) => OpsResponse::new(200, "application/json", text),
+        Err(error) => OpsResponse::text(500, &format!("cannot encode the response: {error}")),
+    }
 }
 
 /// Serves metrics as OpenMetrics if the request accepts it, and in Prometheus text format
@@ -209,7 +213,10 @@ fn metrics_page(node: &Node, request: &OpsRequest<'_>, audience: Audience) -> Op
 fn locks(node: &Node, request: &OpsRequest<'_>) -> OpsResponse {
     let prefix = request.parameter("prefix").unwrap_or_default();
     match request.parameter("limit").map_or(Ok(DEFAULT_LOCK_LIMIT), |text| text.parse()) {
-        Ok(limit) => json(&status::locks(node, &prefix, limit)),
+        Ok(limit) => match status::locks(node, &prefix, limit) {
+            Ok(locks) => json(&serde_json::json!({"schema": SCHEMA, "locks": locks})),
+            Err(error) => json(&serde_json::json!({"schema": SCHEMA, "error": error.message()})),
+        },
         Err(_) => OpsResponse::text(400, "limit: expected a number of locks"),
     }
 }

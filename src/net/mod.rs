@@ -56,6 +56,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
+use crate::base::code::code_enum;
 use crate::base::sync::lock;
 use crate::base::{Error, FeatureLevel, NodeId, Result, Rng, Status, task};
 
@@ -93,12 +94,12 @@ pub enum TransportSecurity {
 }
 
 impl TransportSecurity {
-    /// Returns the mode's name in status output and metrics.
-    pub fn name(&self) -> &'static str {
+    /// Returns the mode, without its keys.
+    pub fn mode(&self) -> SecurityMode {
         match self {
-            TransportSecurity::Tls(_) => "tls",
-            TransportSecurity::Loopback => "loopback",
-            TransportSecurity::Insecure => "insecure",
+            TransportSecurity::Tls(_) => SecurityMode::Tls,
+            TransportSecurity::Loopback => SecurityMode::Loopback,
+            TransportSecurity::Insecure => SecurityMode::Insecure,
         }
     }
 }
@@ -185,11 +186,23 @@ pub struct NetSetup {
     pub rng: Box<dyn Rng>,
 }
 
+code_enum! {
+    /// The kind of a [`TransportSecurity`].
+    pub enum SecurityMode {
+        /// Mutual TLS.
+        Tls = "tls",
+        /// No encryption, on loopback addresses only.
+        Loopback = "loopback",
+        /// No encryption. This is an unsafe option.
+        Insecure = "insecure",
+    }
+}
+
 /// Network status, as reported to operators.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct NetStatus {
     /// `tls`, `loopback`, or the unsafe option `insecure`.
-    pub security: &'static str,
+    pub security: SecurityMode,
     /// Seconds until this process's certificate expires. Negative once it has expired.
     pub certificate_expires_s: Option<i64>,
     /// The error from the last certificate reload, or `None` if it succeeded.
@@ -421,7 +434,7 @@ pub struct Net(Arc<NetCore>);
 
 impl fmt::Debug for Net {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Net({} {})", lock(&self.0.hello).party, self.0.security.name())
+        write!(f, "Net({} {})", lock(&self.0.hello).party, self.0.security.mode())
     }
 }
 
@@ -568,7 +581,7 @@ impl Net {
     pub fn status(&self) -> NetStatus {
         let shared = &self.0;
         NetStatus {
-            security: shared.security.name(),
+            security: shared.security.mode(),
             certificate_expires_s: if let TransportSecurity::Tls(tls) = &shared.security {
                 Some(tls.expiry_s())
             } else {

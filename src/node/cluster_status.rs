@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::core::NodeCore;
-use super::status::NodeStatus;
+use super::status::{AclMode, NodeStatus};
+use crate::base::code::code_enum;
 use crate::client::Member;
 use crate::engine::{ClientEngine, ClusterEngine, RaftEngine};
-use crate::net::NetStatus;
+use crate::net::{NetStatus, SecurityMode};
 
 /// Positions in a member's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -30,14 +31,29 @@ pub struct PendingStatus {
     pub in_progress: usize,
 }
 
+code_enum! {
+    /// A node's own view of its role in the cluster.
+    pub enum ClusterRole {
+        /// The Raft leader.
+        Leader = "leader",
+        /// A voter other than the leader.
+        Follower = "follower",
+        /// A member that does not vote.
+        Learner = "learner",
+        /// The node has not joined a cluster yet.
+        Joining = "none",
+        /// A client, which has no copy of the ledger.
+        Client = "client",
+    }
+}
+
 /// A member's or client's view of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ClusterStatus {
     /// The cluster's name.
     pub cluster_id: String,
-    /// `leader`, `follower`, `learner` (non-voting), `none` (has not joined a cluster yet) or
-    /// `client`.
-    pub role: &'static str,
+    /// This node's role.
+    pub role: ClusterRole,
     /// The leader's node ID, if known.
     pub leader: Option<String>,
     /// Current Raft term.
@@ -81,10 +97,10 @@ pub(super) fn cluster(id: &str, engine: &RaftEngine) -> ClusterStatus {
         })
         .collect();
     let role = match members.iter().find(|m| m.name == id) {
-        _ if status.is_leader => "leader",
-        Some(own) if own.voter => "follower",
-        Some(_) => "learner",
-        None => "none",
+        _ if status.is_leader => ClusterRole::Leader,
+        Some(own) if own.voter => ClusterRole::Follower,
+        Some(_) => ClusterRole::Learner,
+        None => ClusterRole::Joining,
     };
     let mut net = engine.net();
     if let Some(net) = &mut net {
@@ -118,7 +134,7 @@ fn client(engine: &ClientEngine) -> ClusterStatus {
     let link = engine.status();
     ClusterStatus {
         cluster_id: engine.cluster().to_owned(),
-        role: "client",
+        role: ClusterRole::Client,
         leader: members.iter().find(|m| m.leader).map(|m| m.name.clone()),
         term,
         leader_changes: 0,
@@ -138,16 +154,19 @@ fn client(engine: &ClientEngine) -> ClusterStatus {
 /// Adds the cluster, gossip and ACL sections to the status of a member or client.
 pub(super) fn add_to(status: &mut NodeStatus, core: &NodeCore) {
     let context = &core.context;
-    let Some(engine) = context.engine.as_cluster().filter(|_| !context.is_forked()) else { return };
+    if context.is_forked() {
+        return;
+    }
+    let Some(engine) = context.engine.as_cluster() else { return };
     let cluster = match engine {
         ClusterEngine::Member(engine) => cluster(context.id.as_str(), engine),
         ClusterEngine::Client(engine) => client(engine),
     };
-    if cluster.net.as_ref().is_some_and(|net| net.security == "insecure") {
+    if cluster.net.as_ref().is_some_and(|net| net.security == SecurityMode::Insecure) {
         status.unsafe_options.push("insecure=true: cluster traffic is not encrypted".to_owned());
     }
     status.cluster = Some(cluster);
     status.gossip = core.peers.get().map(|peers| peers.status());
     let allows_all = engine.member().map(|member| member.client_acl().allows_all());
-    status.acl = allows_all.map(|all| if all { "all" } else { "by name" });
+    status.acl = allows_all.map(|all| if all { AclMode::All } else { AclMode::ByName });
 }

@@ -140,7 +140,7 @@ impl NodeContext {
             CLOSED => Err(Error::new(Status::Closed, "the node has been closed")),
             _ => Err(Error::new(
                 Status::Poisoned,
-                format!("the node is poisoned: {}", self.poison_message()),
+                format!("the node is poisoned: {}", self.poison_message().unwrap_or_default()),
             )),
         }
     }
@@ -200,8 +200,8 @@ impl NodeContext {
         first
     }
 
-    pub(super) fn poison_message(&self) -> &str {
-        self.poison_reason.get().map_or("", String::as_str)
+    pub(super) fn poison_message(&self) -> Option<&str> {
+        self.poison_reason.get().map(String::as_str)
     }
 
     pub(crate) fn with_rng<R>(&self, f: impl FnOnce(&mut dyn Rng) -> R) -> R {

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::event::{Event, LossReason};
+use crate::base::code::code_enum;
 use crate::base::escape::escape;
 use crate::base::sync::lock;
 use crate::gate::{DenialReason, GateEvent};
@@ -16,10 +17,11 @@ const LOSS_MERGE_WINDOW_MS: u64 = 1_000;
 
 /// Where else an event is recorded. Tools use the scope to drop duplicates when they merge the
 /// histories of several members.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EventScope {
     /// The event is local to this node.
+    #[default]
     Node,
     /// The event is cluster-wide. Every member records it with identical text.
     Cluster,
@@ -27,13 +29,31 @@ pub enum EventScope {
     Ledger,
 }
 
+code_enum! {
+    /// Severity of an event.
+    #[derive(Default)]
+    pub enum EventLevel {
+        /// Something has succeeded.
+        Ok = "ok",
+        /// An expected change.
+        #[default]
+        Info = "info",
+        /// Activity that needs no action.
+        Busy = "busy",
+        /// A failure that may need action.
+        Warning = "warning",
+        /// A failure that needs immediate action.
+        Critical = "critical",
+    }
+}
+
 /// A human-readable node event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RecentEvent {
     /// Time of the event, in Unix ms.
     pub at_ms: u64,
-    /// Severity: `ok`, `busy` (in progress), `warning`, `critical` or `info`.
-    pub level: &'static str,
+    /// Severity.
+    pub level: EventLevel,
     /// Description, without the node's name.
     pub text: String,
     /// Scope of the event.
@@ -82,7 +102,7 @@ impl EventHistory {
     /// Records a leader or membership change.
     pub(super) fn record_cluster_change(&self, change: &str, now_ms: u64) {
         let (text, scope) = (change.to_owned(), EventScope::Cluster);
-        lock(&self.0).push(RecentEvent { at_ms: now_ms, level: "busy", text, scope });
+        lock(&self.0).push(RecentEvent { at_ms: now_ms, level: EventLevel::Busy, text, scope });
     }
 
     /// Returns the recent events, oldest first.
@@ -114,45 +134,49 @@ fn scope_of(event: &Event) -> EventScope {
 }
 
 /// Returns an event's severity and text, or `None` if it is of no interest to operators.
-fn describe(event: &Event) -> Option<(&'static str, String)> {
+fn describe(event: &Event) -> Option<(EventLevel, String)> {
     Some(match event {
         Event::Lost { reason: LossReason::Closed, .. }
         | Event::AtRisk { .. }
         | Event::RoutingChanged { .. } => return None,
         Event::Lost { key, reason, .. } => {
-            ("warning", format!("Lock {key} was lost: {}.", reason.as_str()))
+            (EventLevel::Warning, format!("Lock {key} was lost: {}.", reason.as_str()))
         }
         Event::RevokeRequested { key, by, .. } => {
             let by = if by.is_empty() { "An operator" } else { by };
-            ("busy", format!("{by} requested the release of lock {key}."))
+            (EventLevel::Busy, format!("{by} requested the release of lock {key}."))
         }
         Event::Gate { name, event, .. } => describe_gate(&escape(name.as_bytes()), event)?,
         Event::ShardMigration { id, event, note } => {
-            let level = if *event == "aborted" { "warning" } else { "busy" };
+            let level = if *event == "aborted" { EventLevel::Warning } else { EventLevel::Busy };
             let event = event.replace('_', " ");
             (level, format!("Migration {id}: {event}. {note}").trim_end().to_owned())
         }
-        Event::Poisoned { message } => ("critical", format!("The node is poisoned: {message}.")),
+        Event::Poisoned { message } => {
+            (EventLevel::Critical, format!("The node is poisoned: {message}."))
+        }
     })
 }
 
-fn describe_gate(name: &str, event: &GateEvent) -> Option<(&'static str, String)> {
+fn describe_gate(name: &str, event: &GateEvent) -> Option<(EventLevel, String)> {
     Some(match event {
-        GateEvent::Granted { epoch, .. } => ("ok", format!("Gate {name} opened, epoch {epoch}.")),
+        GateEvent::Granted { epoch, .. } => {
+            (EventLevel::Ok, format!("Gate {name} opened, epoch {epoch}."))
+        }
         GateEvent::AtRisk { epoch, .. } => {
-            ("warning", format!("Lease renewal for gate {name} is late, epoch {epoch}."))
+            (EventLevel::Warning, format!("Lease renewal for gate {name} is late, epoch {epoch}."))
         }
         GateEvent::Lost { epoch, reason } => {
             let expected = matches!(reason, DenialReason::Closed | DenialReason::NeverGranted);
-            let level = if expected { "info" } else { "critical" };
+            let level = if expected { EventLevel::Info } else { EventLevel::Critical };
             (level, format!("Gate {name} closed: {reason}, epoch {epoch}."))
         }
         GateEvent::Overrun { epoch, in_flight } => {
             let text = format!("{in_flight} writes outlived the lease of {name}, epoch {epoch}.");
-            ("critical", text)
+            (EventLevel::Critical, text)
         }
         GateEvent::SteppingDown { epoch } => {
-            ("busy", format!("Gate {name} is stepping down from epoch {epoch}."))
+            (EventLevel::Busy, format!("Gate {name} is stepping down from epoch {epoch}."))
         }
         GateEvent::Drained { .. } | GateEvent::ClockFallback | GateEvent::Rejected(_) => {
             return None;

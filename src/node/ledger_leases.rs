@@ -3,12 +3,14 @@
 //! A database server is usually a client of the cluster, and the status tools request reports only
 //! from members. The ledger is then the only source of information about that server's gates.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::context::NodeContext;
 use super::switchover::read_gate_leases;
-use crate::base::Result;
 use crate::base::escape::escape;
+use crate::base::{Result, json};
 use crate::engine::{ClusterEngine, LedgerReader, LocalLedger};
 
 /// Maximum number of leases in a report.
@@ -30,11 +32,12 @@ pub struct LedgerLease {
     pub lease_key: String,
     /// Name of the holder, if any.
     pub holder: Option<String>,
-    /// The holder's epoch, or 0 if the lease is free.
-    pub epoch: u64,
-    /// Time until the lease expires, in ms. Does not reflect renewals that have not reached this
+    /// The holder's epoch.
+    pub epoch: Option<u64>,
+    /// Time until the lease expires. Does not reflect renewals that have not reached this
     /// copy of the ledger yet.
-    pub remaining_ms: u64,
+    #[serde(rename = "remaining_ms", with = "json::millis")]
+    pub remaining: Duration,
     /// The first 8 candidates, in queue order.
     pub candidates: Vec<String>,
 }
@@ -43,12 +46,12 @@ pub struct LedgerLease {
 /// copy of the ledger, or has stopped.
 pub(super) fn read(context: &NodeContext) -> Option<Vec<LedgerLease>> {
     context.check().ok()?;
-    let age_ms = match context.engine.as_cluster() {
+    let age = match context.engine.as_cluster() {
         Some(ClusterEngine::Client(_)) => return None,
         // The ledger clock stands still between log entries, and thus during a quorum loss. The
         // time since the last entry must therefore be subtracted from each lease's remaining time.
-        Some(ClusterEngine::Member(engine)) => engine.consensus().applied_age().as_millis() as u64,
-        None => 0,
+        Some(ClusterEngine::Member(engine)) => engine.consensus().applied_age(),
+        None => Duration::ZERO,
     };
     let mut leases = read_all(&LocalLedger(&context.engine)).ok()?;
     leases.sort_by_key(|lease| lease.holder.is_some());
@@ -59,7 +62,7 @@ pub(super) fn read(context: &NodeContext) -> Option<Vec<LedgerLease>> {
         bytes <= NAME_BYTES_MAX
     });
     for lease in &mut leases {
-        lease.remaining_ms = lease.remaining_ms.saturating_sub(age_ms);
+        lease.remaining = lease.remaining.saturating_sub(age);
         lease.candidates.truncate(CANDIDATES_MAX);
     }
     Some(leases)
@@ -69,9 +72,9 @@ fn read_all(ledger: &LocalLedger<'_>) -> Result<Vec<LedgerLease>> {
     let campaigned = read_gate_leases(ledger)?.into_iter().map(|lease| LedgerLease {
         gate: lease.gate,
         lease_key: escape(lease.key.as_bytes()),
+        epoch: lease.holder.is_some().then_some(lease.epoch),
         holder: lease.holder,
-        epoch: lease.epoch,
-        remaining_ms: lease.remaining_ms,
+        remaining: Duration::from_millis(lease.remaining_ms),
         candidates: lease.candidates,
     });
     // The ledger keeps a granter's lease even when nobody uses it any more. An expired lease
@@ -81,8 +84,8 @@ fn read_all(ledger: &LocalLedger<'_>) -> Result<Vec<LedgerLease>> {
         gate: String::from_utf8_lossy(lease.lease_key.as_bytes()).into_owned(),
         lease_key: escape(lease.lease_key.as_bytes()),
         holder: Some(lease.holder),
-        epoch: lease.epoch,
-        remaining_ms: lease.remaining_ms,
+        epoch: Some(lease.epoch),
+        remaining: Duration::from_millis(lease.remaining_ms),
         candidates: Vec::new(),
     });
     Ok(campaigned.chain(issued).collect())

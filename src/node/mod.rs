@@ -66,6 +66,7 @@ pub use crate::client::Member;
 pub use crate::consensus::{ProposalCounts, RaftMetrics};
 #[cfg(feature = "cluster")]
 pub use crate::consensus::{SnapshotFile, SnapshotStatus, SurvivorStatus};
+pub use crate::engine::EngineKind;
 #[cfg(feature = "cluster")]
 pub use crate::engine::{
     RestoreOptions, RestoredMember, SurvivorReport, inspect_survivor, recover_survivor,
@@ -81,14 +82,14 @@ pub use clocks::ClockStatus;
 #[cfg(feature = "cluster")]
 pub use cluster::{GossipKeyChange, JOIN_TOKEN_TTL_MAX, JOIN_TOKEN_TTL_MIN};
 #[cfg(feature = "cluster")]
-pub use cluster_status::{ClusterStatus, LogStatus, PendingStatus};
+pub use cluster_status::{ClusterRole, ClusterStatus, LogStatus, PendingStatus};
 pub use delivery::{EventListener, in_callback, set_in_callback};
 #[cfg(feature = "cluster")]
 pub use drain::DrainReport;
 pub use event::{Event, LossReason};
 pub use gate::{Gate, PendingGrant};
 pub use granter::{Granter, IssuedLease, LeaseGrant};
-pub use history::{EventScope, RecentEvent};
+pub use history::{EventLevel, EventScope, RecentEvent};
 #[cfg(feature = "cluster")]
 pub use ledger_leases::LedgerLease;
 pub use once::JobTick;
@@ -101,10 +102,10 @@ pub use peers::NodePeer;
 #[cfg(feature = "cluster")]
 pub use readiness::NotReady;
 #[cfg(feature = "cluster")]
-pub use report::{MemberReportResult, NodeMetrics, NodeReport, ProcessInfo};
+pub use report::{NodeMetrics, NodeReport, ProcessInfo};
 pub use session::{AcquireId, Election, Grant, Leader, Leadership, Session};
-pub use status::{LockServiceStatus, NodeStatus};
-pub use switchover::{GateLease, Switchover};
+pub use status::{AclMode, LockServiceStatus, NodeLifecycle, NodeStatus};
+pub use switchover::{GateLease, LeaseState, Switchover};
 pub use watch::{Watch, WatchEvent, WatchListener, WatchedHolder};
 
 use std::any::Any;

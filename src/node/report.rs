@@ -6,19 +6,19 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::Node;
 use super::context::NodeContext;
 use super::core::NodeCore;
 use super::history::RecentEvent;
 use super::ledger_leases::{self, LedgerLease};
+use super::reported::ReportedNode;
 use super::rpc::{self, NodeCall};
 use super::status::{self, NodeStatus};
 use crate::base::clock::NS_PER_MS;
 use crate::base::histogram::DurationSummary;
 use crate::base::sync::lock;
-use crate::base::{Clock, Error, Result, Status};
+use crate::base::{Clock, Error, Result, Status, json};
 use crate::client::MemberReport;
 use crate::consensus::{MemberResponse, RaftMetrics};
 use crate::engine::{CallOrigin, ClusterEngine, RaftEngine};
@@ -34,9 +34,10 @@ pub struct NodeReport {
     pub status: NodeStatus,
     /// The process's wall clock time, in Unix ms.
     pub now_ms: u64,
-    /// p99 log fsync latency over the last one to two minutes, in microseconds, rounded up. The 4
+    /// p99 log fsync latency over the last one to two minutes, rounded up. The 4
     /// slowest samples are always excluded as outliers, so this is `None` with 4 samples or fewer.
-    pub fsync_p99_us: Option<u64>,
+    #[serde(rename = "fsync_p99_us", with = "json::optional_micros")]
+    pub fsync_p99: Option<Duration>,
     /// Set while the disk has too little space for new sessions and locks.
     pub disk_full: bool,
     /// Why the `ops_listen` endpoint is not serving probes, if it has failed.
@@ -59,19 +60,19 @@ pub struct NodeReport {
 pub struct ProcessInfo {
     /// Process ID.
     pub pid: u32,
-    /// Absolute path of `data_dir`, or empty if the setting is unset.
-    pub data_dir: String,
-    /// Absolute path of `tls_ca`, or empty.
-    pub tls_ca: String,
-    /// Absolute path of `tls_cert`, or empty.
-    pub tls_cert: String,
+    /// Absolute path of `data_dir`.
+    pub data_dir: Option<String>,
+    /// Absolute path of `tls_ca`.
+    pub tls_ca: Option<String>,
+    /// Absolute path of `tls_cert`.
+    pub tls_cert: Option<String>,
 }
 
 impl ProcessInfo {
     fn of(context: &NodeContext) -> ProcessInfo {
         let path = |setting| {
             let path = std::path::absolute(context.config.get(setting).unwrap_or_default());
-            path.map(|path| path.display().to_string()).unwrap_or_default()
+            path.map(|path| path.display().to_string()).ok()
         };
         ProcessInfo {
             pid: std::process::id(),
@@ -84,7 +85,7 @@ impl ProcessInfo {
 
 /// One member's response to [`Node::member_reports`].
 #[derive(Clone, Debug, Default)]
-pub struct MemberReportResult {
+pub(crate) struct MemberReportResult {
     /// The member's node ID. For an unreachable member, the ID is looked up by `address` in the
     /// member list, and is empty if the address is not listed.
     pub name: String,
@@ -92,17 +93,17 @@ pub struct MemberReportResult {
     pub address: String,
     /// Round-trip time, or `None` if the member is unreachable.
     pub round_trip: Option<Duration>,
-    /// The member's [`NodeReport`], as JSON whose fields depend on the member's Tenure version.
+    /// The member's [`NodeReport`].
     /// `None` if the member is unreachable, runs a version without reports, did not send the report
     /// in time, or denies this client access.
-    pub report: Option<Value>,
+    pub report: Option<ReportedNode>,
     /// Whether the member withheld the report because this client lacks the permission to read it.
     pub forbidden: bool,
     /// The Raft term, if the member reported to this client that it is the leader. This field needs
     /// no permission, unlike `report`. Always `None` if the caller is a member.
     pub leader_term: Option<u64>,
-    /// Why the member is unreachable. Empty if it responded.
-    pub error: String,
+    /// Why the member is unreachable.
+    pub error: Option<String>,
 }
 
 /// Process statistics that are exposed only as metrics.
@@ -138,7 +139,10 @@ fn build_report(core: &NodeCore) -> NodeReport {
     NodeReport {
         status: status::of(core),
         now_ms: context.clock.realtime_ns() / NS_PER_MS,
-        fsync_p99_us: storage.as_ref().and_then(|s| s.sync_times.recent_p99_us()),
+        fsync_p99: storage
+            .as_ref()
+            .and_then(|s| s.sync_times.recent_p99_us())
+            .map(Duration::from_micros),
         disk_full: storage.is_some_and(|s| s.is_full),
         ops_listen_error: context.ops_listen_error.get().and_then(|failure| lock(failure).clone()),
         hung_checks: context.subsystems.hung_checks(),
@@ -178,7 +182,7 @@ impl Node {
     /// # Errors
     /// [`crate::base::Status::Misuse`] if the node is not part of a cluster;
     /// [`crate::base::Status::WouldDeadlock`] inside a callback.
-    pub fn member_reports(&self, timeout: Duration) -> Result<Vec<MemberReportResult>> {
+    pub(crate) fn member_reports(&self, timeout: Duration) -> Result<Vec<MemberReportResult>> {
         let call = rpc::encode(&NodeCall::Report)?;
         Ok(match self.cluster_engine()? {
             ClusterEngine::Member(engine) => engine
@@ -209,7 +213,7 @@ impl Node {
     /// Returns the statistics that are exposed only as metrics.
     pub fn metrics(&self) -> NodeMetrics {
         let context = &self.0.context;
-        let cluster = context.engine.as_cluster().filter(|_| !context.is_forked());
+        let cluster = if context.is_forked() { None } else { context.engine.as_cluster() };
         let member = cluster.and_then(|cluster| cluster.member());
         NodeMetrics {
             raft: member.map(|member| member.consensus().metrics()),
@@ -242,13 +246,13 @@ impl From<MemberResponse> for MemberReportResult {
                 name,
                 address,
                 round_trip: Some(round_trip),
-                report: serde_json::from_slice(&report).ok(),
+                report: ReportedNode::parse(&report),
                 ..MemberReportResult::default()
             },
             Err(error) => MemberReportResult {
                 name,
                 address,
-                error: error.message().to_owned(),
+                error: Some(error.message().to_owned()),
                 ..MemberReportResult::default()
             },
         }
@@ -274,13 +278,13 @@ fn from_survey(surveyed: Vec<(String, Result<MemberReport>)>) -> Vec<MemberRepor
             address,
             round_trip: Some(member.round_trip),
             forbidden: member.report.as_ref().is_err_and(|e| e.status() == Status::Forbidden),
-            report: member.report.ok().and_then(|report| serde_json::from_slice(&report).ok()),
-            error: String::new(),
+            report: member.report.ok().and_then(|report| ReportedNode::parse(&report)),
+            error: None,
         },
         Err(error) => MemberReportResult {
             name: names.get(&address).cloned().unwrap_or_default(),
             address,
-            error: error.message().to_owned(),
+            error: Some(error.message().to_owned()),
             ..MemberReportResult::default()
         },
     };

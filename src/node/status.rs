@@ -1,15 +1,42 @@
 //! Status of a node.
 
+use std::time::Duration;
+
 use serde::Serialize;
 
 use super::clocks::ClockStatus;
 use super::context::NodeContext;
 use super::core::NodeCore;
+use crate::base::code::code_enum;
 use crate::base::platform::HAS_RAW_CLONE;
-use crate::base::{FeatureLevel, Status};
+use crate::base::{FeatureLevel, Status, json};
 use crate::engine::EngineKind;
 use crate::engine::lock_service::plug::Capabilities;
 use crate::gate::{GateMode, GateStatus, is_wiped_by_kernel};
+
+code_enum! {
+    /// Whether a node accepts calls.
+    pub enum NodeLifecycle {
+        /// The node accepts calls.
+        Running = "running",
+        /// The node has failed; see [`NodeStatus::poisoned`].
+        Poisoned = "poisoned",
+        /// The host has closed the node.
+        Closed = "closed",
+        /// The node belongs to the parent of this process.
+        Forked = "forked",
+    }
+}
+
+code_enum! {
+    /// How a cluster authorizes its clients.
+    pub enum AclMode {
+        /// Every client has full access.
+        All = "all",
+        /// Permissions depend on the client's name.
+        ByName = "by name",
+    }
+}
 
 /// A node's status, for operators and monitoring. The C and Python APIs return it as JSON.
 #[derive(Clone, Debug, Serialize)]
@@ -25,12 +52,12 @@ pub struct NodeStatus {
     pub ledger_level: Option<(u16, &'static str)>,
     /// The node ID.
     pub node_id: String,
-    /// Engine type: `memory`, `durable`, `raft` (cluster member), `client` or `lock_service`.
-    pub engine: &'static str,
-    /// `running`, `poisoned`, `closed` or `forked`.
-    pub state: &'static str,
-    /// Why the node is poisoned and rejects all calls; empty if it is not poisoned.
-    pub poisoned: String,
+    /// Where the ledger is.
+    pub engine: EngineKind,
+    /// Whether the node accepts calls.
+    pub state: NodeLifecycle,
+    /// Why the node is poisoned and rejects all calls.
+    pub poisoned: Option<String>,
     /// Unsafe options in effect, ideally none. A gate's entries are prefixed with its name.
     pub unsafe_options: Vec<String>,
     /// Number of sessions in the ledger. On a client, this field and the next three cover only the
@@ -48,10 +75,9 @@ pub struct NodeStatus {
     pub clock_clamped: u64,
     /// Number of unreadable log entries skipped since the node was opened. Should be 0.
     pub skipped_entries: u64,
-    /// Client ACL mode: `all` if every client has full access, otherwise `by name`. Present only on
-    /// members, because a client would need an RPC to read the mode.
+    /// Present only on members, because a client would need an RPC to read the mode.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub acl: Option<&'static str>,
+    pub acl: Option<AclMode>,
     /// Capabilities of the host's lock service, if the node uses one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lock_service: Option<LockServiceStatus>,
@@ -67,13 +93,14 @@ pub struct NodeStatus {
     /// IDs of the gossip keys and this node's own health. It also counts the sent, received and
     /// dropped datagrams.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub gossip: Option<serde_json::Value>,
+    #[cfg(feature = "cluster")]
+    pub gossip: Option<super::peers::GossipStatus>,
 }
 
 pub(super) fn of(core: &NodeCore) -> NodeStatus {
     let context = &core.context;
     // A poisoned or forked node still has a status; its counts are 0.
-    let engine = Some(&context.engine).filter(|_| !context.is_forked());
+    let engine = if context.is_forked() { None } else { Some(&context.engine) };
     let counts = engine.and_then(|engine| engine.local_counts().ok()).unwrap_or_default();
     let gates: Vec<GateStatus> = core.gates.iter().map(|g| g.status()).collect();
     let storage = context.storage();
@@ -110,10 +137,10 @@ pub(super) fn of(core: &NodeCore) -> NodeStatus {
         .chain(gate_options)
         .collect();
     let state = match context.check() {
-        Ok(()) => "running",
-        Err(e) if e.status() == Status::Forked => "forked",
-        Err(e) if e.status() == Status::Closed => "closed",
-        Err(_) => "poisoned",
+        Ok(()) => NodeLifecycle::Running,
+        Err(e) if e.status() == Status::Forked => NodeLifecycle::Forked,
+        Err(e) if e.status() == Status::Closed => NodeLifecycle::Closed,
+        Err(_) => NodeLifecycle::Poisoned,
     };
     #[cfg_attr(not(feature = "cluster"), expect(unused_mut))]
     let mut status = NodeStatus {
@@ -121,15 +148,9 @@ pub(super) fn of(core: &NodeCore) -> NodeStatus {
         level: FeatureLevel::CURRENT.0,
         ledger_level: storage.as_ref().map(|s| (s.ledger_level.0, s.ledger_level.release())),
         node_id: context.id.to_string(),
-        engine: match context.engine.kind() {
-            EngineKind::Memory => "memory",
-            EngineKind::Standalone => "durable",
-            EngineKind::Member => "raft",
-            EngineKind::LockService => "lock_service",
-            EngineKind::Client => "client",
-        },
+        engine: context.engine.kind(),
         state,
-        poisoned: context.poison_message().to_owned(),
+        poisoned: context.poison_message().map(str::to_owned),
         unsafe_options,
         sessions: counts.sessions,
         keys: counts.keys,
@@ -143,6 +164,7 @@ pub(super) fn of(core: &NodeCore) -> NodeStatus {
         gates,
         #[cfg(feature = "cluster")]
         cluster: None,
+        #[cfg(feature = "cluster")]
         gossip: None,
     };
     #[cfg(feature = "cluster")]
@@ -150,7 +172,7 @@ pub(super) fn of(core: &NodeCore) -> NodeStatus {
     status
 }
 
-/// Capabilities of a host's lock service, with times in milliseconds.
+/// Capabilities of a host's lock service.
 #[derive(Clone, Debug, Serialize)]
 #[allow(missing_docs)] // Named and explained in `plug::Capabilities`.
 pub struct LockServiceStatus {
@@ -159,23 +181,25 @@ pub struct LockServiceStatus {
     pub wait: bool,
     pub fair: bool,
     pub linearizable_reads: bool,
-    pub ttl_granularity_ms: u64,
-    pub ttl_min_ms: u64,
-    pub ttl_max_ms: u64,
+    #[serde(rename = "ttl_granularity_ms", with = "json::millis")]
+    pub ttl_granularity: Duration,
+    #[serde(rename = "ttl_min_ms", with = "json::millis")]
+    pub ttl_min: Duration,
+    #[serde(rename = "ttl_max_ms", with = "json::millis")]
+    pub ttl_max: Duration,
 }
 
 impl LockServiceStatus {
     fn of(capabilities: &Capabilities) -> LockServiceStatus {
-        let ms = |d: std::time::Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
         LockServiceStatus {
             fencing: capabilities.fencing,
             renew: capabilities.renew,
             wait: capabilities.wait,
             fair: capabilities.fair,
             linearizable_reads: capabilities.linearizable_reads,
-            ttl_granularity_ms: ms(capabilities.ttl_granularity),
-            ttl_min_ms: ms(capabilities.ttl_min),
-            ttl_max_ms: ms(capabilities.ttl_max),
+            ttl_granularity: capabilities.ttl_granularity,
+            ttl_min: capabilities.ttl_min,
+            ttl_max: capabilities.ttl_max,
         }
     }
 }

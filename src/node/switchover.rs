@@ -22,6 +22,7 @@ use super::delivery::check_may_block;
 use super::gate::execute_gate_op;
 use super::granter::serialize_key;
 use super::wake::Deadline;
+use crate::base::code::code_enum;
 use crate::base::escape::escape;
 use crate::base::suggestions::did_you_mean_name;
 use crate::base::{Error, Key, NodeId, Result, Status, Token, interrupt};
@@ -39,6 +40,20 @@ const LISTED_LEASES_MAX: usize = 1_000;
 /// Maximum interval between polls of a command's state.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+code_enum! {
+    /// State of a gate's lease according to the ledger.
+    #[derive(Default)]
+    pub enum LeaseState {
+        /// A server holds the lease.
+        Held = "held",
+        /// No server holds the lease.
+        Free = "free",
+        /// The ledger cannot be read, or does not record the lease.
+        #[default]
+        Unknown = "unknown",
+    }
+}
+
 /// A lease that gates campaign for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct GateLease {
@@ -48,7 +63,7 @@ pub struct GateLease {
     #[serde(rename = "lease_key", serialize_with = "serialize_key")]
     pub key: Key,
     /// `held` or `free`.
-    pub state: &'static str,
+    pub state: LeaseState,
     /// Name of the node that holds the lease, if any.
     pub holder: Option<String>,
     /// The holder's epoch, or 0 if the lease is free.
@@ -287,7 +302,7 @@ fn row(gate: String, lock: LockView) -> GateLease {
     GateLease {
         gate,
         key: lock.key,
-        state: if holder.is_some() { "held" } else { "free" },
+        state: if holder.is_some() { LeaseState::Held } else { LeaseState::Free },
         epoch: holder.as_ref().map_or(0, |holder| holder.token.0),
         remaining_ms: holder.as_ref().map_or(0, |holder| holder.remaining_ms),
         holder: holder.map(|holder| holder.name),

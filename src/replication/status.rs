@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
 use super::context::GroupPrimary;
-use crate::base::json::{millis, optional_millis};
-use crate::base::{LedgerTime, time};
+use crate::base::json::{millis, optional_micros, optional_millis};
+use crate::base::LedgerTime;
 use crate::ledger::replication::{
     CallbackError, GroupId, GroupPhase, GroupProgress, GroupReplica, GroupRow, GroupSettings,
     LogPosition, Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow, NodeState,
@@ -376,7 +376,7 @@ pub struct MigrationStatus {
     /// Estimated total amount of data, as the host last reported it.
     pub total: u64,
     /// How long the cutover paused writes.
-    #[serde(rename = "pause_us", serialize_with = "optional_micros")]
+    #[serde(rename = "pause_us", with = "optional_micros")]
     pub pause: Option<Duration>,
     /// How long the migration has run.
     #[serde(rename = "age_ms", with = "millis")]
@@ -447,10 +447,6 @@ pub struct Migrations {
     pub open: Vec<MigrationStatus>,
     /// The most recently finished migrations, in the order in which they finished.
     pub ended: Vec<MigrationStatus>,
-}
-
-fn optional_micros<S: Serializer>(value: &Option<Duration>, out: S) -> Result<S::Ok, S::Error> {
-    value.map(time::micros).serialize(out)
 }
 
 /// The routing table and the groups' primaries at one time.

@@ -11,10 +11,11 @@ use crate::base::{Error, Key, Result, Status};
 use crate::engine::LedgerReader;
 use crate::ledger::schedules::RunInfo;
 use crate::ledger::{LockMode, LockView};
-use crate::node::{Node, PeerState};
+use crate::node::{MemberHealth, Node, PeerState};
 use crate::replication::{GroupStatus, ReplicaStatus};
 use crate::replication::{MigrationStatus, RangeStatus};
 use crate::status;
+use crate::status::view::MemberRole;
 use crate::status::{LevelReader, NodeCallbackError, next_ticks};
 
 /// Page size range for lock scans. The page size follows the statement's `LIMIT`. A lock may yield
@@ -207,9 +208,9 @@ fn alerts(node: &Node) -> Vec<Row> {
             SqlValue::text(&alert.title),
             SqlValue::text(&alert.text),
             alert.since.map_or(SqlValue::Null, |since| SqlValue::Timestamp(since as i64)),
-            SqlValue::text(&alert.fix),
-            SqlValue::text(&alert.node),
-            SqlValue::text(&alert.subject),
+            SqlValue::optional_text(alert.fix.as_ref()),
+            SqlValue::optional_text(alert.node.as_ref()),
+            SqlValue::optional_text(alert.subject.as_ref()),
         ]
     };
     alerts.iter().map(row).collect()
@@ -225,15 +226,15 @@ fn gates(node: &Node) -> Result<Vec<Row>> {
     }
     let row = |gate: &status::view::GateRow| {
         vec![
-            SqlValue::text(&gate.node),
+            SqlValue::optional_text(gate.node.as_ref()),
             SqlValue::text(&gate.name),
-            SqlValue::text(&gate.phase),
-            SqlValue::integer(gate.epoch),
-            SqlValue::integer(gate.remaining_ms),
+            SqlValue::text(gate.phase.as_str()),
+            SqlValue::optional(gate.epoch),
+            SqlValue::milliseconds(gate.remaining),
             gate.rejected_1h.map_or(SqlValue::Null, SqlValue::integer),
-            SqlValue::text(gate.reason.as_deref().unwrap_or_default()),
-            SqlValue::text(&gate.lease),
-            SqlValue::text(gate.lease_key.as_deref().unwrap_or_default()),
+            SqlValue::optional_text(gate.reason.as_ref()),
+            SqlValue::text(gate.lease.as_str()),
+            SqlValue::optional_text(gate.lease_key.as_ref()),
             SqlValue::text(gate.candidates.join(" ")),
         ]
     };
@@ -245,11 +246,11 @@ fn members(node: &Node) -> Vec<Row> {
         vec![
             SqlValue::text(&member.name),
             SqlValue::text(&member.address),
-            SqlValue::text(&member.state),
-            SqlValue::Boolean(member.role == "leader"),
-            SqlValue::Boolean(member.role != "learner"),
+            SqlValue::text(member.state.as_str()),
+            SqlValue::Boolean(member.role == MemberRole::Leader),
+            SqlValue::Boolean(member.role != MemberRole::Learner),
             member.behind.map_or(SqlValue::Null, SqlValue::integer),
-            SqlValue::text(member.version.as_deref().unwrap_or_default()),
+            SqlValue::optional_text(member.version.as_ref()),
         ]
     };
     status::view(node, true).members.iter().map(row).collect()
@@ -264,19 +265,21 @@ fn peers(node: &Node) -> Result<Vec<Row>> {
     };
     let (own, unreachable) = (node.id().as_str(), node.unreachable_members());
     let member_row = |member: &status::view::MemberRow| {
-        let state = match member.state.as_str() {
-            _ if member.rtt_us.is_some() => PeerState::Alive.as_str(),
-            "unreachable" => PeerState::Suspect.as_str(),
-            _ => "",
+        let state = match member.state {
+            _ if member.round_trip.is_some() => Some(PeerState::Alive),
+            MemberHealth::Unreachable => Some(PeerState::Suspect),
+            _ => None,
         };
         let row = vec![
             SqlValue::text(own),
             SqlValue::text(&member.name),
-            SqlValue::text(state),
+            SqlValue::optional_text(state.map(|state| state.as_str())),
             SqlValue::text(if unreachable.contains(&member.name) { "open" } else { "closed" }),
-            SqlValue::optional(member.unreachable_ms),
+            member.unreachable_for.map_or(SqlValue::Null, SqlValue::milliseconds),
             SqlValue::text(&member.address),
-            SqlValue::optional(member.rtt_us.map(|us| us.div_ceil(1_000))),
+            SqlValue::optional(
+                member.round_trip.map(|time| time.as_micros().div_ceil(1_000) as u64),
+            ),
         ];
         (member.name.clone(), row)
     };
@@ -450,11 +453,11 @@ fn events(node: &Node, reader: &LevelReader<'_>) -> Result<Vec<Row>> {
         vec![
             SqlValue::integer(event.number),
             SqlValue::Timestamp(at_ms as i64),
-            SqlValue::text(event.kind),
+            SqlValue::text(event.kind.as_str()),
             SqlValue::text(event.name),
-            SqlValue::text(event.holder),
-            SqlValue::text(event.successor),
-            SqlValue::optional(event.max_loss_ms),
+            SqlValue::optional_text(event.holder),
+            SqlValue::optional_text(event.successor),
+            event.max_loss.map_or(SqlValue::Null, SqlValue::milliseconds),
             SqlValue::text(text),
         ]
     });

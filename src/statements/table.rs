@@ -73,6 +73,7 @@ impl SqlValue {
         number.map_or(SqlValue::Null, SqlValue::integer)
     }
 
+    /// Converts to `text`, mapping an absent value to `NULL`.
     pub(super) fn optional_text(text: Option<impl ToString>) -> SqlValue {
         text.map_or(SqlValue::Null, |text| SqlValue::text(text.to_string()))
     }

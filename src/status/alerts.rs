@@ -3,6 +3,7 @@
 //! each rule.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use serde::Serialize;
 
@@ -10,16 +11,18 @@ use super::format::{
     count, escaped, format_duration, list, name_argument, name_list, responding_members,
     shell_quote,
 };
-use super::view::{GateRow, MemberRow, ScheduleRow, StatusView};
+use super::view::{GateRow, MemberRole, MemberRow, PhaseReason, ScheduleRow, StatusView};
 use crate::catalog::CatalogHostRow;
-use crate::node::ProcessInfo;
+use crate::gate::{DenialReason, GateMode};
+use crate::node::{EngineKind, LeaseState, MemberHealth, ProcessInfo};
+use crate::orchestrator::RunState;
 use crate::replication::GroupStatus;
 use crate::status::NodeCallbackError;
 
 /// Alert when a certificate expires in fewer than this many seconds.
 const CERTIFICATE_WARNING_S: i64 = 14 * 86_400;
-/// Alert when p99 fsync latency exceeds this many microseconds.
-const SLOW_FSYNC_US: u64 = 50_000;
+/// Alert when p99 fsync latency exceeds this.
+const SLOW_FSYNC: Duration = Duration::from_millis(50);
 
 /// Alert severity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -62,22 +65,22 @@ pub struct Alert {
     /// When the alert was first seen, in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<u64>,
-    /// The suggested fix: a complete command or a setting change. Empty if there is none.
-    pub fix: String,
-    /// The affected member or server. Empty if the alert is not about one.
-    pub node: String,
-    /// The affected gate, group, schedule or migration. Empty if the alert is not about one.
-    pub subject: String,
+    /// The suggested fix: a complete command or a setting change.
+    pub fix: Option<String>,
+    /// The affected member or server.
+    pub node: Option<String>,
+    /// The affected gate, group, schedule or migration.
+    pub subject: Option<String>,
 }
 
 /// An alert without its rule's ID and severity.
 #[derive(Default)]
 struct Finding {
-    node: String,
-    subject: String,
+    node: Option<String>,
+    subject: Option<String>,
     title: String,
     text: String,
-    fix: String,
+    fix: Option<String>,
 }
 
 /// A rule that derives alerts from a status.
@@ -164,37 +167,45 @@ pub struct VoterCounts {
 
 /// Counts the voters of a status.
 pub fn voter_counts(status: &StatusView) -> VoterCounts {
-    let voters = status.members.iter().filter(|member| member.role != "learner");
+    let voters = status.members.iter().filter(|member| member.role != MemberRole::Learner);
     let count = |filter: fn(&MemberRow) -> bool| voters.clone().filter(|m| filter(m)).count();
     let total = voters.clone().count();
     VoterCounts {
         total,
         quorum: total / 2 + 1,
-        responding: count(|member| member.rtt_us.is_some()),
+        responding: count(|member| member.round_trip.is_some()),
         healthy: count(MemberRow::is_healthy),
-        unknown: count(|member| member.state == "unknown"),
+        unknown: count(|member| member.state == MemberHealth::Unknown),
     }
 }
 
-/// Returns a `tenure` command that connects to the cluster, or an empty string for a standalone
-/// node.
-fn command(status: &StatusView, arguments: &str) -> String {
-    status.command.as_ref().map_or_else(String::new, |tenure| format!("{tenure} {arguments}"))
+/// Returns a `tenure` command that connects to the cluster, or `None` for a standalone node.
+fn command(status: &StatusView, arguments: &str) -> Option<String> {
+    status.command.as_ref().map(|tenure| format!("{tenure} {arguments}"))
 }
 
 /// Returns the command that tests a member's machine, including the disk if the member has a data
 /// directory.
 fn doctor(member: &MemberRow) -> String {
-    match member.process.data_dir.as_str() {
-        "" => "tenure doctor".to_owned(),
-        data_dir => format!("tenure doctor --data-dir {}", shell_quote(data_dir)),
+    match &member.process.data_dir {
+        None => "tenure doctor".to_owned(),
+        Some(data_dir) => format!("tenure doctor --data-dir {}", shell_quote(data_dir)),
     }
+}
+
+/// Quotes a path for a suggested command. A member of another version may not report the path.
+fn path_argument(path: Option<&str>) -> String {
+    shell_quote(path.unwrap_or("PATH"))
+}
+
+fn server(gate: &GateRow) -> &str {
+    gate.node.as_deref().unwrap_or("unknown")
 }
 
 /// Returns a finding about `node`. Its text tells the operator to run `fix` on that node's machine.
 fn machine_finding(node: &str, title: String, text: &str, fix: String) -> Finding {
     let text = format!("{text} Run the suggested command on the machine of {}.", escaped(node));
-    Finding { node: node.to_owned(), subject: String::new(), title, text, fix }
+    Finding { node: Some(node.to_owned()), subject: None, title, text, fix: Some(fix) }
 }
 
 fn no_quorum(status: &StatusView) -> Vec<Finding> {
@@ -204,7 +215,7 @@ fn no_quorum(status: &StatusView) -> Vec<Finding> {
     let VoterCounts { responding, quorum, total, .. } = voter_counts(status);
     // There is no leader. Without a leader, a responding member has an `error` only while the
     // member is waiting to join the cluster.
-    let mut responded = status.members.iter().filter(|member| member.rtt_us.is_some());
+    let mut responded = status.members.iter().filter(|member| member.round_trip.is_some());
     let waiting = responded.find_map(|member| Some((&member.name, member.error.as_ref()?)));
     let (title, text) = if let Some((name, reason)) = waiting {
         ("No leader".to_owned(), format!("{} is not a member yet: {reason}.", escaped(name)))
@@ -223,19 +234,19 @@ fn no_quorum(status: &StatusView) -> Vec<Finding> {
 }
 
 fn node_poisoned(status: &StatusView) -> Vec<Finding> {
-    let poisoned = status.members.iter().filter(|member| !member.poisoned.is_empty());
     let finding = |member: &MemberRow| {
+        let cause = member.poisoned.as_ref()?;
         let title = format!("{} is poisoned and rejects all calls", escaped(&member.name));
-        let text = format!("Cause: {}. Fix the cause and restart the process.", member.poisoned);
-        machine_finding(&member.name, title, &text, doctor(member))
+        let text = format!("Cause: {cause}. Fix the cause and restart the process.");
+        Some(machine_finding(&member.name, title, &text, doctor(member)))
     };
-    poisoned.map(finding).collect()
+    status.members.iter().filter_map(finding).collect()
 }
 
 fn member_unreachable(status: &StatusView) -> Vec<Finding> {
     let finding = |member: &MemberRow| Finding {
-        node: member.name.clone(),
-        subject: String::new(),
+        node: Some(member.name.clone()),
+        subject: None,
         title: format!("{} is unreachable", escaped(&member.name)),
         text: "Restart the process with its existing data directory, or check the network. If \
                the member has gates, they close when their leases expire."
@@ -247,8 +258,8 @@ fn member_unreachable(status: &StatusView) -> Vec<Finding> {
 
 fn member_lagging(status: &StatusView) -> Vec<Finding> {
     let finding = |member: &MemberRow| Finding {
-        node: member.name.clone(),
-        subject: String::new(),
+        node: Some(member.name.clone()),
+        subject: None,
         title: format!("{} is not replicating the log or cannot commit", escaped(&member.name)),
         text: format!(
             "The member responds, but cannot be relied on for a quorum. Unless it is catching up \
@@ -267,8 +278,8 @@ fn group_finding(status: &StatusView, group: &GroupStatus, title: String, effect
         Some(problems) => format!(" Status: {problems}."),
     };
     Finding {
-        node: String::new(),
-        subject: group.name.clone(),
+        node: None,
+        subject: Some(group.name.clone()),
         title,
         text: format!("{effect}{details}"),
         fix: command(status, &format!("group status {}", name_argument(&group.name))),
@@ -320,8 +331,8 @@ fn callback_failing(status: &StatusView) -> Vec<Finding> {
             Some(group) => format!(" for group {}", escaped(group)),
         };
         Finding {
-            node: node.clone(),
-            subject: error.group.clone().unwrap_or_default(),
+            node: Some(node.clone()),
+            subject: error.group.clone(),
             title: format!("The {} callback of {} is failing", error.callback, escaped(node)),
             text: format!("Last error{group}: {}", error.message),
             fix: command(status, "exec 'SHOW CALLBACK_ERRORS'"),
@@ -340,13 +351,13 @@ fn is_rejecting_writes(status: &StatusView, gate: &GateRow) -> bool {
 fn writes_rejected(status: &StatusView) -> Vec<Finding> {
     let finding = |gate: &GateRow| Finding {
         node: gate.node.clone(),
-        subject: gate.name.clone(),
+        subject: Some(gate.name.clone()),
         title: format!("{} is rejecting writes", escaped(&gate.name)),
         text: format!(
             "The gate is closed on {} ({}) and has recently rejected {}. It is not known to be \
              open on any server.",
-            escaped(&gate.node),
-            gate.reason.as_deref().unwrap_or("reason unknown"),
+            escaped(server(gate)),
+            gate.reason.map_or_else(|| "reason unknown".to_owned(), |reason| reason.to_string()),
             count(gate.rejected_recent, "write"),
         ),
         fix: command(status, "gate list"),
@@ -357,7 +368,9 @@ fn writes_rejected(status: &StatusView) -> Vec<Finding> {
 fn gate_no_holder(status: &StatusView) -> Vec<Finding> {
     let mut by_lease = BTreeMap::new();
     // The gates of replica groups, whose names start with `g/`, are covered by `group_no_primary`.
-    for gate in status.gates.iter().filter(|g| g.lease == "free" && !g.name.starts_with("g/")) {
+    for gate in
+        status.gates.iter().filter(|g| g.lease == LeaseState::Free && !g.name.starts_with("g/"))
+    {
         by_lease.insert(gate.lease_key.as_deref().unwrap_or_default(), gate);
     }
     let finding = |(lease_key, gate): (&str, &GateRow)| {
@@ -368,8 +381,8 @@ fn gate_no_holder(status: &StatusView) -> Vec<Finding> {
             candidates => format!("Candidates: {candidates}."),
         };
         Finding {
-            node: String::new(),
-            subject: gate.name.clone(),
+            node: None,
+            subject: Some(gate.name.clone()),
             title: format!("Gate {} has no lease holder", escaped(&gate.name)),
             text: format!("Writes are rejected until a server acquires {lease_key}. {remedy}"),
             fix: command(status, "events"),
@@ -382,15 +395,15 @@ fn writes_unguarded(status: &StatusView) -> Vec<Finding> {
     let passing = status.gates.iter().filter(|gate| gate.passed_recent > 0);
     let finding = |gate: &GateRow| Finding {
         node: gate.node.clone(),
-        subject: gate.name.clone(),
+        subject: Some(gate.name.clone()),
         title: format!("{} is admitting writes without a lease", escaped(&gate.name)),
         text: format!(
             "The gate on {} is in {} mode and has recently admitted {} without a valid lease.",
-            escaped(&gate.node),
-            gate.mode,
+            escaped(server(gate)),
+            gate.mode.map_or("an unknown", GateMode::name),
             count(gate.passed_recent, "write"),
         ),
-        fix: "gate.mode = block-write".to_owned(),
+        fix: Some("gate.mode = block-write".to_owned()),
     };
     passing.map(finding).collect()
 }
@@ -398,15 +411,15 @@ fn writes_unguarded(status: &StatusView) -> Vec<Finding> {
 fn entries_skipped(status: &StatusView) -> Vec<Finding> {
     let skipping = status.members.iter().filter(|member| member.skipped_entries > 0);
     let finding = |member: &MemberRow| Finding {
-        node: member.name.clone(),
-        subject: String::new(),
+        node: Some(member.name.clone()),
+        subject: None,
         title: format!("{} skipped log entries", escaped(&member.name)),
         text: format!(
             "Undecodable entries: {}. All members skip the same entries, so they remain \
              consistent. Keep the data directory and report this as a bug.",
             member.skipped_entries,
         ),
-        fix: "tenure version".to_owned(),
+        fix: Some("tenure version".to_owned()),
     };
     skipping.map(finding).collect()
 }
@@ -416,7 +429,7 @@ fn disk_full(status: &StatusView) -> Vec<Finding> {
         let title = format!("The disk of {} is full", escaped(&member.name));
         let text = "The member rejects new sessions and locks, but still renews existing ones. \
                     Free up space in its data directory.";
-        let fix = format!("df -h {}", shell_quote(&member.process.data_dir));
+        let fix = format!("df -h {}", path_argument(member.process.data_dir.as_deref()));
         machine_finding(&member.name, title, text, fix)
     };
     status.members.iter().filter(|member| member.disk_full).map(finding).collect()
@@ -442,14 +455,14 @@ fn renewal_late(status: &StatusView) -> Vec<Finding> {
     let late = status.gates.iter().filter(|gate| gate.renewal_late && gate.is_open());
     let finding = |gate: &GateRow| Finding {
         node: gate.node.clone(),
-        subject: gate.name.clone(),
+        subject: Some(gate.name.clone()),
         title: format!("Lease renewals for {} are late", escaped(&gate.name)),
         text: format!(
             "Renewals reach {} with only {} of the {} TTL remaining. Check for a slow disk, CPU \
              overload or network delay.",
-            escaped(&gate.node),
-            format_duration(gate.min_remaining_ms.unwrap_or(gate.remaining_ms)),
-            format_duration(gate.ttl_ms),
+            escaped(server(gate)),
+            format_duration(gate.min_remaining.unwrap_or(gate.remaining)),
+            format_duration(gate.ttl.unwrap_or_default()),
         ),
         fix: command(status, "doctor"),
     };
@@ -458,27 +471,32 @@ fn renewal_late(status: &StatusView) -> Vec<Finding> {
 
 fn clock_unreliable(status: &StatusView) -> Vec<Finding> {
     let finding = |gate: &GateRow| {
-        let reason = gate.reason.as_deref()?;
-        let title = format!("The clock of {} is unreliable", escaped(&gate.node));
+        let reason = gate.reason?;
+        let title = format!("The clock of {} is unreliable", escaped(server(gate)));
         let text = format!(
             "Gate {} stays closed until its lease is confirmed: the machine was suspended or \
              restored, or two of its own clocks disagree ({reason}).",
             escaped(&gate.name),
         );
-        let finding = machine_finding(&gate.node, title, &text, "tenure doctor".to_owned());
-        matches!(reason, "clock" | "suspended" | "restored")
-            .then(|| Finding { subject: gate.name.clone(), ..finding })
+        let finding = machine_finding(server(gate), title, &text, "tenure doctor".to_owned());
+        matches!(
+            reason,
+            PhaseReason::Denied(
+                DenialReason::Clock | DenialReason::Suspended | DenialReason::Restored
+            )
+        )
+        .then(|| Finding { subject: Some(gate.name.clone()), ..finding })
     };
     status.gates.iter().filter_map(finding).collect()
 }
 
 fn disk_slow(status: &StatusView) -> Vec<Finding> {
     let finding = |member: &MemberRow| {
-        let p99_us = member.fsync_p99_us.filter(|us| *us > SLOW_FSYNC_US)?;
+        let p99 = member.fsync_p99.filter(|p99| *p99 > SLOW_FSYNC)?;
         let title = format!("The disk of {} is slow", escaped(&member.name));
         let text = format!(
             "Recent p99 fsync latency is {}. It delays every lock acquisition and lease renewal.",
-            format_duration(p99_us / 1_000),
+            format_duration(p99),
         );
         Some(machine_finding(&member.name, title, &text, doctor(member)))
     };
@@ -490,13 +508,15 @@ fn certificate_expires(status: &StatusView) -> Vec<Finding> {
         let remaining_s =
             member.certificate_expires_s.filter(|remaining| *remaining < CERTIFICATE_WARNING_S)?;
         let when = match u64::try_from(remaining_s) {
-            Ok(remaining_s) => format!("expires in {}", format_duration(remaining_s * 1_000)),
+            Ok(remaining_s) => {
+                format!("expires in {}", format_duration(Duration::from_secs(remaining_s)))
+            }
             Err(_) => "has expired".to_owned(),
         };
         let title = format!("The certificate of {} {when}", escaped(&member.name));
         let text = "Replace the certificate files. They are reloaded within 10 seconds, without a \
                     restart.";
-        let certificate = shell_quote(&member.process.tls_cert);
+        let certificate = path_argument(member.process.tls_cert.as_deref());
         let fix = format!("openssl x509 -enddate -noout -in {certificate}");
         Some(machine_finding(&member.name, title, text, fix))
     };
@@ -509,8 +529,11 @@ fn certificate_reload(status: &StatusView) -> Vec<Finding> {
         let title = format!("{} cannot reload its certificate", escaped(&member.name));
         let text = format!("The previous certificate remains in use: {error}.");
         let ProcessInfo { tls_ca, tls_cert, .. } = &member.process;
-        let fix =
-            format!("openssl verify -CAfile {} {}", shell_quote(tls_ca), shell_quote(tls_cert));
+        let fix = format!(
+            "openssl verify -CAfile {} {}",
+            path_argument(tls_ca.as_deref()),
+            path_argument(tls_cert.as_deref())
+        );
         Some(machine_finding(&member.name, title, &text, fix))
     };
     status.members.iter().filter_map(finding).collect()
@@ -520,14 +543,14 @@ fn ops_listen_failed(status: &StatusView) -> Vec<Finding> {
     let finding = |member: &MemberRow| {
         let error = member.ops_listen_error.as_ref()?;
         Some(Finding {
-            node: member.name.clone(),
-            subject: String::new(),
+            node: Some(member.name.clone()),
+            subject: None,
             title: format!("{} cannot bind its ops_listen address", escaped(&member.name)),
             text: format!(
                 "Health probes may be reaching another process. The node retries every second. \
                  {error}"
             ),
-            fix: "ops_listen = 127.0.0.1:7081".to_owned(),
+            fix: Some("ops_listen = 127.0.0.1:7081".to_owned()),
         })
     };
     status.members.iter().filter_map(finding).collect()
@@ -537,14 +560,15 @@ fn ops_listen_failed(status: &StatusView) -> Vec<Finding> {
 /// schedules, on the assumption that the operator already knows about the problem.
 fn last_run_findings(
     status: &StatusView,
-    states: &[&str],
+    states: &[RunState],
     title: impl Fn(&str) -> String,
 ) -> Vec<Finding> {
     let active = status.schedules.iter().filter(|schedule| schedule.paused.is_none());
-    let affected = active.filter(|schedule| states.contains(&schedule.last_state.as_str()));
+    let affected =
+        active.filter(|schedule| schedule.last_state.is_some_and(|state| states.contains(&state)));
     let finding = |schedule: &ScheduleRow| Finding {
-        node: String::new(),
-        subject: schedule.id.clone(),
+        node: None,
+        subject: Some(schedule.id.clone()),
         title: title(&escaped(&schedule.id)),
         text: schedule.error.clone().unwrap_or_else(|| "No reason was given.".to_owned()),
         fix: command(status, &format!("schedule history {}", name_argument(&schedule.id))),
@@ -553,36 +577,38 @@ fn last_run_findings(
 }
 
 fn schedule_failed(status: &StatusView) -> Vec<Finding> {
-    last_run_findings(status, &["failed", "timed_out", "lost"], |id| {
+    last_run_findings(status, &[RunState::Failed, RunState::TimedOut, RunState::Lost], |id| {
         format!("The last run of {id} failed")
     })
 }
 
 fn schedule_stuck(status: &StatusView) -> Vec<Finding> {
-    last_run_findings(status, &["stuck"], |id| format!("A run of {id} ignored a stop request"))
+    last_run_findings(status, &[RunState::Stuck], |id| {
+        format!("A run of {id} ignored a stop request")
+    })
 }
 
 fn schedule_missed(status: &StatusView) -> Vec<Finding> {
-    let mut findings = last_run_findings(status, &["missed"], |id| format!("{id} missed a tick"));
-    let blocked = status
-        .schedules
-        .iter()
-        .filter(|s| !s.blocked_reason.is_empty() && s.last_state != "missed");
-    findings.extend(blocked.map(|schedule| Finding {
-        node: String::new(),
-        subject: schedule.id.clone(),
-        title: format!("{} has no worker", escaped(&schedule.id)),
-        text: format!("Its runs cannot start: {}.", schedule.blocked_reason),
-        fix: command(status, &format!("schedule show {}", name_argument(&schedule.id))),
-    }));
+    let mut findings =
+        last_run_findings(status, &[RunState::Missed], |id| format!("{id} missed a tick"));
+    for schedule in status.schedules.iter().filter(|s| s.last_state != Some(RunState::Missed)) {
+        let Some(reason) = &schedule.blocked_reason else { continue };
+        findings.push(Finding {
+            node: None,
+            subject: Some(schedule.id.clone()),
+            title: format!("{} has no worker", escaped(&schedule.id)),
+            text: format!("Its runs cannot start: {reason}."),
+            fix: command(status, &format!("schedule show {}", name_argument(&schedule.id))),
+        });
+    }
     findings
 }
 
 fn migration_stalled(status: &StatusView) -> Vec<Finding> {
     let stuck = status.migrations.iter().filter(|migration| migration.stuck);
     let finding = |migration: &super::view::MigrationRow| Finding {
-        node: String::new(),
-        subject: migration.id.to_string(),
+        node: None,
+        subject: Some(migration.id.to_string()),
         title: format!("Migration {} is stalled", migration.id),
         text: format!(
             "The migration from {} to {} has made no progress for a minute. {}",
@@ -598,8 +624,8 @@ fn migration_stalled(status: &StatusView) -> Vec<Finding> {
 fn host_stalled(status: &StatusView) -> Vec<Finding> {
     let stalled = status.hosts.iter().filter(|host| !host.stalled.is_empty());
     let finding = |host: &CatalogHostRow| Finding {
-        node: host.node.clone(),
-        subject: String::new(),
+        node: Some(host.node.clone()),
+        subject: None,
         title: format!("{} cannot apply a catalog change", escaped(&host.node)),
         text: format!(
             "Later changes to the same objects are blocked. The host keeps retrying: {}",
@@ -648,8 +674,8 @@ fn version_skew(status: &StatusView) -> Vec<Finding> {
          You can roll back until such an operation is used."
     };
     vec![Finding {
-        node: String::new(),
-        subject: String::new(),
+        node: None,
+        subject: None,
         title: "Members are running different versions".to_owned(),
         text: format!("{}. {next}", versions.join("; ")),
         fix: command(status, "exec 'SHOW MEMBERS'"),
@@ -660,18 +686,18 @@ fn unsafe_option(status: &StatusView) -> Vec<Finding> {
     let member_findings = |member: &MemberRow| {
         let name = member.name.clone();
         let finding = move |option: &String| Finding {
-            node: name.clone(),
-            subject: String::new(),
+            node: Some(name.clone()),
+            subject: None,
             title: format!("{} has an unsafe option enabled", escaped(&name)),
             text: format!("{option}."),
-            fix: safe_setting(option),
+            fix: Some(safe_setting(option)),
         };
         member.unsafe_options.iter().map(finding).collect::<Vec<_>>()
     };
     let group_findings = |group: &GroupStatus| {
         let finding = |option: &&str| Finding {
-            node: String::new(),
-            subject: group.name.clone(),
+            node: None,
+            subject: Some(group.name.clone()),
             title: format!("Group {} has an unsafe option enabled", escaped(&group.name)),
             text: format!("{option}: an election may lose any number of acknowledged writes."),
             fix: command(
@@ -707,30 +733,36 @@ mod tests {
     use super::*;
     use crate::base::SessionId;
     use crate::replication::{CallbackError, ReplicaStatus};
-    use crate::status::view::{MigrationRow, NextTicks};
+    use crate::status::view::{MigrationRow, NextTicks, ObservedPhase, ScheduleScope};
 
     fn member(name: &str) -> MemberRow {
         MemberRow {
             name: name.to_owned(),
             address: format!("{name}.example:7001"),
-            role: "voter".to_owned(),
-            state: "healthy".to_owned(),
-            rtt_us: Some(240),
+            role: MemberRole::Voter,
+            state: MemberHealth::Healthy,
+            round_trip: Some(Duration::from_micros(240)),
             version: Some("0.1.0".to_owned()),
             certificate_expires_s: Some(61 * 86_400),
-            fsync_p99_us: Some(1_000),
+            fsync_p99: Some(Duration::from_millis(1)),
+            process: ProcessInfo {
+                pid: 7,
+                data_dir: Some("/data".to_owned()),
+                tls_ca: Some("/ca.pem".to_owned()),
+                tls_cert: Some("/cert.pem".to_owned()),
+            },
             ..MemberRow::default()
         }
     }
 
-    fn gate(name: &str, node: &str, phase: &str) -> GateRow {
+    fn gate(name: &str, node: &str, phase: ObservedPhase) -> GateRow {
         GateRow {
             name: name.to_owned(),
-            node: node.to_owned(),
-            phase: phase.to_owned(),
-            mode: "block-write".to_owned(),
-            remaining_ms: 2_700,
-            ttl_ms: 3_000,
+            node: Some(node.to_owned()),
+            phase,
+            mode: Some(GateMode::Block),
+            remaining: Duration::from_millis(2_700),
+            ttl: Some(Duration::from_secs(3)),
             ..GateRow::default()
         }
     }
@@ -754,26 +786,29 @@ mod tests {
     /// A healthy three-member cluster.
     fn healthy() -> StatusView {
         StatusView {
-            engine: "raft".to_owned(),
+            engine: EngineKind::Member,
             whole_cluster: true,
             command: Some("tenure --connect a:1".to_owned()),
             leader: Some("a".to_owned()),
             members: ["a", "b", "c"].map(member).to_vec(),
-            gates: vec![gate("orders", "a", "open"), gate("orders", "b", "closed")],
+            gates: vec![
+                gate("orders", "a", ObservedPhase::Open),
+                gate("orders", "b", ObservedPhase::Closed),
+            ],
             schedules: vec![ScheduleRow {
                 id: "nightly".to_owned(),
                 fires: String::new(),
-                scope: String::new(),
+                scope: ScheduleScope::OneNode,
                 tasks: String::new(),
                 next: NextTicks::Times(Vec::new()),
-                far_ms: None,
+                distant_tick: None,
                 history: Vec::new(),
                 last: String::new(),
                 run: None,
                 paused: None,
                 error: None,
-                last_state: "succeeded".to_owned(),
-                blocked_reason: String::new(),
+                last_state: Some(RunState::Succeeded),
+                blocked_reason: None,
             }],
             hosts: vec![CatalogHostRow {
                 node: "a".to_owned(),
@@ -810,12 +845,12 @@ mod tests {
 
     const CASES: &[Case] = &[
         (|s| s.leader = None, &["no_quorum"]),
-        (|s| s.members[1].poisoned = "the disk failed".to_owned(), &["node_poisoned"]),
+        (|s| s.members[1].poisoned = Some("the disk failed".to_owned()), &["node_poisoned"]),
         (
-            |s| s.members[2].state = "unreachable".to_owned(),
+            |s| s.members[2].state = MemberHealth::Unreachable,
             &["member_unreachable", "no_fault_tolerance"],
         ),
-        (|s| s.members[2].state = "lagging".to_owned(), &["member_lagging", "no_fault_tolerance"]),
+        (|s| s.members[2].state = MemberHealth::Lagging, &["member_lagging", "no_fault_tolerance"]),
         (
             |s| {
                 s.gates.remove(0);
@@ -829,11 +864,11 @@ mod tests {
         (|s| group(s).replicas[1].state = "unproven", &["group_under_replicated"]),
         (|s| group(s).replicas[1].state = "syncing", &["group_under_replicated"]),
         (|s| group(s).replicas[1].state = "down", &["group_under_replicated"]),
-        (|s| s.gates[1].lease = "free".to_owned(), &["gate_no_holder"]),
+        (|s| s.gates[1].lease = LeaseState::Free, &["gate_no_holder"]),
         // The gate on `a` is in an unknown state, so nothing proves that `a` serves the writes that
         // `b` rejects.
         (
-            |s| (s.gates[0].phase, s.gates[1].rejected_recent) = ("unknown".to_owned(), 4),
+            |s| (s.gates[0].phase, s.gates[1].rejected_recent) = (ObservedPhase::Unknown, 4),
             &["writes_rejected"],
         ),
         (|s| group(s).size = 4, &["group_under_replicated"]),
@@ -853,15 +888,18 @@ mod tests {
         (|s| s.members[1].disk_full = true, &["disk_full"]),
         (|s| drop(s.members.pop()), &["no_fault_tolerance"]),
         (|s| s.gates[0].renewal_late = true, &["renewal_late"]),
-        (|s| s.gates[1].reason = Some("suspended".to_owned()), &["clock_unreliable"]),
-        (|s| s.members[1].fsync_p99_us = Some(100_000), &["disk_slow"]),
+        (
+            |s| s.gates[1].reason = Some(PhaseReason::Denied(DenialReason::Suspended)),
+            &["clock_unreliable"],
+        ),
+        (|s| s.members[1].fsync_p99 = Some(Duration::from_millis(100)), &["disk_slow"]),
         (|s| s.members[1].certificate_expires_s = Some(86_400), &["certificate_expires"]),
         (|s| s.members[1].certificate_expires_s = Some(-1), &["certificate_expires"]),
         (|s| s.members[1].reload_error = Some("no key".to_owned()), &["certificate_reload"]),
-        (|s| s.schedules[0].last_state = "timed_out".to_owned(), &["schedule_failed"]),
-        (|s| s.schedules[0].last_state = "stuck".to_owned(), &["schedule_stuck"]),
-        (|s| s.schedules[0].last_state = "missed".to_owned(), &["schedule_missed"]),
-        (|s| s.schedules[0].blocked_reason = "no handler".to_owned(), &["schedule_missed"]),
+        (|s| s.schedules[0].last_state = Some(RunState::TimedOut), &["schedule_failed"]),
+        (|s| s.schedules[0].last_state = Some(RunState::Stuck), &["schedule_stuck"]),
+        (|s| s.schedules[0].last_state = Some(RunState::Missed), &["schedule_missed"]),
+        (|s| s.schedules[0].blocked_reason = Some("no handler".to_owned()), &["schedule_missed"]),
         (|s| s.migrations[0].stuck = true, &["migration_stalled"]),
         (|s| s.hosts[0].stalled = "no such type".to_owned(), &["host_stalled"]),
         (|s| s.members[1].hung_checks.push("index \"i\"".to_owned()), &["catalog_check_hung"]),
@@ -891,7 +929,12 @@ mod tests {
             change(&mut status);
             let mut names: Vec<_> =
                 status.members.iter_mut().map(|member| &mut member.name).collect();
-            names.extend(status.gates.iter_mut().flat_map(|gate| [&mut gate.name, &mut gate.node]));
+            names.extend(
+                status
+                    .gates
+                    .iter_mut()
+                    .flat_map(|gate| gate.node.iter_mut().chain([&mut gate.name])),
+            );
             names.extend(status.groups.iter_mut().flatten().map(|group| &mut group.name));
             names.extend(status.schedules.iter_mut().map(|schedule| &mut schedule.id));
             names.extend(status.hosts.iter_mut().map(|host| &mut host.node));
@@ -911,9 +954,9 @@ mod tests {
             assert_eq!(ids(&status), *expected, "case {number}");
             for alert in active_alerts(&status) {
                 assert!(!alert.title.is_empty() && !alert.title.ends_with('.'), "{alert:?}");
-                assert!(!alert.text.is_empty() && !alert.fix.is_empty(), "{alert:?}");
-                assert_complete(&alert.fix);
-                let names_object = !alert.node.is_empty() || !alert.subject.is_empty();
+                assert!(!alert.text.is_empty() && alert.fix.is_some(), "{alert:?}");
+                assert_complete(alert.fix.as_ref().unwrap());
+                let names_object = alert.node.is_some() || alert.subject.is_some();
                 let is_global =
                     ["no_quorum", "no_fault_tolerance", "version_skew"].contains(&alert.id);
                 assert_ne!(names_object, is_global, "{alert:?}");
@@ -942,8 +985,13 @@ mod tests {
     fn standby_rejecting_writes_raises_no_alert() {
         let mut status = healthy();
         status.gates[1].rejected_recent = 9;
-        status.gates.push(GateRow { lease: "held".to_owned(), ..gate("g/bills", "x", "unknown") });
-        status.gates.push(GateRow { rejected_recent: 9, ..gate("g/bills", "b", "closed") });
+        status.gates.push(GateRow {
+            lease: LeaseState::Held,
+            ..gate("g/bills", "x", ObservedPhase::Unknown)
+        });
+        status
+            .gates
+            .push(GateRow { rejected_recent: 9, ..gate("g/bills", "b", ObservedPhase::Closed) });
         assert_eq!(ids(&status), [] as [&str; 0]);
     }
 
@@ -952,13 +1000,14 @@ mod tests {
         let mut status = healthy();
         status.leader = None;
         for member in &mut status.members[1..] {
-            (member.state, member.rtt_us) = ("unreachable".to_owned(), None);
+            member.state = MemberHealth::Unreachable;
+            member.round_trip = None;
         }
         let alerts = active_alerts(&status);
         assert_eq!(alerts[0].title, "No quorum: 1 of 3 members reachable");
         assert_eq!(alerts[1].title, "b is unreachable");
-        assert_eq!(alerts[2].node, "c");
-        assert_eq!(alerts[1].fix, "tenure --connect a:1 member list");
+        assert_eq!(alerts[2].node.as_ref().unwrap(), "c");
+        assert_eq!(alerts[1].fix.as_ref().unwrap(), "tenure --connect a:1 member list");
     }
 
     #[test]

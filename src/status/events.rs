@@ -10,9 +10,9 @@ use serde::Serialize;
 
 use super::format::{count, format_duration};
 use crate::base::escape::escape;
-use crate::node::Node;
 use crate::node::reported::ReportedNode;
-use crate::status::LedgerEvent;
+use crate::node::{EngineKind, EventLevel, EventScope, Node};
+use crate::status::{LedgerEvent, LedgerEventKind};
 
 /// Identical cluster-wide events within this many milliseconds are treated as duplicates.
 const DEDUP_WINDOW_MS: u64 = 60_000;
@@ -20,7 +20,7 @@ const DEDUP_WINDOW_MS: u64 = 60_000;
 const SEEN_MAX: usize = 10_000;
 
 /// An event formatted for the status: Unix time in milliseconds, level and text.
-pub(crate) type EventLine = (u64, String, String);
+pub(crate) type EventLine = (u64, EventLevel, String);
 
 /// Result of [`events`].
 #[derive(Clone, Debug, Serialize)]
@@ -43,7 +43,7 @@ pub enum ClusterEvent {
         #[serde(flatten)]
         event: LedgerEvent,
         /// Severity.
-        level: String,
+        level: EventLevel,
         /// Description.
         text: String,
     },
@@ -67,7 +67,7 @@ pub struct MemberEvent {
     /// Time of the event on the member's clock, in Unix milliseconds.
     pub at_ms: u64,
     /// Severity.
-    pub level: String,
+    pub level: EventLevel,
     /// Description.
     pub text: String,
     /// The affected member, or `None` for a cluster-wide event.
@@ -117,13 +117,14 @@ pub(super) fn member_events<'a>(
 ) -> Vec<MemberEvent> {
     let mut events: Vec<MemberEvent> = reports
         .flat_map(|(name, report)| {
-            let has_ledger = report.status.engine != "lock_service";
-            let shown = report.events.iter().filter(move |e| e.scope != "ledger" || !has_ledger);
+            let has_ledger = report.status.engine != EngineKind::LockService;
+            let shown =
+                report.events.iter().filter(move |e| e.scope != EventScope::Ledger || !has_ledger);
             shown.map(move |event| MemberEvent {
                 at_ms: event.at_ms,
-                level: event.level.clone(),
+                level: event.level,
                 text: event.text.clone(),
-                member: (event.scope != "cluster").then(|| name.to_owned()),
+                member: (event.scope != EventScope::Cluster).then(|| name.to_owned()),
             })
         })
         .collect();
@@ -133,54 +134,64 @@ pub(super) fn member_events<'a>(
     events
 }
 
-/// Returns the severity of a failover, and a statement of how many writes may have been lost. The
-/// severity `busy` marks activity that needs no action.
-fn describe_loss(max_loss_ms: Option<u64>) -> (&'static str, String) {
-    match max_loss_ms {
-        Some(0) => ("busy", "no acknowledged write was lost".to_owned()),
+/// Returns the severity of a failover, and a statement of how many writes may have been lost.
+fn describe_loss(max_loss: Option<Duration>) -> (EventLevel, String) {
+    match max_loss {
+        Some(Duration::ZERO) => (EventLevel::Busy, "no acknowledged write was lost".to_owned()),
         // Do not use `format_duration` here: its rounding could understate the bound.
-        Some(ms) => ("warning", format!("at most {} s of writes were lost", ms as f64 / 1e3)),
-        None => ("critical", "an unbounded loss was accepted".to_owned()),
+        Some(loss) => (
+            EventLevel::Warning,
+            format!("at most {} s of writes were lost", loss.as_millis() as f64 / 1e3),
+        ),
+        None => (EventLevel::Critical, "an unbounded loss was accepted".to_owned()),
     }
 }
 
 /// Formats a ledger event for the status.
 pub(crate) fn line(event: &LedgerEvent) -> EventLine {
-    let LedgerEvent { name, token, reason, .. } = event;
-    let [holder, successor] = [&event.holder, &event.successor].map(|id| escape(id.as_bytes()));
+    let LedgerEvent { name, reason, .. } = event;
+    let token = event.token.unwrap_or_default();
+    let [holder, successor] = [&event.holder, &event.successor]
+        .map(|id| escape(id.as_deref().unwrap_or_default().as_bytes()));
     let subject = event.group().map_or_else(|| name.clone(), |group| format!("group {group}"));
     let (level, text) = match event.kind {
-        "failover" => {
-            let (level, loss) = describe_loss(event.max_loss_ms);
+        LedgerEventKind::Failover => {
+            let (level, loss) = describe_loss(event.max_loss);
             let change = match holder == successor {
                 true => format!("back to {successor}"),
                 false => format!("from {holder} to {successor}"),
             };
             (level, format!("Failover of {subject} {change}, epoch {token}: {loss} ({reason})."))
         }
-        "run_failed" if holder.is_empty() => {
-            ("warning", format!("A run of schedule {name} failed: {reason}"))
+        LedgerEventKind::RunFailed if event.holder.is_none() => {
+            (EventLevel::Warning, format!("A run of schedule {name} failed: {reason}"))
         }
-        "run_failed" => {
-            ("warning", format!("A run of schedule {name} failed on {holder}: {reason}"))
+        LedgerEventKind::RunFailed => {
+            (EventLevel::Warning, format!("A run of schedule {name} failed on {holder}: {reason}"))
         }
-        "switchover_requested" => {
-            let to = if successor.is_empty() { "the next candidate" } else { &successor };
+        LedgerEventKind::SwitchoverRequested => {
+            let to = if event.successor.is_none() { "the next candidate" } else { &successor };
             let by = if reason.is_empty() { "An operator" } else { reason };
-            ("busy", format!("{by} requested a switchover of {subject} from {holder} to {to}."))
+            (
+                EventLevel::Busy,
+                format!("{by} requested a switchover of {subject} from {holder} to {to}."),
+            )
         }
-        "handed_over" => {
-            let downtime = format_duration(event.downtime_us.div_ceil(1_000));
+        LedgerEventKind::HandedOver => {
+            // Round up, so that a short pause is not shown as none.
+            let downtime =
+                format_duration(event.downtime.unwrap_or_default() + Duration::from_micros(999));
             let text = format!(
                 "Switchover of {subject} from {holder} to {successor} completed; writes were \
                  rejected for {downtime}."
             );
-            ("ok", text)
+            (EventLevel::Ok, text)
         }
-        "switchover_failed" => {
-            ("warning", format!("Switchover of {subject} from {holder} failed: {reason}."))
-        }
-        _ => {
+        LedgerEventKind::SwitchoverFailed => (
+            EventLevel::Warning,
+            format!("Switchover of {subject} from {holder} failed: {reason}."),
+        ),
+        LedgerEventKind::LockLost => {
             let is_requested = matches!(reason.as_str(), "forced" | "revoked" | "superseded");
             let cause = match reason.as_str() {
                 "expired" => "it was not renewed in time",
@@ -198,22 +209,21 @@ pub(crate) fn line(event: &LedgerEvent) -> EventLine {
                 more => format!(", and {}", count(more, "more lock")),
             };
             let text = format!("{holder} lost the lock {name}, token {token}{more}: {cause}.");
-            (if is_requested { "busy" } else { "warning" }, text)
+            (if is_requested { EventLevel::Busy } else { EventLevel::Warning }, text)
         }
     };
-    (event.at_ms, level.to_owned(), text)
+    (event.at_ms, level, text)
 }
 
 /// Returns the members' recent events, and the ledger events with a sequence number above `after`.
 /// Waits up to `timeout` for members to respond.
 pub fn events(node: &Node, after: u64, timeout: Duration) -> ClusterEvents {
-    let own = ReportedNode::parse(serde_json::to_value(node.report()).unwrap_or_default());
+    let own = ReportedNode::from(node.report());
     // A node outside a cluster has no members to query.
     let responses = node.member_reports(timeout).unwrap_or_default().into_iter();
-    let mut reports: Vec<(String, ReportedNode)> = responses
-        .filter_map(|response| Some((response.name, ReportedNode::parse(response.report?))))
-        .collect();
-    if own.status.engine != "client" {
+    let mut reports: Vec<(String, ReportedNode)> =
+        responses.filter_map(|response| Some((response.name, response.report?))).collect();
+    if own.status.engine != EngineKind::Client {
         reports.push((own.status.node_id.clone(), own));
     }
     let reported = member_events(reports.iter().map(|(name, report)| (name.as_str(), report)));
@@ -233,40 +243,41 @@ pub fn events(node: &Node, after: u64, timeout: Duration) -> ClusterEvents {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use serde_json::{Value, json};
 
     use super::*;
 
     fn report(events: Value) -> ReportedNode {
-        ReportedNode::parse(json!({"events": events, "status": {"engine": "raft"}}))
+        serde_json::from_value(json!({"events": events, "status": {"engine": "raft"}})).unwrap()
     }
 
     #[test]
     fn failover_states_how_much_may_have_been_lost() {
-        let failover = |max_loss_ms| LedgerEvent {
+        let failover = |max_loss_ms: Option<u64>| LedgerEvent {
             number: 1,
             at_ms: 5,
-            kind: "failover",
+            kind: LedgerEventKind::Failover,
             name: "tenure/group/orders".to_owned(),
-            holder: "a".to_owned(),
-            token: 9,
+            holder: Some("a".to_owned()),
+            token: Some(9),
             reason: "b is at position 3:7".to_owned(),
             more: 0,
-            successor: "b".to_owned(),
-            downtime_us: 0,
-            max_loss_ms,
+            successor: Some("b".to_owned()),
+            downtime: None,
+            max_loss: max_loss_ms.map(Duration::from_millis),
         };
         for (max_loss_ms, level, loss) in [
-            (Some(0), "busy", "no acknowledged write was lost"),
-            (Some(7_000), "warning", "at most 7 s of writes were lost"),
-            (Some(12_250), "warning", "at most 12.25 s of writes were lost"),
-            (None, "critical", "an unbounded loss was accepted"),
+            (Some(0), EventLevel::Busy, "no acknowledged write was lost"),
+            (Some(7_000), EventLevel::Warning, "at most 7 s of writes were lost"),
+            (Some(12_250), EventLevel::Warning, "at most 12.25 s of writes were lost"),
+            (None, EventLevel::Critical, "an unbounded loss was accepted"),
         ] {
             let text = format!(
                 "Failover of group orders from a to b, epoch 9: {loss} (b is at position 3:7)."
             );
-            assert_eq!(line(&failover(max_loss_ms)), (5, level.to_owned(), text));
+            assert_eq!(line(&failover(max_loss_ms)), (5, level, text));
         }
     }
 
@@ -290,7 +301,7 @@ mod tests {
     fn repeated_report_has_no_new_events() {
         let event = |at_ms, member: Option<&str>| MemberEvent {
             at_ms,
-            level: "ok".to_owned(),
+            level: EventLevel::Ok,
             text: "text".to_owned(),
             member: member.map(str::to_owned),
         };

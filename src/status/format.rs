@@ -1,5 +1,7 @@
 //! Formatting of durations, counts, lists and shell arguments for operators.
 
+use std::time::Duration;
+
 use crate::base::escape::escape;
 
 const SECOND: u64 = 1_000;
@@ -8,8 +10,9 @@ const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
 
 /// Formats a duration, such as `0.4 s`, `41 s`, `6 min`, `3 h` or `61 days`.
-pub fn format_duration(ms: u64) -> String {
-    let rounded = |unit: u64| (ms + unit / 2) / unit;
+pub fn format_duration(time: Duration) -> String {
+    let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let rounded = |unit: u64| ms.saturating_add(unit / 2) / unit;
     match ms {
         0..SECOND if !ms.is_multiple_of(100) => format!("{ms} ms"),
         0..10_000 => format!("{}.{} s", ms / SECOND, ms % SECOND / 100),
@@ -72,7 +75,9 @@ mod tests {
 
     #[test]
     fn values_are_formatted_compactly() {
-        let spans = [7, 400, 2_700, 41_000, 6 * MINUTE, 5 * HOUR, 61 * DAY].map(format_duration);
+        let spans = [7, 400, 2_700, 41_000, 6 * MINUTE, 5 * HOUR, 61 * DAY]
+            .map(Duration::from_millis)
+            .map(format_duration);
         assert_eq!(spans, ["7 ms", "0.4 s", "2.7 s", "41 s", "6 min", "5 h", "61 days"]);
         assert_eq!([list(["a"]), list(["a", "b", "c"]), list([])], ["a", "a, b and c", ""]);
         assert_eq!([count(1, "write"), count(2, "write")], ["1 write", "2 writes"]);

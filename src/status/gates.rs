@@ -5,47 +5,55 @@
 //! source is the ledger. It records the holder of each lease, even if that holder is a client, but
 //! not whether the holder has opened its gate. Whatever neither source shows is listed as unknown.
 
+use std::time::Duration;
+
 use super::alerts::AlertLevel;
-use super::view::GateRow;
-use crate::node::LedgerLease;
+use super::view::{GateRow, ObservedPhase, PhaseReason};
+use crate::gate::GatePhase;
 use crate::node::reported::ReportedGate;
+use crate::node::{LeaseState, LedgerLease};
 
 /// Converts a gate that `node` has reported.
 pub(super) fn reported_row(node: &str, gate: &ReportedGate) -> GateRow {
-    let min_remaining_ms = gate.recent_min_remaining_us.map(|us| us / 1_000);
-    let is_open = gate.phase == "open";
+    let phase = match gate.phase {
+        Some(GatePhase::Open) => ObservedPhase::Open,
+        Some(GatePhase::Draining) => ObservedPhase::Draining,
+        Some(GatePhase::Closed) => ObservedPhase::Closed,
+        None => ObservedPhase::Unknown,
+    };
+    let is_late = gate.recent_min_remaining.is_some_and(|lowest| lowest < gate.ttl / 3);
     GateRow {
         name: gate.name.clone(),
-        node: node.to_owned(),
-        phase: gate.phase.clone(),
-        lease: "unknown".to_owned(),
-        reason: gate.reason.clone(),
-        epoch: gate.epoch,
-        remaining_ms: gate.remaining_ms,
-        ttl_ms: gate.ttl_ms,
+        node: Some(node.to_owned()),
+        phase,
+        lease: LeaseState::Unknown,
+        reason: gate.reason.map(PhaseReason::Denied),
+        epoch: (gate.epoch != 0).then_some(gate.epoch),
+        remaining: gate.remaining,
+        ttl: (!gate.ttl.is_zero()).then_some(gate.ttl),
         in_flight: Some(gate.in_flight),
         rejected_1h: Some(gate.rejected_1h),
         rejected_recent: gate.rejected_recent,
         passed_recent: gate.passed_recent,
-        min_remaining_ms,
-        mode: gate.mode.clone(),
-        renewal_late: is_open && min_remaining_ms.is_some_and(|lowest| lowest < gate.ttl_ms / 3),
+        min_remaining: gate.recent_min_remaining,
+        mode: gate.mode,
+        renewal_late: phase == ObservedPhase::Open && is_late,
         ..GateRow::default()
     }
 }
 
-/// Returns the row for a gate that was open when its member last responded, `age_ms` ago.
-pub(super) fn last_seen_row(gate: &GateRow, age_ms: u64) -> GateRow {
+/// Returns the row for a gate that was open when its member last responded, `age` ago.
+pub(super) fn last_seen_row(gate: &GateRow, age: Duration) -> GateRow {
     GateRow {
         name: gate.name.clone(),
         node: gate.node.clone(),
-        phase: "unknown".to_owned(),
-        lease: "unknown".to_owned(),
-        reason: Some("unreachable".to_owned()),
+        phase: ObservedPhase::Unknown,
+        lease: LeaseState::Unknown,
+        reason: Some(PhaseReason::Unreachable),
         epoch: gate.epoch,
-        remaining_ms: gate.remaining_ms.saturating_sub(age_ms),
-        ttl_ms: gate.ttl_ms,
-        mode: gate.mode.clone(),
+        remaining: gate.remaining.saturating_sub(age),
+        ttl: gate.ttl,
+        mode: gate.mode,
         ..GateRow::default()
     }
 }
@@ -64,7 +72,7 @@ pub(super) fn merge(
     }
     // The ledger supersedes what an unreachable member reported earlier.
     gates.retain(|gate| {
-        gate.phase != "unknown"
+        gate.phase != ObservedPhase::Unknown
             || gate.lease_key.is_some()
             || !leases.iter().any(|lease| lease.gate == gate.name)
     });
@@ -84,23 +92,25 @@ fn add_held_lease(gates: &mut Vec<GateRow>, lease: &LedgerLease, holder: &str, h
     // three values match, because either name can differ. A session need not be named after its
     // node, and the ledger does not know the gate's name if a granter issued the lease.
     let is_same = |gate: &GateRow| {
-        let matches = [gate.name == lease.gate, gate.node == holder, gate.epoch == lease.epoch];
+        let matches =
+            [gate.name == lease.gate, gate.node == lease.holder, gate.epoch == lease.epoch];
         gate.lease_key.is_none() && matches.into_iter().filter(|is_equal| *is_equal).count() >= 2
     };
     let mut gate = match gates.iter().position(is_same) {
         Some(at) => gates.swap_remove(at),
         None => GateRow {
             name: lease.gate.clone(),
-            node: holder.to_owned(),
-            phase: "unknown".to_owned(),
-            reason: Some(if has_quorum { "not reported" } else { "no quorum" }.to_owned()),
+            node: Some(holder.to_owned()),
+            phase: ObservedPhase::Unknown,
+            reason: Some(if has_quorum { PhaseReason::NotReported } else { PhaseReason::NoQuorum }),
             ..GateRow::default()
         },
     };
-    if gate.phase == "unknown" {
-        (gate.epoch, gate.remaining_ms) = (lease.epoch, lease.remaining_ms);
+    if gate.phase == ObservedPhase::Unknown {
+        gate.epoch = lease.epoch;
+        gate.remaining = lease.remaining;
     }
-    set_lease(&mut gate, lease, if has_quorum { "held" } else { "unknown" });
+    set_lease(&mut gate, lease, if has_quorum { LeaseState::Held } else { LeaseState::Unknown });
     gates.push(gate);
 }
 
@@ -109,19 +119,19 @@ fn add_free_lease(gates: &mut Vec<GateRow>, lease: &LedgerLease) {
     if !gates.iter().any(is_candidate) {
         gates.push(GateRow {
             name: lease.gate.clone(),
-            phase: "closed".to_owned(),
-            reason: Some("no holder".to_owned()),
+            phase: ObservedPhase::Closed,
+            reason: Some(PhaseReason::NoHolder),
             ..GateRow::default()
         });
     }
     // Skip an open gate: it must have acquired the lease after the ledger was read.
     for gate in gates.iter_mut().filter(|gate| is_candidate(gate) && !gate.is_open()) {
-        set_lease(gate, lease, "free");
+        set_lease(gate, lease, LeaseState::Free);
     }
 }
 
-fn set_lease(gate: &mut GateRow, lease: &LedgerLease, state: &str) {
-    gate.lease = state.to_owned();
+fn set_lease(gate: &mut GateRow, lease: &LedgerLease, state: LeaseState) {
+    gate.lease = state;
     gate.lease_key = Some(lease.lease_key.clone());
     gate.candidates.clone_from(&lease.candidates);
 }
@@ -131,15 +141,17 @@ fn remove_standbys(gates: &mut Vec<GateRow>) {
     let active = gates.iter().filter(|gate| gate.is_active());
     let active: Vec<String> = active.map(|gate| gate.name.clone()).collect();
     gates.retain(|gate| {
-        gate.phase != "closed" || gate.lease_key.is_some() || !active.contains(&gate.name)
+        gate.phase != ObservedPhase::Closed
+            || gate.lease_key.is_some()
+            || !active.contains(&gate.name)
     });
 }
 
 fn level(gate: &GateRow) -> AlertLevel {
-    match gate.phase.as_str() {
-        "open" if gate.renewal_late => AlertLevel::Warning,
-        "open" => AlertLevel::Ok,
-        "closed" => AlertLevel::Critical,
+    match gate.phase {
+        ObservedPhase::Open if gate.renewal_late => AlertLevel::Warning,
+        ObservedPhase::Open => AlertLevel::Ok,
+        ObservedPhase::Closed => AlertLevel::Critical,
         _ => AlertLevel::Info,
     }
 }

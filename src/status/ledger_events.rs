@@ -1,11 +1,14 @@
 //! Reads the ledger's event history and converts its timestamps to wall clock time.
 
+use std::time::Duration;
+
 use serde::Serialize;
 
-use crate::base::Result;
 use crate::base::clock::NS_PER_MS;
+use crate::base::code::code_enum;
 use crate::base::escape::escape;
 use crate::base::sync::lock;
+use crate::base::{Result, json};
 use crate::engine::LedgerReader;
 use crate::ledger::replication::GROUP_LOCK_PREFIX;
 use crate::ledger::{HistoryEntry, HistoryKind, HistoryPage, HistoryQuery};
@@ -17,6 +20,24 @@ use crate::node::event::LossReason;
 /// each log entry, so it lags between entries.
 const CLOCK_PAUSE_THRESHOLD_MS: u64 = 10_000;
 
+code_enum! {
+    /// The kind of a [`LedgerEvent`].
+    pub enum LedgerEventKind {
+        /// A grant ended without a release.
+        LockLost = "lock_lost",
+        /// A scheduled run failed.
+        RunFailed = "run_failed",
+        /// An operator requested a switchover.
+        SwitchoverRequested = "switchover_requested",
+        /// A switchover completed.
+        HandedOver = "handed_over",
+        /// A switchover did not complete.
+        SwitchoverFailed = "switchover_failed",
+        /// A replica group elected a new primary.
+        Failover = "failover",
+    }
+}
+
 /// A cluster event recorded in the ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct LedgerEvent {
@@ -26,28 +47,29 @@ pub struct LedgerEvent {
     /// time is derived from the ledger clock. An event that preceded an outage is therefore
     /// reported as later than it really was.
     pub at_ms: u64,
-    /// `lock_lost`, `run_failed`, `switchover_requested`, `handed_over`, `switchover_failed` or
-    /// `failover`.
-    pub kind: &'static str,
+    /// What happened.
+    pub kind: LedgerEventKind,
     /// Name of the lock or of the schedule, in the text form of [`escape`].
     pub name: String,
     /// Name of the session that held the lock or executed the run.
-    pub holder: String,
-    /// Fencing token of the grant or of the run; 0 for none.
-    pub token: u64,
+    pub holder: Option<String>,
+    /// Fencing token of the grant or of the run.
+    pub token: Option<u64>,
     /// A [`LossReason`] name for a lost lock, the operator's name for an operator command, and
     /// otherwise free text.
     pub reason: String,
     /// Number of further locks that the holder lost at the same time for the same reason.
     pub more: u64,
-    /// Name of the new or intended lease holder. Empty if any candidate may become the successor,
+    /// Name of the new or intended lease holder. `None` if any candidate may become the successor,
     /// or if the event does not transfer a lease.
-    pub successor: String,
-    /// Write downtime of a switchover, in microseconds. 0 for other events.
-    pub downtime_us: u64,
-    /// For a failover, an upper bound on the acknowledged writes that were lost, as a time span in
-    /// ms. `None` if an unbounded loss was accepted, or if the event is not a failover.
-    pub max_loss_ms: Option<u64>,
+    pub successor: Option<String>,
+    /// Write downtime of a switchover.
+    #[serde(rename = "downtime_us", with = "json::optional_micros")]
+    pub downtime: Option<Duration>,
+    /// For a failover, an upper bound on the acknowledged writes that were lost, as a time span.
+    /// `None` if an unbounded loss was accepted, or if the event is not a failover.
+    #[serde(rename = "max_loss_ms", with = "json::optional_millis")]
+    pub max_loss: Option<Duration>,
 }
 
 impl LedgerEvent {
@@ -109,36 +131,37 @@ impl Node {
 }
 
 fn convert_entry(entry: HistoryEntry, offset_ms: u64) -> LedgerEvent {
-    let (mut downtime_us, mut reason) = (0, entry.event.note);
-    let mut max_loss_ms = None;
+    let mut reason = entry.event.note;
+    let mut downtime = None;
+    let mut max_loss = None;
     let kind = match entry.event.kind {
         HistoryKind::Failover { max_loss_ms: bound } => {
-            max_loss_ms = bound;
-            "failover"
+            max_loss = bound.map(Duration::from_millis);
+            LedgerEventKind::Failover
         }
         HistoryKind::LockLost(cause) => {
             reason = LossReason::from(cause).as_str().to_owned();
-            "lock_lost"
+            LedgerEventKind::LockLost
         }
-        HistoryKind::RunFailed => "run_failed",
-        HistoryKind::SwitchoverRequested => "switchover_requested",
+        HistoryKind::RunFailed => LedgerEventKind::RunFailed,
+        HistoryKind::SwitchoverRequested => LedgerEventKind::SwitchoverRequested,
         HistoryKind::HandedOver { downtime_us: us } => {
-            downtime_us = us;
-            "handed_over"
+            downtime = Some(Duration::from_micros(us));
+            LedgerEventKind::HandedOver
         }
-        HistoryKind::SwitchoverFailed => "switchover_failed",
+        HistoryKind::SwitchoverFailed => LedgerEventKind::SwitchoverFailed,
     };
     LedgerEvent {
         number: entry.seq,
         at_ms: entry.clock_ms + offset_ms,
         kind,
         name: escape(entry.event.name.as_bytes()),
-        holder: entry.event.holder,
-        token: entry.event.token.0,
+        holder: (!entry.event.holder.is_empty()).then_some(entry.event.holder),
+        token: (entry.event.token.0 != 0).then_some(entry.event.token.0),
         reason,
         more: entry.coalesced,
-        successor: entry.event.successor,
-        downtime_us,
-        max_loss_ms,
+        successor: (!entry.event.successor.is_empty()).then_some(entry.event.successor),
+        downtime,
+        max_loss,
     }
 }

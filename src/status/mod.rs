@@ -13,7 +13,7 @@ mod summary;
 pub mod view;
 
 pub use self::format::format_duration;
-pub use self::ledger_events::{LedgerEvent, LedgerEvents};
+pub use self::ledger_events::{LedgerEvent, LedgerEventKind, LedgerEvents};
 pub(crate) use self::overview::next_ticks;
 pub use self::overview::{
     BusyLock, GroupOverview, LedgerOverview, NodeCallbackError, RouteOverview, ScheduleOverview,
@@ -24,20 +24,21 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use serde_json::{Value, json};
-
 use self::events::EventLine;
 use self::format::shell_quote;
 use self::view::{
-    CountsRow, GateRow, LockRow, MemberRow, MigrationRow, NextTicks, RunRow, SCHEMA, ScheduleRow,
-    ShardMap, StatusView,
+    CountsRow, GateRow, LockRow, MemberRole, MemberRow, MigrationRow, NextTicks, RunRow, SCHEMA,
+    ScheduleRow, ScheduleScope, ShardMap, StatusView, WaiterRow,
 };
-use crate::base::Config;
 use crate::base::clock::NS_PER_MS;
 use crate::base::escape::escape;
 use crate::base::sync::lock;
+use crate::base::{Config, Error, Result, Status};
+use crate::gate::GatePhase;
+use crate::net::SecurityMode;
+use crate::node::report::MemberReportResult;
 use crate::node::reported::{ReportedMember, ReportedNode};
-use crate::node::{LedgerLease, LockMode, MemberHealth, MemberReportResult, Node};
+use crate::node::{EngineKind, LedgerLease, LockMode, MemberHealth, Node};
 use crate::orchestrator::{RunScope, RunState};
 use crate::replication::{MigrationStatus, MigrationSubject};
 
@@ -70,7 +71,7 @@ struct StatusHistory {
     last_seen: BTreeMap<String, (u64, Vec<GateRow>)>,
     /// When each active alert first appeared, in Unix milliseconds. The key is the alert's rule ID,
     /// node and subject.
-    since: BTreeMap<(&'static str, String, String), u64>,
+    since: BTreeMap<(&'static str, Option<String>, Option<String>), u64>,
 }
 
 /// Holds one history for this process's status and one for the whole cluster's status.
@@ -80,28 +81,22 @@ struct StatusCache {
     cluster: Mutex<StatusHistory>,
 }
 
-/// Returns a [`StatusView`] as JSON, for this process or, if `whole_cluster` is set, for all
-/// members. Waits up to 500 ms for members to respond. The result is cached for 250 ms.
-pub fn status(node: &Node, whole_cluster: bool) -> Value {
-    serde_json::to_value(&*view(node, whole_cluster)).unwrap_or_default()
-}
-
-/// Returns up to `limit` locks whose names start with `prefix`, longest wait queue first. The JSON
-/// is `{"schema", "locks"}` on success and `{"schema", "error"}` on failure.
-pub fn locks(node: &Node, prefix: &str, limit: usize) -> Value {
+/// Returns up to `limit` locks whose names start with `prefix`, longest wait queue first.
+///
+/// # Errors
+/// [`Status::Unavailable`] if no leader is known; the common errors.
+pub fn locks(node: &Node, prefix: &str, limit: usize) -> Result<Vec<LockRow>> {
     if view(node, true).leader.is_none() {
-        let error = "cannot list the locks: no leader is known, so the local replica may be stale";
-        return json!({"schema": SCHEMA, "error": error});
+        let text = "cannot list the locks: no leader is known, so the local replica may be stale";
+        return Err(Error::new(Status::Unavailable, text));
     }
-    match node.busiest_locks(prefix.as_bytes(), limit.min(LOCKS_MAX)) {
-        Ok(locks) => {
-            json!({"schema": SCHEMA, "locks": locks.iter().map(lock_row).collect::<Vec<_>>()})
-        }
-        Err(error) => json!({"schema": SCHEMA, "error": error.message()}),
-    }
+    Ok(node.busiest_locks(prefix.as_bytes(), limit.min(LOCKS_MAX))?.iter().map(lock_row).collect())
 }
 
-/// Like [`status`], but returns the typed view instead of JSON. Every presentation of the status
+/// Returns the status of this process or, if `whole_cluster` is set, of all members. Waits up to
+/// 500 ms for members to respond. The result is cached for 250 ms.
+///
+/// Every presentation of the status
 /// derives from this view: the page, the metrics, the system tables and the `tenure` command.
 pub fn view(node: &Node, whole_cluster: bool) -> Arc<StatusView> {
     let cache = node.attached::<StatusCache>();
@@ -129,19 +124,21 @@ pub fn view_with_timeout(node: &Node, timeout: Duration) -> Arc<StatusView> {
 /// Builds a status. If `timeout` is set, queries the other members and waits that long for their
 /// reports.
 fn build(node: &Node, timeout: Option<Duration>, history: &mut StatusHistory) -> StatusView {
-    let report = node.report();
-    let own = ReportedNode::parse(serde_json::to_value(&report).unwrap_or_default());
+    let own = ReportedNode::from(node.report());
     let queries_members = timeout.is_some() && own.status.cluster.is_some();
     // `member_reports` fails if the node has stopped or the caller is inside a callback. The status
     // then covers only this process.
-    let responses = timeout.filter(|_| queries_members).and_then(|t| node.member_reports(t).ok());
+    let responses = match timeout {
+        Some(timeout) if queries_members => node.member_reports(timeout).ok(),
+        _ => None,
+    };
     let mut status = from_reports(&own, responses.as_deref(), history);
     status.whole_cluster = timeout.is_some() && (responses.is_some() || !queries_members);
     status.command = command(node, &status);
     // Read the ledger only if a leader is known. A client has no local copy of the ledger and must
     // query the cluster, and that query would block without a quorum.
     if status.leader.is_some()
-        && (queries_members || own.status.engine != "client")
+        && (queries_members || own.status.engine != EngineKind::Client)
         && let Ok(overview) = node.ledger_overview(LOCKS_SHOWN)
     {
         add_ledger(&mut status, overview);
@@ -178,16 +175,15 @@ fn from_reports(
     responses: Option<&[MemberReportResult]>,
     history: &mut StatusHistory,
 ) -> StatusView {
-    let is_client = own.status.engine == "client";
-    let mut reports: BTreeMap<String, (ReportedNode, Option<u64>)> = BTreeMap::new();
+    let is_client = own.status.engine == EngineKind::Client;
+    let mut reports: BTreeMap<String, (ReportedNode, Duration)> = BTreeMap::new();
     for response in responses.unwrap_or_default() {
         let Some(round_trip) = response.round_trip else { continue };
-        let report = response.report.clone().map(ReportedNode::parse).unwrap_or_default();
-        let rtt_us = round_trip.as_micros().try_into().unwrap_or(u64::MAX);
-        reports.insert(response.name.clone(), (report, Some(rtt_us)));
+        let report = response.report.clone().unwrap_or_default();
+        reports.insert(response.name.clone(), (report, round_trip));
     }
     if !is_client {
-        reports.insert(own.status.node_id.clone(), (own.clone(), Some(0)));
+        reports.insert(own.status.node_id.clone(), (own.clone(), Duration::ZERO));
     }
     let cluster = own.status.cluster.as_ref();
     let leader = match cluster {
@@ -205,10 +201,10 @@ fn from_reports(
     };
     let mut members = members(own, &reports, responses, leader.as_deref());
     for member in &mut members {
-        if let Some((at_ms, _)) =
-            history.last_seen.get(&member.name).filter(|_| member.is_unreachable())
+        if member.is_unreachable()
+            && let Some((at_ms, _)) = history.last_seen.get(&member.name)
         {
-            member.unreachable_ms = Some(own.now_ms.saturating_sub(*at_ms));
+            member.unreachable_for = Some(Duration::from_millis(own.now_ms.saturating_sub(*at_ms)));
         }
     }
     let gates = gate_rows(own, &reports, &members, history);
@@ -223,14 +219,16 @@ fn from_reports(
         schema: SCHEMA,
         cluster_id: cluster.map_or(&own.status.node_id, |cluster| &cluster.cluster_id).clone(),
         node_id: own.status.node_id.clone(),
-        version: own.status.version.clone(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
         oldest_release: oldest_release.map(|(_, release)| release),
-        engine: own.status.engine.clone(),
+        engine: own.status.engine,
         now_ms: own.now_ms,
         leader,
         reports_forbidden: responses.unwrap_or_default().iter().any(|member| member.forbidden),
         term: reports.values().map(|(report, _)| term(report)).max().filter(|term| *term != 0),
-        tls: cluster.and_then(|c| c.net.as_ref()).is_some_and(|net| net.security == "tls"),
+        tls: cluster
+            .and_then(|c| c.net.as_ref())
+            .is_some_and(|net| net.security == Some(SecurityMode::Tls)),
         members,
         gates,
         events: newest(events),
@@ -241,14 +239,14 @@ fn from_reports(
 /// Returns the gates of the members and of this process, and records the open ones in `history`.
 fn gate_rows(
     own: &ReportedNode,
-    reports: &BTreeMap<String, (ReportedNode, Option<u64>)>,
+    reports: &BTreeMap<String, (ReportedNode, Duration)>,
     members: &[MemberRow],
     history: &mut StatusHistory,
 ) -> Vec<GateRow> {
     let rows_of = |name: &str, report: &ReportedNode| -> Vec<GateRow> {
         report.status.gates.iter().map(|gate| gates::reported_row(name, gate)).collect()
     };
-    let is_client = own.status.engine == "client";
+    let is_client = own.status.engine == EngineKind::Client;
     let mut rows = if is_client { rows_of(&own.status.node_id, own) } else { Vec::new() };
     for (name, (report, _)) in reports {
         let reported = rows_of(name, report);
@@ -259,14 +257,14 @@ fn gate_rows(
     history.last_seen.retain(|name, _| members.iter().any(|member| member.name == *name));
     for member in members.iter().filter(|member| !reports.contains_key(&member.name)) {
         let Some((at_ms, open)) = history.last_seen.get(&member.name) else { continue };
-        let age_ms = own.now_ms.saturating_sub(*at_ms);
-        rows.extend(open.iter().map(|gate| gates::last_seen_row(gate, age_ms)));
+        let age = Duration::from_millis(own.now_ms.saturating_sub(*at_ms));
+        rows.extend(open.iter().map(|gate| gates::last_seen_row(gate, age)));
     }
     rows
 }
 
 /// Returns the gate leases from the report of the member that has applied the most log entries.
-fn ledger_leases(reports: &BTreeMap<String, (ReportedNode, Option<u64>)>) -> &[LedgerLease] {
+fn ledger_leases(reports: &BTreeMap<String, (ReportedNode, Duration)>) -> &[LedgerLease] {
     let copies = reports.values().filter_map(|(report, _)| {
         let applied_end = report.status.cluster.as_ref().map(|cluster| cluster.log.applied_end);
         Some((applied_end, report.leases.as_deref()?))
@@ -288,7 +286,7 @@ fn term(report: &ReportedNode) -> u64 {
 
 fn members(
     own: &ReportedNode,
-    reports: &BTreeMap<String, (ReportedNode, Option<u64>)>,
+    reports: &BTreeMap<String, (ReportedNode, Duration)>,
     responses: Option<&[MemberReportResult]>,
     leader: Option<&str>,
 ) -> Vec<MemberRow> {
@@ -299,43 +297,49 @@ fn members(
     let best = known.max_by_key(|report| (report.is_leader(), term(report)));
     let listed: &[ReportedMember] =
         best.and_then(|report| report.status.cluster.as_ref()).map_or(&[], |c| &c.members);
-    let newest =
-        listed.iter().filter_map(|member| member.log_end).max().filter(|_| leader.is_some());
+    let newest = if leader.is_some() {
+        listed.iter().filter_map(|member| member.log_end).max()
+    } else {
+        None
+    };
     let mut rows: Vec<MemberRow> = listed
         .iter()
         .map(|member| MemberRow {
             name: member.name.clone(),
             address: member.address.clone(),
             role: if leader == Some(&member.name) {
-                "leader"
+                MemberRole::Leader
             } else if member.voter {
-                "voter"
+                MemberRole::Voter
             } else {
-                "learner"
-            }
-            .to_owned(),
+                MemberRole::Learner
+            },
             behind: newest.zip(member.log_end).map(|(newest, end)| newest - end),
             ..MemberRow::default()
         })
         .collect();
     if rows.is_empty() {
         // No member list: this process is standalone, or has not contacted its cluster yet.
-        let own_row = |role: &str| MemberRow {
+        let own_row = |role| MemberRow {
             name: own.status.node_id.clone(),
             address: "this process".to_owned(),
-            role: role.to_owned(),
+            role,
             ..MemberRow::default()
         };
         let addresses = responses.unwrap_or_default().iter().map(|response| MemberRow {
             name: if response.name.is_empty() { &response.address } else { &response.name }.clone(),
             address: response.address.clone(),
-            role: if leader == Some(&response.name) { "leader" } else { "voter" }.to_owned(),
+            role: if leader == Some(&response.name) {
+                MemberRole::Leader
+            } else {
+                MemberRole::Voter
+            },
             ..MemberRow::default()
         });
-        rows = match (&own.status.cluster, own.status.engine.as_str()) {
-            (None, _) => vec![own_row("leader")],
-            (Some(_), "client") => addresses.collect(),
-            (Some(_), _) => vec![own_row("learner")],
+        rows = match (&own.status.cluster, own.status.engine) {
+            (None, _) => vec![own_row(MemberRole::Leader)],
+            (Some(_), EngineKind::Client) => addresses.collect(),
+            (Some(_), _) => vec![own_row(MemberRole::Learner)],
         };
     }
     let reported_health = |name: &str| match listed.iter().find(|member| member.name == name) {
@@ -348,13 +352,14 @@ fn members(
             (false, None) => MemberHealth::Unknown,
             (responds, _) => reported_health(&row.name).observed(responds),
         };
-        health.as_str().clone_into(&mut row.state);
-        let Some((report, rtt_us)) = reports.get(&row.name) else {
+        row.state = health;
+        let Some((report, round_trip)) = reports.get(&row.name) else {
             if responses.is_some() {
                 row.behind = None;
             }
             let is_own = |r: &&MemberReportResult| r.name == row.name || r.address == row.address;
-            row.error = responses.unwrap_or_default().iter().find(is_own).map(|r| r.error.clone());
+            row.error =
+                responses.unwrap_or_default().iter().find(is_own).and_then(|r| r.error.clone());
             continue;
         };
         let status = &report.status;
@@ -365,16 +370,16 @@ fn members(
             }
             _ => status.cluster.as_ref().and_then(|cluster| cluster.waiting_reason.clone()),
         };
-        row.rtt_us = *rtt_us;
-        row.fsync_p99_us = report.fsync_p99_us;
+        row.round_trip = Some(*round_trip);
+        row.fsync_p99 = report.fsync_p99;
         row.disk_full = report.disk_full;
         row.ops_listen_error = report.ops_listen_error.clone();
         row.hung_checks = report.hung_checks.clone();
         row.certificate_expires_s = net.and_then(|net| net.certificate_expires_s);
         row.reload_error = net.and_then(|net| net.reload_error.clone());
-        row.version = Some(status.version.clone()).filter(|version| !version.is_empty());
+        row.version = status.version.clone();
         row.level = status.level;
-        row.gates = status.gates.iter().filter(|gate| gate.phase == "open").count();
+        row.gates = status.gates.iter().filter(|gate| gate.phase == Some(GatePhase::Open)).count();
         row.poisoned = status.poisoned.clone();
         row.skipped_entries = status.skipped_entries;
         row.unsafe_options = status.unsafe_options.clone();
@@ -421,20 +426,25 @@ fn add_ledger(status: &mut StatusView, overview: LedgerOverview) {
 
 fn lock_row(busy: &BusyLock) -> LockRow {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let holders = &busy.contenders.holders;
     let waiters = busy.contenders.waiters.iter().take(WAITERS_SHOWN);
     let row = LockRow {
         key: escape(busy.key.as_bytes()),
-        waiters: waiters.map(|w| (w.node.clone(), text(&w.metadata), ms(w.waited))).collect(),
+        waiters: waiters
+            .map(|w| WaiterRow {
+                name: w.node.clone(),
+                metadata: text(&w.metadata),
+                waited: w.waited,
+            })
+            .collect(),
         ..LockRow::default()
     };
     let Some(first) = holders.first() else { return row };
     LockRow {
-        holder: first.node.clone(),
-        metadata: text(&first.metadata),
-        token: first.token.0,
-        mode: match first.mode {
+        holder: Some(first.node.clone()),
+        metadata: Some(text(&first.metadata)),
+        token: Some(first.token.0),
+        mode: Some(match first.mode {
             LockMode::Exclusive => "exclusive".to_owned(),
             LockMode::Shared => format!("shared by {}", holders.len()),
             LockMode::Semaphore { limit, .. } => {
@@ -444,10 +454,10 @@ fn lock_row(busy: &BusyLock) -> LockRow {
                 });
                 format!("semaphore {} of {limit}", units.sum::<u32>())
             }
-        },
-        remaining_ms: ms(first.remaining),
-        ttl_ms: ms(busy.ttl).max(ms(first.remaining)),
-        held_ms: ms(first.held_for),
+        }),
+        remaining: Some(first.remaining),
+        ttl: Some(busy.ttl.max(first.remaining)),
+        held_for: Some(first.held_for),
         ..row
     }
 }
@@ -457,15 +467,15 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
     let definition = state.definition;
     let fires = match (definition.cron.as_str(), definition.every_ms) {
         ("", 0) => "on demand".to_owned(),
-        ("", every_ms) => format!("every {}", format_duration(every_ms)),
+        ("", every_ms) => format!("every {}", format_duration(Duration::from_millis(every_ms))),
         (cron, _) => format!("{cron}, {}", definition.zone),
     };
     let scope = match definition.scope {
-        Some(RunScope::EachNode { .. }) => "each node",
-        Some(RunScope::EachTarget { .. }) => "each target",
-        Some(RunScope::Singleton) | None => "one node",
+        Some(RunScope::EachNode { .. }) => ScheduleScope::EachNode,
+        Some(RunScope::EachTarget { .. }) => ScheduleScope::EachTarget,
+        Some(RunScope::Singleton) | None => ScheduleScope::OneNode,
     };
-    let (next, far_ms) = tick_summary(next, now_ms);
+    let (next, distant_tick) = tick_summary(next, now_ms);
     let run = state.runs.iter().find(|run| run.started_ms != 0 && run.state != RunState::Due);
     let started = records.iter().rev().find(|record| record.started_ms != 0);
     let last = records.last();
@@ -475,21 +485,19 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
     let note = |note: String| if note.is_empty() { "by an operator".to_owned() } else { note };
     ScheduleRow {
         fires,
-        scope: scope.to_owned(),
+        scope,
         tasks: definition.tasks.iter().map(|task| task.name()).collect::<Vec<_>>().join(", "),
         next,
-        far_ms,
-        history: records.iter().map(|record| history_label(record.state).to_owned()).collect(),
+        distant_tick,
+        history: records.iter().map(|record| history_label(record.state)).collect(),
         last: started.map_or_else(
             || "–".to_owned(),
-            |record| {
-                format_duration(u64::try_from(record.ended_ms - record.started_ms).unwrap_or(0))
-            },
+            |record| format_duration(between(record.started_ms, record.ended_ms)),
         ),
         run: run.map(|run| RunRow {
             node: run.node.clone(),
             progress: f64::from(run.progress) / 1000.0,
-            for_ms: u64::try_from(now_ms - run.started_ms).unwrap_or(0),
+            age: between(run.started_ms, now_ms),
         }),
         paused: state.paused.map(|pause| note(pause.note)).or(disabled),
         error: last_failure.map(|record| {
@@ -497,28 +505,33 @@ fn schedule_row(overview: ScheduleOverview, now_ms: i64) -> ScheduleRow {
             let state = record.state.as_str().replace('_', " ");
             format!("{state}{on}{}: {}", record.target, record.reason)
         }),
-        last_state: last.map(|record| record.state.as_str().to_owned()).unwrap_or_default(),
+        last_state: last.map(|record| record.state),
         blocked_reason,
         id: definition.id,
     }
 }
 
 /// Maps a final run state to the coarser label shown in the history.
-fn history_label(state: RunState) -> &'static str {
+fn history_label(state: RunState) -> RunState {
     match state {
-        RunState::TimedOut | RunState::Stuck => "failed",
-        RunState::Cancelled => "skipped",
-        other => other.as_str(),
+        RunState::TimedOut | RunState::Stuck => RunState::Failed,
+        RunState::Cancelled => RunState::Skipped,
+        other => other,
     }
 }
 
-fn tick_summary(ticks: Vec<i64>, now_ms: i64) -> (NextTicks, Option<i64>) {
+/// Returns the time between two Unix times, or zero if they are out of order.
+fn between(from_ms: i64, to_ms: i64) -> Duration {
+    Duration::from_millis(u64::try_from(to_ms.saturating_sub(from_ms)).unwrap_or(0))
+}
+
+fn tick_summary(ticks: Vec<i64>, now_ms: i64) -> (NextTicks, Option<Duration>) {
     match ticks[..] {
         [first, second, ..] if ticks.len() > TICKS_SHOWN => {
-            (NextTicks::Every { every_ms: second - first }, None)
+            (NextTicks::Every { interval: between(first, second) }, None)
         }
         [first, ..] if first >= now_ms + DAY_MS => {
-            (NextTicks::Times(Vec::new()), Some(first - now_ms))
+            (NextTicks::Times(Vec::new()), Some(between(now_ms, first)))
         }
         _ => (NextTicks::Times(ticks), None),
     }
@@ -590,7 +603,7 @@ fn shard_map(routes: &RouteOverview, members: &[MemberRow]) -> ShardMap {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -608,7 +621,7 @@ mod tests {
             "events": [{"at_ms": 5, "level": "ok", "text": "The gate g opened, epoch 3."}],
             "status": {
                 "version": "0.1.0", "level": 1, "ledger_level": [1, "0.1.0"],
-                "node_id": name, "engine": "raft", "poisoned": "",
+                "node_id": name, "engine": "raft", "poisoned": null,
                 "gates": [{"name": "g", "mode": "block-write", "phase": phase, "epoch": 3,
                     "remaining_ms": 2_000, "ttl_ms": 3_000, "recent_min_remaining_us": 500_000}],
                 "cluster": {"cluster_id": "orders", "role": role, "leader": "a", "term": 4,
@@ -617,18 +630,22 @@ mod tests {
         })
     }
 
+    fn parse(report: Value) -> Option<ReportedNode> {
+        ReportedNode::parse(report.to_string().as_bytes())
+    }
+
     fn response(name: &str, report: Option<Value>) -> MemberReportResult {
         MemberReportResult {
             name: name.to_owned(),
             address: format!("{name}:1"),
             round_trip: report.as_ref().map(|_| Duration::from_micros(240)),
-            report,
+            report: report.and_then(parse),
             ..MemberReportResult::default()
         }
     }
 
     fn build_status(responses: &[MemberReportResult], history: &mut StatusHistory) -> StatusView {
-        let own = ReportedNode::parse(report("b", "follower", "closed"));
+        let own = parse(report("b", "follower", "closed")).unwrap();
         let mut status = from_reports(&own, Some(responses), history);
         status.whole_cluster = true;
         status.alerts = alerts::active_alerts(&status);
@@ -647,7 +664,15 @@ mod tests {
         let members: Vec<_> = status
             .members
             .iter()
-            .map(|m| (m.name.as_str(), m.role.as_str(), m.rtt_us, m.behind, m.gates))
+            .map(|m| {
+                (
+                    m.name.as_str(),
+                    m.role.as_str(),
+                    m.round_trip.map(|t| t.as_micros()),
+                    m.behind,
+                    m.gates,
+                )
+            })
             .collect();
         let expected = [
             ("a", "leader", Some(240), Some(0), 1),
@@ -659,8 +684,8 @@ mod tests {
             panic!("standby gates must be omitted: {:?}", status.gates)
         };
         assert_eq!(
-            (gate.node.as_str(), gate.min_remaining_ms, gate.renewal_late),
-            ("a", Some(500), true)
+            (gate.node.as_deref().unwrap(), gate.min_remaining, gate.renewal_late),
+            ("a", Some(Duration::from_millis(500)), true)
         );
         assert_eq!(status.events[0].2, "a: The gate g opened, epoch 3.");
         assert_eq!(status.oldest_release.as_deref(), Some("0.1.0"));
@@ -678,10 +703,10 @@ mod tests {
         let status = build_status(&[response("a", None), response("c", None)], &mut history);
         let states: Vec<&str> = status.members.iter().map(|m| m.state.as_str()).collect();
         assert_eq!(states, ["unreachable", "unknown", "unreachable"]);
-        assert_eq!(status.members[0].unreachable_ms, Some(0));
-        assert_eq!(status.members[2].unreachable_ms, None, "c has never responded");
+        assert_eq!(status.members[0].unreachable_for, Some(Duration::ZERO));
+        assert_eq!(status.members[2].unreachable_for, None, "c has never responded");
         assert_eq!(
-            (status.gates[0].node.as_str(), status.gates[0].phase.as_str()),
+            (status.gates[0].node.as_deref().unwrap(), status.gates[0].phase.as_str()),
             ("a", "unknown")
         );
         assert_eq!(status.alerts[0].id, "no_quorum");
@@ -697,7 +722,10 @@ mod tests {
             [response("a", Some(leader)), response("c", Some(report("c", "follower", "closed")))];
         let status = build_status(&responses, &mut StatusHistory::default());
         assert!(status.members[2].is_lagging());
-        assert_eq!((status.alerts[0].id, status.alerts[0].node.as_str()), ("member_lagging", "c"));
+        assert_eq!(
+            (status.alerts[0].id, status.alerts[0].node.as_deref().unwrap()),
+            ("member_lagging", "c")
+        );
     }
 
     #[test]
@@ -717,11 +745,14 @@ mod tests {
     #[test]
     fn frequent_ticks_are_shown_as_an_interval() {
         let every = |ms: i64| (1..=49).map(|n| n * ms).collect::<Vec<_>>();
-        let (next, far_ms) = tick_summary(every(300_000), 0);
-        assert!(matches!(next, NextTicks::Every { every_ms: 300_000 }) && far_ms.is_none());
-        let (next, far_ms) = tick_summary(vec![3 * DAY_MS], 5);
+        let (next, distant_tick) = tick_summary(every(300_000), 0);
+        assert!(
+            matches!(next, NextTicks::Every { interval } if interval == Duration::from_secs(300))
+                && distant_tick.is_none()
+        );
+        let (next, distant_tick) = tick_summary(vec![3 * DAY_MS], 5);
         assert!(matches!(next, NextTicks::Times(times) if times.is_empty()));
-        assert_eq!(far_ms, Some(3 * DAY_MS - 5));
+        assert_eq!(distant_tick, Some(Duration::from_millis(3 * DAY_MS as u64 - 5)));
     }
 
     #[test]

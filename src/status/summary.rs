@@ -3,7 +3,8 @@
 
 use super::alerts::{AlertLevel, voter_counts};
 use super::format::{count, responding_members};
-use super::view::{HealthRow, StatusView};
+use super::view::{HealthRow, ObservedPhase, StatusView};
+use crate::node::{EngineKind, LeaseState};
 
 /// The alerts that prove that writes are being rejected.
 const OUTAGES: [&str; 4] =
@@ -68,14 +69,15 @@ fn headline(status: &StatusView) -> (AlertLevel, String) {
 fn describe_gates(status: &StatusView) -> Option<String> {
     let mut counts = Vec::new();
     for (phase, is_held, label) in [
-        ("open", None, "open"),
-        ("draining", None, "draining"),
-        ("closed", None, "closed"),
-        ("unknown", Some(true), "with a lease holder that does not report its state"),
-        ("unknown", Some(false), "unknown"),
+        (ObservedPhase::Open, None, "open"),
+        (ObservedPhase::Draining, None, "draining"),
+        (ObservedPhase::Closed, None, "closed"),
+        (ObservedPhase::Unknown, Some(true), "with a lease holder that does not report its state"),
+        (ObservedPhase::Unknown, Some(false), "unknown"),
     ] {
         let gates = status.gates.iter().filter(|gate| gate.phase == phase);
-        let gates = gates.filter(|gate| is_held.is_none_or(|held| held == (gate.lease == "held")));
+        let gates = gates
+            .filter(|gate| is_held.is_none_or(|held| held == (gate.lease == LeaseState::Held)));
         counts.extend(Some(gates.count()).filter(|n| *n != 0).map(|n| format!("{n} {label}")));
     }
     (!counts.is_empty()).then(|| format!("Gates: {}.", counts.join(", ")))
@@ -84,10 +86,12 @@ fn describe_gates(status: &StatusView) -> Option<String> {
 fn describe_members(status: &StatusView) -> String {
     let voters = voter_counts(status);
     let leader = status.leader.as_deref().unwrap_or_default();
-    match status.engine.as_str() {
-        "memory" => "Standalone, in memory. State is lost when the process exits.".to_owned(),
-        "durable" => "Standalone, on disk.".to_owned(),
-        "lock_service" => "Locks are stored in an external lock service.".to_owned(),
+    match status.engine {
+        EngineKind::Memory => {
+            "Standalone, in memory. State is lost when the process exits.".to_owned()
+        }
+        EngineKind::Standalone => "Standalone, on disk.".to_owned(),
+        EngineKind::LockService => "Locks are stored in an external lock service.".to_owned(),
         _ if status.members.len() == 1 => format!("{leader} is the only member."),
         _ if !status.whole_cluster || voters.unknown != 0 => format!("{leader} is the leader."),
         _ => {

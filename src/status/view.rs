@@ -1,15 +1,21 @@
-//! JSON schema of `GET /status`. Fields may be added but are never removed. Unknown values are null
-//! or omitted.
+//! The status model. Its JSON form is the schema of `GET /status`. Fields may be added but are
+//! never removed. Unknown values are null or omitted.
 //!
 //! "This process" is the process that serves the status request.
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use super::alerts::{Alert, AlertLevel};
+use crate::base::code::code_enum;
+use crate::base::json;
 use crate::catalog::CatalogHostRow;
-use crate::node::ProcessInfo;
+use crate::gate::{DenialReason, GateMode};
+use crate::node::{EngineKind, EventLevel, LeaseState, MemberHealth, ProcessInfo};
+use crate::orchestrator::RunState;
 use crate::replication::GroupStatus;
 use crate::status::NodeCallbackError;
 
@@ -27,8 +33,8 @@ pub struct StatusView {
     pub node_id: String,
     /// Library version of this process.
     pub version: String,
-    /// Engine type: `memory`, `durable`, `raft`, `client` or `lock_service`.
-    pub engine: String,
+    /// Where this process's ledger is.
+    pub engine: EngineKind,
     /// Wall-clock time of this process, in Unix milliseconds.
     pub now_ms: u64,
     /// The oldest release that can read the ledger. The cluster cannot be downgraded below that
@@ -82,7 +88,7 @@ pub struct StatusView {
     /// Shard and replica migrations in progress.
     pub migrations: Vec<MigrationRow>,
     /// Recent events, newest first: Unix time in milliseconds, level and text.
-    pub events: Vec<(u64, String, String)>,
+    pub events: Vec<(u64, EventLevel, String)>,
 }
 
 impl StatusView {
@@ -93,7 +99,7 @@ impl StatusView {
 
     /// Returns whether this process is a member or a client of a cluster.
     pub fn is_cluster(&self) -> bool {
-        matches!(self.engine.as_str(), "raft" | "client")
+        matches!(self.engine, EngineKind::Member | EngineKind::Client)
     }
 }
 
@@ -123,6 +129,20 @@ pub struct CountsRow {
     pub last_token: Option<u64>,
 }
 
+code_enum! {
+    /// A member's role in Raft.
+    #[derive(Default)]
+    pub enum MemberRole {
+        /// The leader.
+        Leader = "leader",
+        /// A voter other than the leader.
+        #[default]
+        Voter = "voter",
+        /// A member that does not vote.
+        Learner = "learner",
+    }
+}
+
 /// A cluster member.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct MemberRow {
@@ -130,23 +150,25 @@ pub struct MemberRow {
     pub name: String,
     /// Address used by the other members.
     pub address: String,
-    /// `leader`, `voter` or `learner`.
-    pub role: String,
-    /// `healthy`, `lagging`, `unreachable`, or `unknown` if the member was not queried or there is
-    /// no leader to report on it. See [`crate::node::MemberHealth`].
-    pub state: String,
+    /// The member's role.
+    pub role: MemberRole,
+    /// Unknown if the member was not queried, or there is no leader to report on it.
+    pub state: MemberHealth,
     /// Why the member is not healthy, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// Round-trip time of the status query in microseconds, or 0 for this process.
-    pub rtt_us: Option<u64>,
-    /// Milliseconds since an unreachable member last responded.
+    /// Round-trip time of the status query, which is zero for this process.
+    #[serde(rename = "rtt_us", with = "json::optional_micros")]
+    pub round_trip: Option<Duration>,
+    /// Time since an unreachable member last responded.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub unreachable_ms: Option<u64>,
+    #[serde(rename = "unreachable_ms", with = "json::optional_millis")]
+    pub unreachable_for: Option<Duration>,
     /// Replication lag in log entries.
     pub behind: Option<u64>,
-    /// See [`crate::node::NodeReport::fsync_p99_us`].
-    pub fsync_p99_us: Option<u64>,
+    /// See [`crate::node::NodeReport::fsync_p99`].
+    #[serde(rename = "fsync_p99_us", with = "json::optional_micros")]
+    pub fsync_p99: Option<Duration>,
     /// Whether the member's disk is too full to accept new sessions and locks.
     pub disk_full: bool,
     /// Why the member cannot listen on its `ops_listen` address.
@@ -167,9 +189,9 @@ pub struct MemberRow {
     pub level: Option<u16>,
     /// Number of open gates.
     pub gates: usize,
-    /// Why the member is poisoned and rejects all calls. Empty if it is not.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub poisoned: String,
+    /// Why the member is poisoned and rejects all calls.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub poisoned: Option<String>,
     /// Number of log entries skipped because they could not be decoded.
     pub skipped_entries: u64,
     /// Unsafe options that are enabled.
@@ -182,17 +204,66 @@ pub struct MemberRow {
 impl MemberRow {
     /// Returns whether the member responded and replicates the log.
     pub fn is_healthy(&self) -> bool {
-        self.state == "healthy"
+        self.state == MemberHealth::Healthy
     }
 
     /// Returns whether the member responded, but does not replicate the log or cannot commit.
     pub fn is_lagging(&self) -> bool {
-        self.state == "lagging"
+        self.state == MemberHealth::Lagging
     }
 
     /// Returns whether the member was queried and did not respond.
     pub fn is_unreachable(&self) -> bool {
-        self.state == "unreachable"
+        self.state == MemberHealth::Unreachable
+    }
+}
+
+code_enum! {
+    /// A gate's phase, as far as this process can tell.
+    #[derive(Default)]
+    pub enum ObservedPhase {
+        /// The gate admits writes.
+        Open = "open",
+        /// The gate is waiting for its last writes to finish.
+        Draining = "draining",
+        /// The gate rejects writes.
+        Closed = "closed",
+        /// The server is unreachable, or is a client. Clients do not report their gates.
+        #[default]
+        Unknown = "unknown",
+    }
+}
+
+/// Why a gate is not open, or why its phase is unknown. `Display` writes the stable code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PhaseReason {
+    /// The gate's own reason.
+    Denied(DenialReason),
+    /// The server does not respond.
+    Unreachable,
+    /// The server holds the lease, but does not report its gates.
+    NotReported,
+    /// The ledger may be out of date.
+    NoQuorum,
+    /// No server holds the lease.
+    NoHolder,
+}
+
+impl fmt::Display for PhaseReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            PhaseReason::Denied(reason) => reason.fmt(f),
+            PhaseReason::Unreachable => f.pad("unreachable"),
+            PhaseReason::NotReported => f.pad("not reported"),
+            PhaseReason::NoQuorum => f.pad("no quorum"),
+            PhaseReason::NoHolder => f.pad("no holder"),
+        }
+    }
+}
+
+impl Serialize for PhaseReason {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        out.collect_str(self)
     }
 }
 
@@ -201,13 +272,12 @@ impl MemberRow {
 pub struct GateRow {
     /// Name of the gate.
     pub name: String,
-    /// The server that owns the gate. Empty for a lease without a holder.
-    pub node: String,
-    /// `open`, `draining`, `closed`, or `unknown` if the server is unreachable or is a client of
-    /// the cluster. Clients do not report their gates to other processes.
-    pub phase: String,
-    /// State of the lease according to the ledger: `held` (by this server), `free` or `unknown`.
-    pub lease: String,
+    /// The server that owns the gate; `None` for a lease without a holder.
+    pub node: Option<String>,
+    /// Whether the gate admits writes.
+    pub phase: ObservedPhase,
+    /// State of the lease. If it is held, this server is the holder.
+    pub lease: LeaseState,
     /// Key of the lease, if the ledger records it.
     pub lease_key: Option<String>,
     /// The first 8 servers that are waiting for the lease, in queue order.
@@ -216,13 +286,15 @@ pub struct GateRow {
     pub level: AlertLevel,
     /// Why the gate is not open, or why its phase is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub reason: Option<String>,
+    pub reason: Option<PhaseReason>,
     /// Epoch of the current or most recent lease.
-    pub epoch: u64,
-    /// Milliseconds until the lease expires, assuming no renewal after the last known one.
-    pub remaining_ms: u64,
-    /// Lease TTL in milliseconds, or 0 if it is unknown.
-    pub ttl_ms: u64,
+    pub epoch: Option<u64>,
+    /// Time until the lease expires, assuming no renewal after the last known one.
+    #[serde(rename = "remaining_ms", with = "json::millis")]
+    pub remaining: Duration,
+    /// Lease TTL, if known.
+    #[serde(rename = "ttl_ms", with = "json::optional_millis")]
+    pub ttl: Option<Duration>,
     /// Writes in flight.
     pub in_flight: Option<u64>,
     /// Writes rejected in the last hour.
@@ -231,11 +303,12 @@ pub struct GateRow {
     pub rejected_recent: u64,
     /// Writes admitted without a lease (log-only mode) in the last one to two minutes.
     pub passed_recent: u64,
-    /// The least time that was left on the lease when a renewal arrived, in milliseconds. Covers
+    /// The least time that was left on the lease when a renewal arrived. Covers
     /// the last one to two minutes.
-    pub min_remaining_ms: Option<u64>,
-    /// `block-write`, or the name of an unsafe mode. Empty if unknown.
-    pub mode: String,
+    #[serde(rename = "min_remaining_ms", with = "json::optional_millis")]
+    pub min_remaining: Option<Duration>,
+    /// The gate's mode, if known.
+    pub mode: Option<GateMode>,
     /// Whether a recent renewal arrived with less than a third of the TTL remaining.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub renewal_late: bool,
@@ -244,17 +317,17 @@ pub struct GateRow {
 impl GateRow {
     /// Returns whether the server may write.
     pub fn is_open(&self) -> bool {
-        self.phase == "open"
+        self.phase == ObservedPhase::Open
     }
 
     /// Returns whether this server is the current writer. That is the case if its gate is open or
     /// draining. If the gate's state is unknown, the server counts as the writer if it holds the
     /// lease.
     pub(super) fn is_active(&self) -> bool {
-        match self.phase.as_str() {
-            "open" | "draining" => true,
-            "unknown" => self.lease == "held",
-            _ => false,
+        match self.phase {
+            ObservedPhase::Open | ObservedPhase::Draining => true,
+            ObservedPhase::Unknown => self.lease == LeaseState::Held,
+            ObservedPhase::Closed => false,
         }
     }
 }
@@ -264,22 +337,42 @@ impl GateRow {
 pub struct LockRow {
     /// Name of the lock, in the text form of [`crate::base::escape::escape`].
     pub key: String,
-    /// The first holder, or empty if the lock is not held.
-    pub holder: String,
+    /// The first holder. Without one, the fields that describe the grant are `None` too.
+    pub holder: Option<String>,
     /// Metadata of the grant.
-    pub metadata: String,
+    pub metadata: Option<String>,
     /// Fencing token of the grant.
-    pub token: u64,
+    pub token: Option<u64>,
     /// For example `exclusive`, `shared by 4` or `semaphore 2 of 3`.
-    pub mode: String,
-    /// Remaining time of the grant in milliseconds.
-    pub remaining_ms: u64,
-    /// TTL of the grant in milliseconds.
-    pub ttl_ms: u64,
-    /// Milliseconds since the lock was granted.
-    pub held_ms: u64,
-    /// The first 100 waiters in queue order: name, metadata and milliseconds waited.
-    pub waiters: Vec<(String, String, u64)>,
+    pub mode: Option<String>,
+    /// Remaining time of the grant.
+    #[serde(rename = "remaining_ms", with = "json::optional_millis")]
+    pub remaining: Option<Duration>,
+    /// TTL of the grant.
+    #[serde(rename = "ttl_ms", with = "json::optional_millis")]
+    pub ttl: Option<Duration>,
+    /// Time since the lock was granted.
+    #[serde(rename = "held_ms", with = "json::optional_millis")]
+    pub held_for: Option<Duration>,
+    /// The first 100 waiters, in queue order.
+    pub waiters: Vec<WaiterRow>,
+}
+
+/// A request that waits for a lock. In JSON, it is `[name, metadata, milliseconds waited]`.
+#[derive(Clone, Debug)]
+pub struct WaiterRow {
+    /// Name of the session.
+    pub name: String,
+    /// Metadata of the request.
+    pub metadata: String,
+    /// Time since the request was queued.
+    pub waited: Duration,
+}
+
+impl Serialize for WaiterRow {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        (&self.name, &self.metadata, self.waited.as_millis() as u64).serialize(out)
+    }
 }
 
 /// A schedule's upcoming ticks.
@@ -290,8 +383,9 @@ pub enum NextTicks {
     Times(Vec<i64>),
     /// Used for a schedule with too many ticks per day to list.
     Every {
-        /// Interval between ticks in milliseconds.
-        every_ms: i64,
+        /// Interval between ticks.
+        #[serde(rename = "every_ms", with = "json::millis")]
+        interval: Duration,
     },
 }
 
@@ -302,8 +396,21 @@ pub struct RunRow {
     pub node: String,
     /// Progress from 0 to 1.
     pub progress: f64,
-    /// Milliseconds since the run started.
-    pub for_ms: u64,
+    /// Time since the run started.
+    #[serde(rename = "for_ms", with = "json::millis")]
+    pub age: Duration,
+}
+
+code_enum! {
+    /// Where a schedule runs at each tick.
+    pub enum ScheduleScope {
+        /// Once in the cluster.
+        OneNode = "one node",
+        /// Once on every worker.
+        EachNode = "each node",
+        /// Once for every target.
+        EachTarget = "each target",
+    }
 }
 
 /// A schedule.
@@ -313,17 +420,18 @@ pub struct ScheduleRow {
     pub id: String,
     /// Human-readable description of when the schedule fires.
     pub fires: String,
-    /// `one node`, `each node` or `each target`.
-    pub scope: String,
+    /// How many runs each tick starts.
+    pub scope: ScheduleScope,
     /// Comma-separated task names.
     pub tasks: String,
     /// Upcoming ticks.
     pub next: NextTicks,
-    /// Milliseconds until the next tick, if it is more than a day away.
+    /// Time until the next tick, if it is more than a day away.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub far_ms: Option<i64>,
+    #[serde(rename = "far_ms", with = "json::optional_millis")]
+    pub distant_tick: Option<Duration>,
     /// Results of recent runs, oldest first: `succeeded`, `failed`, `lost`, `missed` or `skipped`.
-    pub history: Vec<String>,
+    pub history: Vec<RunState>,
     /// Human-readable duration of the last run that started.
     pub last: String,
     /// The active run, if any.
@@ -335,11 +443,11 @@ pub struct ScheduleRow {
     /// The last run's error, if it did not succeed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// Exact final state of the last run, such as `timed_out` or `stuck`. Empty if there is none.
-    pub last_state: String,
-    /// Why no worker can execute the schedule's runs. Empty if one can.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub blocked_reason: String,
+    /// Exact final state of the last run.
+    pub last_state: Option<RunState>,
+    /// Why no worker can execute the schedule's runs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub blocked_reason: Option<String>,
 }
 
 /// The placement of shards on nodes, which the status page draws as a grid. Each column is one

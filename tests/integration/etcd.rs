@@ -148,7 +148,7 @@ fn manual(seconds: u64) -> LockOptions {
 fn locks_are_exclusive_and_tokens_increase() {
     let server = Server::start();
     let (a, b) = (server.node("a").unwrap(), server.node("b").unwrap());
-    assert_eq!(a.status().engine, "lock_service");
+    assert_eq!(a.status().engine.as_str(), "lock_service");
     assert!(a.status().unsafe_options.is_empty(), "{:?}", a.status().unsafe_options);
     let (one, two) = (a.session(), b.session());
     let options = LockOptions::default();

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tenure::base::{Clock, Config, Status, SystemClock, Token};
 use tenure::gate::Verdict;
-use tenure::node::{Gate, LockOptions, Node, Renew, Session};
+use tenure::node::{ClusterRole, Gate, LockOptions, Node, Renew, Session};
 
 use super::{BenchResult, bench_error, latencies};
 
@@ -30,7 +30,9 @@ pub fn run(settings: &[&str]) -> BenchResult<()> {
                 node.wait_ready(TIMEOUT)?;
                 "ok".to_owned()
             }
-            ["is-leader"] => node.status().cluster.is_some_and(|c| c.role == "leader").to_string(),
+            ["is-leader"] => {
+                node.status().cluster.is_some_and(|c| c.role == ClusterRole::Leader).to_string()
+            }
             ["pairs", clients, seconds] => pairs(&node, clients.parse()?, seconds.parse()?)?,
             ["handoff", waiters, count] => handoff(&node, waiters.parse()?, count.parse()?)?,
             ["renewals", clients, seconds] => renewals(&node, clients.parse()?, seconds.parse()?)?,

@@ -88,7 +88,7 @@ impl Node {
         };
         let open = || http::open(&config, open);
         let node = guard(py, |_| (), || py.detach(open))?;
-        let engine = node.status().engine;
+        let engine = node.status().engine.as_str();
         Ok(Node { inner: ForkSafe::new(node), number, engine, watched: AtomicBool::new(false) })
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::directory::DirectoryMirror;
-use super::service::{PeerService, PeerSettings};
+use super::service::{GossipStatus, PeerService, PeerSettings};
 use super::settings::GossipSettings;
 use crate::base::change_feed::{ChangeFeed, FeedItem, FeedReadyCallback};
 use crate::base::sync::lock;
@@ -208,7 +208,7 @@ impl NodePeers {
     }
 
     /// See [`PeerService::status`].
-    pub(in crate::node) fn status(&self) -> serde_json::Value {
+    pub(in crate::node) fn status(&self) -> GossipStatus {
         self.service.status()
     }
 

@@ -12,5 +12,5 @@ pub use self::api::NodePeer;
 pub(crate) use self::api::NodePeers;
 #[cfg(test)]
 pub(crate) use self::directory::HostList;
-pub use self::service::{PeerService, PeerSettings, PeerSubscriber};
+pub use self::service::{GossipStatus, PeerService, PeerSettings, PeerSubscriber};
 pub(super) use self::settings::GossipSettings;

@@ -8,7 +8,6 @@
 use std::sync::{Arc, Mutex, mpsc as channel};
 use std::time::Duration;
 
-use serde_json::{Value, json};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
@@ -82,6 +81,29 @@ struct PeerServiceCore {
     clock: Arc<dyn Clock>,
     refresh_directory: Box<dyn Fn() + Send + Sync>,
     on_unreachable: Box<dyn Fn(&str) + Send + Sync>,
+}
+
+/// The gossip section of a node's status.
+#[derive(Clone, Debug, serde::Serialize)]
+pub struct GossipStatus {
+    /// Revision of the peer list.
+    pub rev: u64,
+    /// IDs of the installed keys.
+    pub keys: Vec<u32>,
+    /// ID of the key that encrypts outgoing datagrams.
+    pub key: Option<u32>,
+    /// Whether the peer list contains this process.
+    pub listing: OwnListing,
+    /// This process's own health score; lower is better.
+    pub health: u64,
+    /// Number of datagrams sent.
+    pub sent: u64,
+    /// Number of datagrams received.
+    pub received: u64,
+    /// Number of datagrams dropped, by reason.
+    pub dropped: std::collections::BTreeMap<&'static str, u64>,
+    /// Number of updates about peers that were ignored.
+    pub skipped_claims: u64,
 }
 
 /// A process's gossip service. Thread-safe. Dropping it stops gossip.
@@ -194,24 +216,19 @@ impl PeerService {
 
     /// Returns the gossip status for monitoring: directory revision, key IDs, registration state,
     /// local health (0 is best), and counts of datagrams sent, received and dropped (by reason).
-    pub fn status(&self) -> Value {
+    pub fn status(&self) -> GossipStatus {
         let state = lock(&self.core.state);
-        let listing = match state.detector.listing() {
-            OwnListing::Missing => "missing",
-            OwnListing::Listed => "listed",
-            OwnListing::Replaced => "replaced",
-        };
-        json!({
-            "rev": state.detector.rev(),
-            "keys": state.sealer.key_ids(),
-            "key": state.sealer.key_in_use(),
-            "listing": listing,
-            "health": state.detector.health(),
-            "sent": state.sent,
-            "received": state.received,
-            "dropped": state.drops.counts(),
-            "skipped_claims": state.detector.skipped_updates(),
-        })
+        GossipStatus {
+            rev: state.detector.rev(),
+            keys: state.sealer.key_ids(),
+            key: state.sealer.key_in_use(),
+            listing: state.detector.listing(),
+            health: state.detector.health(),
+            sent: state.sent,
+            received: state.received,
+            dropped: state.drops.counts(),
+            skipped_claims: state.detector.skipped_updates(),
+        }
     }
 
     /// Announces this process's departure to some peers, closes the socket and drops the

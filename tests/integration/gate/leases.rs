@@ -372,7 +372,7 @@ fn operator_switchover_transfers_the_lease() {
     // The former holder is a candidate again.
     v.advance(20);
     let leases = v.node.gate_leases().unwrap();
-    assert_eq!((leases[0].gate.as_str(), leases[0].state), ("master", "held"));
+    assert_eq!((leases[0].gate.as_str(), leases[0].state.as_str()), ("master", "held"));
     assert_eq!(leases[0].candidates, ["n1"]);
 }
 

@@ -331,7 +331,7 @@ fn closed_node_fails_waiters_and_rejects_calls() {
     v.node.close(*LIMIT).unwrap();
     assert!(rx.recv_timeout(*LIMIT).unwrap().is_err(), "closing the node fails the wait");
     assert_eq!(s.release(b"k", token).unwrap_err().status(), Status::Closed);
-    assert_eq!(v.node.status().state, "closed");
+    assert_eq!(v.node.status().state.as_str(), "closed");
 }
 
 #[test]
@@ -346,7 +346,7 @@ fn poisoned_node_rejects_calls_and_emits_one_event() {
     assert_eq!(e.status(), Status::Poisoned);
     assert!(e.message().contains("injected failure"));
     assert_eq!(
-        (v.node.status().state, v.node.status().poisoned.as_str()),
+        (v.node.status().state.as_str(), v.node.status().poisoned.unwrap().as_str()),
         ("poisoned", "injected failure")
     );
     let events = v.take_events();
@@ -372,7 +372,7 @@ fn forked_child_cannot_use_the_parent_node() {
                     .session()
                     .release(b"k", grant)
                     .is_err_and(|e| e.status() == Status::Forked)
-                    && node.status().state == "forked"
+                    && node.status().state.as_str() == "forked"
                     && node.close(*LIMIT).is_err_and(|e| e.status() == Status::Forked);
                 let fresh = Node::open(&stall_tolerant())
                     .and_then(|n| n.session().try_acquire_token(b"k", &auto(60_000)));

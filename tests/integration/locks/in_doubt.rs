@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use tenure::base::{Config, Result, Status};
-use tenure::node::{Grant, LockOptions, Node, Renew};
+use tenure::node::{ClusterRole, Grant, LockOptions, Node, Renew};
 use tenure::orchestrator::{Handler, OrchestratorOptions, RunNow, Stop, TaskContext};
 
 use crate::real_time::unique_address;
@@ -52,7 +52,7 @@ impl TwoMembers {
         let nodes = [0, 1].map(|i| self.open(i));
         nodes.iter().for_each(|node| node.wait_ready(*LIMIT).unwrap());
         let leader = wait_until("a leader", || {
-            nodes.iter().position(|node| node.status().cluster.unwrap().role == "leader")
+            nodes.iter().position(|node| node.status().cluster.unwrap().role == ClusterRole::Leader)
         });
         (nodes.map(Some), leader, 1 - leader)
     }

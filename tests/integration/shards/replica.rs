@@ -172,9 +172,12 @@ fn furthest_replica_takes_over_after_a_crash() {
         assert!(c.host.records("g").starts_with(&acknowledged));
         wait_until("b follows c", || b.host.records("g") == c.host.records("g"));
         let events = cluster.member.ledger_events(0).unwrap().events;
-        let event = events.iter().find(|event| event.kind == "failover").unwrap();
+        let event = events.iter().find(|event| event.kind.as_str() == "failover").unwrap();
         let bound_ms = if mode == "sync" { 0 } else { 5_000 + scaled_ms(30_000) };
-        assert_eq!((event.successor.as_str(), event.max_loss_ms), ("c", Some(bound_ms)));
+        assert_eq!(
+            (event.successor.as_deref(), event.max_loss),
+            (Some("c"), Some(Duration::from_millis(bound_ms)))
+        );
     }
 }
 
@@ -245,7 +248,7 @@ fn drain_and_close_switch_over() {
         drop(a.begin_write());
         assert!(a.host.records("g").starts_with(&acknowledged));
         let events = cluster.member.ledger_events(0).unwrap().events;
-        let kinds: Vec<_> = events.iter().map(|event| event.kind).collect();
+        let kinds: Vec<_> = events.iter().map(|event| event.kind.as_str()).collect();
         assert_eq!(kinds, ["handed_over", "handed_over"], "{mode}");
     }
 }

@@ -45,21 +45,27 @@ pub fn run(args: &Args, context: &Context) -> Result<Exit> {
         for event in page.events.drain(skipped..).map(escape_names) {
             out.value(&event, line(&event))?;
         }
-        if let Some(error) = page.error.as_ref().filter(|_| page.error != last_error) {
+        if let Some(error) = page.error.as_ref()
+            && page.error != last_error
+        {
             out.error("UNAVAILABLE", format_args!("cannot read lock and run events: {error}"));
         }
         let Some(watch) = &watch else {
             return Ok(if page.error.is_some() { Exit::UNAVAILABLE } else { Exit::SUCCESS });
         };
-        (after, limit, last_error) = (page.last, usize::MAX, page.error);
+        after = page.last;
+        limit = usize::MAX;
+        last_error = page.error;
         watch.next(Some(POLL_INTERVAL))?;
     }
 }
 
 /// Escapes the node IDs in an event. The event's text and lock key are already escaped.
 fn escape_names(mut event: ClusterEvent) -> ClusterEvent {
-    let names = match &mut event {
-        ClusterEvent::Ledger { event, .. } => vec![&mut event.holder, &mut event.successor],
+    let names: Vec<&mut String> = match &mut event {
+        ClusterEvent::Ledger { event, .. } => {
+            event.holder.iter_mut().chain(&mut event.successor).collect()
+        }
         ClusterEvent::Member(event) => event.member.iter_mut().collect(),
     };
     for name in names {

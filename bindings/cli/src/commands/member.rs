@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::json;
 use tenure::base::interrupt::receive_within;
 use tenure::base::{Status, process};
-use tenure::node::Node;
+use tenure::node::{MemberHealth, Node};
 use tenure::status::alerts::voter_counts;
 use tenure::status::view::{MemberRow, StatusView};
 
@@ -110,7 +110,9 @@ pub fn print_table(view: &StatusView, out: &Output) -> Result<()> {
 /// only to clients that may read all keys.
 pub fn summary(view: &StatusView) -> String {
     let (members, total) = (view.members.iter(), view.members.len());
-    if view.leader.is_some() && view.members.iter().all(|member| member.state != "unknown") {
+    if view.leader.is_some()
+        && view.members.iter().all(|member| member.state != MemberHealth::Unknown)
+    {
         format!("{} of {total} members healthy", members.filter(|m| m.is_healthy()).count())
     } else {
         format!("{} of {total} members reachable", members.filter(|m| !m.is_unreachable()).count())
@@ -151,7 +153,8 @@ pub fn are_all_healthy(view: &StatusView) -> bool {
 fn is_health_unknown(view: &StatusView) -> bool {
     // A client without the read permission never learns the members' health, so for that client
     // reachable members are a success.
-    !view.reports_forbidden && view.members.iter().any(|member| member.state == "unknown")
+    !view.reports_forbidden
+        && view.members.iter().any(|member| member.state == MemberHealth::Unknown)
 }
 
 /// Returns the cause and a remedy when the cluster has no known leader.
@@ -177,21 +180,21 @@ mod tests {
     #[test]
     fn unknown_health_is_a_failure_unless_the_client_may_not_read_it() {
         for (state, reports_forbidden, expected) in [
-            ("healthy", false, Exit::SUCCESS),
-            ("lagging", false, Exit::FAILURE),
-            ("unreachable", false, Exit::FAILURE),
-            ("unknown", false, Exit::FAILURE),
-            ("unknown", true, Exit::SUCCESS),
-            ("unreachable", true, Exit::FAILURE),
+            (MemberHealth::Healthy, false, Exit::SUCCESS),
+            (MemberHealth::Lagging, false, Exit::FAILURE),
+            (MemberHealth::Unreachable, false, Exit::FAILURE),
+            (MemberHealth::Unknown, false, Exit::FAILURE),
+            (MemberHealth::Unknown, true, Exit::SUCCESS),
+            (MemberHealth::Unreachable, true, Exit::FAILURE),
         ] {
             let view = StatusView {
                 leader: Some("a".to_owned()),
-                members: vec![MemberRow { state: state.to_owned(), ..MemberRow::default() }],
+                members: vec![MemberRow { state, ..MemberRow::default() }],
                 reports_forbidden,
                 ..StatusView::default()
             };
             let exit = report_problems(&view, &Output::new(false));
-            assert_eq!(exit, expected, "{state}, forbidden: {reports_forbidden}");
+            assert_eq!(exit, expected, "{state:?}, forbidden: {reports_forbidden}");
         }
     }
 }

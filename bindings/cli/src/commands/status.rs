@@ -58,18 +58,19 @@ pub fn escape_names(view: Arc<StatusView>) -> StatusView {
     let mut names: Vec<&mut String> = view.leader.iter_mut().collect();
     names.extend(view.members.iter_mut().map(|member| &mut member.name));
     for gate in &mut view.gates {
-        names.extend([&mut gate.name, &mut gate.node].into_iter().chain(&mut gate.candidates));
+        names
+            .extend([&mut gate.name].into_iter().chain(&mut gate.node).chain(&mut gate.candidates));
     }
     for lock in &mut view.locks {
-        names.push(&mut lock.holder);
-        names.extend(lock.waiters.iter_mut().map(|(waiter, ..)| waiter));
+        names.extend(&mut lock.holder);
+        names.extend(lock.waiters.iter_mut().map(|waiter| &mut waiter.name));
     }
     for schedule in &mut view.schedules {
         names.push(&mut schedule.id);
         names.extend(schedule.run.as_mut().map(|run| &mut run.node));
     }
     for alert in &mut view.alerts {
-        names.extend([&mut alert.node, &mut alert.subject]);
+        names.extend(alert.node.iter_mut().chain(&mut alert.subject));
     }
     for name in names {
         *name = escape(name.as_bytes());
@@ -91,7 +92,14 @@ struct Report<'a> {
     /// Session and lock counts per client. The field is omitted unless `--clients` is given, and is
     /// null if the cluster has no quorum.
     #[serde(skip_serializing_if = "Option::is_none")]
-    clients: Option<Option<Vec<Value>>>,
+    clients: Option<Option<Vec<ClientRow>>>,
+}
+
+#[derive(Serialize)]
+struct ClientRow {
+    client: Name,
+    sessions: u64,
+    locks: u64,
 }
 
 pub fn run(args: &Args, context: &Context) -> Result<Exit> {
@@ -125,9 +133,11 @@ fn is_critical(view: &StatusView) -> bool {
     view.alerts.iter().any(|alert| alert.level == AlertLevel::Critical)
 }
 
-fn client_rows(node: &Node) -> Result<Vec<Value>> {
-    let rows = node.client_usage()?.into_iter().map(|usage| {
-        json!({ "client": Name::new(usage.name), "sessions": usage.sessions, "locks": usage.locks })
+fn client_rows(node: &Node) -> Result<Vec<ClientRow>> {
+    let rows = node.client_usage()?.into_iter().map(|usage| ClientRow {
+        client: Name::new(usage.name),
+        sessions: usage.sessions,
+        locks: usage.locks,
     });
     Ok(rows.collect())
 }
@@ -135,7 +145,7 @@ fn client_rows(node: &Node) -> Result<Vec<Value>> {
 fn gate_row(gate: &GateRow) -> Value {
     json!({
         "gate": gate.name,
-        "node": (!gate.node.is_empty()).then_some(&gate.node),
+        "node": gate.node,
         "state": gate.phase,
         "lease": gate.lease,
         "epoch": gate.epoch,
@@ -178,8 +188,8 @@ fn print_health(report: &Report<'_>, out: &Output) -> Result<()> {
     }
     for alert in &view.alerts {
         out.text(format_args!("{}: {}. {}", alert.level.as_str(), alert.title, alert.text))?;
-        if !alert.fix.is_empty() {
-            out.text(format_args!("  {}", alert.fix))?;
+        if let Some(fix) = &alert.fix {
+            out.text(format_args!("  {fix}"))?;
         }
     }
     Ok(())

@@ -303,5 +303,5 @@ fn io_error_while_storing_an_epoch_poisons_the_node() {
     (0..1_000).for_each(|n| disk.schedule_fault(n, DiskFault::Errno(libc::EIO)));
     assert!(GateRegistry::activate_leases(&lease)[0].is_err());
     node.step();
-    assert_eq!(node.status().state, "poisoned");
+    assert_eq!(node.status().state.as_str(), "poisoned");
 }

@@ -16,6 +16,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::base::sync::lock;
 use crate::base::{Rng, SeededRng, SystemClock};
+use crate::gossip::OwnListing;
 use crate::gossip::{
     DetectorOptions, Directory, KeyRing, ListedHost, PeerChange, PeerState, sample_messages,
 };
@@ -119,11 +120,11 @@ impl TestPeer {
     }
 
     fn counter(&self, name: &str) -> u64 {
-        self.service.status()[name].as_u64().unwrap()
+        serde_json::json!(self.service.status())[name].as_u64().unwrap()
     }
 
     fn dropped(&self, reason: &str) -> u64 {
-        self.service.status()["dropped"][reason].as_u64().unwrap_or(0)
+        self.service.status().dropped.get(reason).copied().unwrap_or(0)
     }
 }
 
@@ -214,7 +215,7 @@ fn invalid_datagrams_are_counted_and_ignored() {
     list.register("a", &address, 3 << 24);
     list.register("b", &b.address, 7 << 24);
     list.publish([&b]);
-    wait_until("b is registered", || b.service.status()["listing"] == "listed");
+    wait_until("b is registered", || b.service.status().listing == OwnListing::Listed);
 
     let mut a = DatagramSealer::new("c", "a", 1);
     a.set_keys(&[(1, KEY)], 1);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tenure::node::{ClusterStatus, Node};
+use tenure::node::{ClusterRole, ClusterStatus, Node};
 
 use self::systemd::ServiceManager;
 use crate::context::{Context, open_node};
@@ -149,9 +149,10 @@ fn serve(
     let (mut reported, mut leader_seen) = (None, None);
     loop {
         let status = node.status();
-        let Some(cluster) = status.cluster.filter(|_| status.poisoned.is_empty()) else {
-            let message = format!("the member has stopped: {}", status.poisoned);
-            return Err(Error::failed(status.state, message));
+        let (Some(cluster), None) = (status.cluster, &status.poisoned) else {
+            let cause = status.poisoned.as_deref().unwrap_or(status.state.as_str());
+            let message = format!("the member has stopped: {cause}");
+            return Err(Error::failed(status.state.as_str(), message));
         };
         // The node's background thread checks the clock regularly, so a rising count of checks
         // shows that the thread is alive.
@@ -178,8 +179,8 @@ fn serve(
 fn shut_down(node: &Node, timeout: Duration) {
     let status = node.status();
     let has_followers =
-        |cluster: ClusterStatus| cluster.role == "leader" && cluster.members.len() > 1;
-    if status.poisoned.is_empty()
+        |cluster: ClusterStatus| cluster.role == ClusterRole::Leader && cluster.members.len() > 1;
+    if status.poisoned.is_none()
         && status.cluster.is_some_and(has_followers)
         && let Err(error) = node.transfer_leader(None)
     {

@@ -23,7 +23,7 @@ const KEY_HELP: &str =
     "[g]ates [r]eplicas [l]ocks [s]chedules [m]embers  / find  ↑↓ ⏎ queue  q quit";
 
 /// A status that is older than this is marked as stale.
-const STALE_MS: u64 = 3_000;
+const STALE_AFTER: Duration = Duration::from_secs(3);
 
 const STYLES: [(AlertLevel, Style); 4] = [
     (AlertLevel::Ok, Style::new().green()),
@@ -34,8 +34,8 @@ const STYLES: [(AlertLevel, Style); 4] = [
 
 /// Returns a whole frame, without clipping and without the parts that need a keyboard.
 pub fn plain_frame(status: &StatusView, view: View) -> Vec<String> {
-    let table = Table::new(view, status, 0);
-    let mut lines = banner(status, 0);
+    let table = Table::new(view, status, Duration::ZERO);
+    let mut lines = banner(status, Duration::ZERO);
     lines.push(String::new());
     lines.extend(table_lines(&table));
     lines.extend(note(&table));
@@ -96,14 +96,13 @@ impl Screen {
 
     /// Draws a status that was received `age` ago.
     pub fn draw(&mut self, frame: &mut Frame<'_>, status: &StatusView, age: Duration) {
-        let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        let table = self.filtered(Table::new(self.view, status, age_ms));
+        let table = self.filtered(Table::new(self.view, status, age));
         let selected = self.selection.selected().unwrap_or(0);
         self.selection.select(table.rows.len().checked_sub(1).map(|last| selected.min(last)));
 
         // The alerts and the queue each get at most a third of the screen.
         let third = usize::from(frame.area().height / 3).max(1);
-        let (mut above, mut rows) = (banner(status, age_ms), table_lines(&table));
+        let (mut above, mut rows) = (banner(status, age), table_lines(&table));
         above.truncate(third);
         above.extend([String::new(), rows.remove(0)]);
         let mut below = Vec::from_iter(note(&table));
@@ -160,15 +159,18 @@ impl Screen {
 }
 
 /// Returns the health summary and one line for each alert.
-fn banner(status: &StatusView, age_ms: u64) -> Vec<String> {
+fn banner(status: &StatusView, age: Duration) -> Vec<String> {
     let health = &status.health;
     let mut headline =
         format!("{}  {} {}", status.cluster_id, shape(health.level), health.headline);
-    if age_ms > STALE_MS {
-        headline += &format!("  (no response for {})", format_duration(age_ms));
+    if age > STALE_AFTER {
+        headline += &format!("  (no response for {})", format_duration(age));
     }
     let alerts = status.alerts.iter();
-    let alerts = alerts.map(|a| format!("  {} {}: {}", shape(a.level), a.title, a.fix));
+    let alerts = alerts.map(|alert| match &alert.fix {
+        Some(fix) => format!("  {} {}: {fix}", shape(alert.level), alert.title),
+        None => format!("  {} {}", shape(alert.level), alert.title),
+    });
     [headline].into_iter().chain(alerts).collect()
 }
 
@@ -191,8 +193,8 @@ fn note(table: &Table) -> Option<String> {
 
 fn queue(lock: &LockRow) -> Vec<String> {
     let mut lines = vec![String::new(), format!("waiters for {}:", lock.key)];
-    for ((waiter, _, waited_ms), number) in lock.waiters.iter().zip(1..) {
-        lines.push(format!("  {number}. {waiter}  {}", format_duration(*waited_ms)));
+    for (waiter, number) in lock.waiters.iter().zip(1..) {
+        lines.push(format!("  {number}. {}  {}", waiter.name, format_duration(waiter.waited)));
     }
     if lock.waiters.is_empty() {
         lines.push("  none".to_owned());

@@ -1,7 +1,9 @@
 //! The table that each view of `tenure top` shows.
 
 use std::fmt::Display;
+use std::time::Duration;
 
+use tenure::node::MemberHealth;
 use tenure::replication::{GroupStatus, ReplicaState, ReplicaStatus};
 use tenure::status::alerts::AlertLevel;
 use tenure::status::format_duration;
@@ -32,8 +34,8 @@ pub struct Table {
 }
 
 impl Table {
-    /// Builds the table of `view` from a status that is `age_ms` old.
-    pub fn new(view: View, status: &StatusView, age_ms: u64) -> Table {
+    /// Builds the table of `view` from a status that is `age` old.
+    pub fn new(view: View, status: &StatusView, age: Duration) -> Table {
         match view {
             View::Gates => Table {
                 subject: "gates",
@@ -47,7 +49,7 @@ impl Table {
                     "REJECTED/H",
                     "REASON",
                 ],
-                rows: status.gates.iter().map(|gate| gate_row(gate, age_ms)).collect(),
+                rows: status.gates.iter().map(|gate| gate_row(gate, age)).collect(),
                 is_complete: status.ledger_known,
             },
             View::Replicas => Table {
@@ -59,7 +61,7 @@ impl Table {
             View::Locks => Table {
                 subject: "locks",
                 columns: &["LOCK", "HOLDER", "HELD", "TOKEN", "WAITERS", "METADATA"],
-                rows: status.locks.iter().map(|lock| lock_row(lock, age_ms)).collect(),
+                rows: status.locks.iter().map(|lock| lock_row(lock, age)).collect(),
                 is_complete: status.ledger_known,
             },
             View::Schedules => Table {
@@ -89,26 +91,24 @@ pub fn shape(level: AlertLevel) -> char {
     }
 }
 
-fn gate_row(gate: &GateRow, age_ms: u64) -> Vec<String> {
-    let remaining_ms = gate.remaining_ms.saturating_sub(age_ms);
+fn gate_row(gate: &GateRow, age: Duration) -> Vec<String> {
+    let remaining = gate.remaining.saturating_sub(age);
     vec![
         gate.name.clone(),
-        or_dash(non_empty(&gate.node)),
+        or_dash(gate.node.as_ref()),
         format!("{} {}", shape(gate.level), gate.phase),
-        gate.lease.clone(),
-        format!("{}{}", bar(remaining_ms, gate.ttl_ms), format_duration(remaining_ms)),
+        gate.lease.to_string(),
+        format!("{}{}", bar(remaining, gate.ttl), format_duration(remaining)),
         or_dash(gate.in_flight),
         or_dash(gate.rejected_1h),
-        gate.reason.clone().unwrap_or_default(),
+        gate.reason.map(|reason| reason.to_string()).unwrap_or_default(),
     ]
 }
 
-/// Draws the remaining fraction of a TTL, or nothing if the TTL is unknown (zero).
-fn bar(remaining_ms: u64, ttl_ms: u64) -> String {
-    if ttl_ms == 0 {
-        return String::new();
-    }
-    let share = (remaining_ms as f64 / ttl_ms as f64).min(1.0);
+/// Draws the remaining fraction of a TTL, or nothing if the TTL is unknown.
+fn bar(remaining: Duration, ttl: Option<Duration>) -> String {
+    let Some(ttl) = ttl else { return String::new() };
+    let share = remaining.div_duration_f64(ttl).min(1.0);
     let filled = (share * BAR_WIDTH as f64).round() as usize;
     format!("{}{} ", "█".repeat(filled), "░".repeat(BAR_WIDTH - filled))
 }
@@ -136,46 +136,41 @@ fn replica_row(status: &GroupStatus, replica: &ReplicaStatus) -> Vec<String> {
     ]
 }
 
-fn lock_row(lock: &LockRow, age_ms: u64) -> Vec<String> {
-    let holder = non_empty(&lock.holder);
+fn lock_row(lock: &LockRow, age: Duration) -> Vec<String> {
     vec![
         lock.key.clone(),
-        or_dash(holder),
-        or_dash(holder.map(|_| format_duration(lock.held_ms + age_ms))),
-        or_dash(holder.map(|_| lock.token)),
+        or_dash(lock.holder.as_ref()),
+        or_dash(lock.held_for.map(|held| format_duration(held + age))),
+        or_dash(lock.token),
         lock.waiters.len().to_string(),
-        lock.metadata.clone(),
+        lock.metadata.clone().unwrap_or_default(),
     ]
 }
 
 fn schedule_row(schedule: &ScheduleRow) -> Vec<String> {
     let state = match &schedule.run {
         Some(run) => format!("running on {}", run.node),
-        None => or_dash(non_empty(&schedule.last_state)),
+        None => or_dash(schedule.last_state.map(|state| state.as_str())),
     };
     let note = schedule.paused.as_ref().or(schedule.error.as_ref());
-    let note = note.unwrap_or(&schedule.blocked_reason).clone();
+    let note = note.or(schedule.blocked_reason.as_ref()).cloned().unwrap_or_default();
     vec![schedule.id.clone(), schedule.fires.clone(), state, schedule.last.clone(), note]
 }
 
 fn member_row(member: &MemberRow) -> Vec<String> {
-    let level = match member.state.as_str() {
-        "healthy" => AlertLevel::Ok,
-        "unknown" => AlertLevel::Info,
+    let level = match member.state {
+        MemberHealth::Healthy => AlertLevel::Ok,
+        MemberHealth::Unknown => AlertLevel::Info,
         _ => AlertLevel::Critical,
     };
     vec![
         member.name.clone(),
         member.address.clone(),
-        member.role.clone(),
-        format!("{} {}", shape(level), member.state),
+        member.role.to_string(),
+        format!("{} {}", shape(level), member.state.as_str()),
         or_dash(member.behind),
         or_dash(member.version.as_ref()),
     ]
-}
-
-fn non_empty(text: &str) -> Option<&str> {
-    (!text.is_empty()).then_some(text)
 }
 
 fn or_dash(value: Option<impl Display>) -> String {
