@@ -9,8 +9,8 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::context::GroupPrimary;
-use crate::base::json::{millis, optional_micros, optional_millis};
 use crate::base::LedgerTime;
+use crate::base::json::{millis, optional_micros, optional_millis};
 use crate::ledger::replication::{
     CallbackError, GroupId, GroupPhase, GroupProgress, GroupReplica, GroupRow, GroupSettings,
     LogPosition, Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow, NodeState,

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::ledger::queries::LiveCatalogHosts;
 use super::ledger_events::LedgerEvent;
 use crate::base::clock::NS_PER_MS;
 use crate::base::{Key, Result};
 use crate::engine::{LedgerReader, LocalLedger};
 use crate::ledger::catalog::CatalogHostRow;
+use crate::ledger::queries::LiveCatalogHosts;
 use crate::ledger::replication::{CallbackError, GroupId, GroupReplica, GroupRow, RouteTable};
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{HistoryRecord, OrchestratorStatus, Schedule, ScheduleInfo};

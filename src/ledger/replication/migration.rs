@@ -11,21 +11,26 @@ use super::{
     GroupId, GroupPhase, GroupReplica, GroupRow, MIGRATIONS_MAX, RouteOutcome, RouteRejection,
     ShardRange,
 };
-use crate::base::codec::{Decode, Encode};
+use crate::base::tagged::{Decode, Encode};
 use crate::base::{LedgerTime, Token};
 
 /// A change to the replicas of a group. Each string is the name of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ReplicaChange {
     /// Adds a replica.
-    Add(String),
+    #[n(0)]
+    Add(#[n(0)] String),
     /// Removes a replica.
-    Remove(String),
+    #[n(1)]
+    Remove(#[n(0)] String),
     /// Adds a replica, and removes another once the new one is in sync.
+    #[n(2)]
     Replace {
         /// The replica to remove.
+        #[n(0)]
         old: String,
         /// The replica to add.
+        #[n(1)]
         new: String,
     },
 }
@@ -53,19 +58,26 @@ impl ReplicaChange {
 pub enum MigrationKind {
     /// Shards move from one group to another. The migration copies the data, *fences* the shards
     /// (pauses writes to them), and then *cuts over* (makes the target group their owner).
+    #[n(0)]
     Shards {
         /// The shards, in ascending order.
+        #[n(0)]
         ranges: Vec<ShardRange>,
         /// ID of the source group.
+        #[n(1)]
         from: GroupId,
         /// ID of the target group.
+        #[n(2)]
         to: GroupId,
     },
     /// A replica is added, removed or replaced.
+    #[n(1)]
     Replica {
         /// Group ID.
+        #[n(0)]
         group: GroupId,
         /// The change.
+        #[n(1)]
         change: ReplicaChange,
     },
 }
@@ -75,17 +87,23 @@ pub enum MigrationKind {
 #[serde(rename_all = "snake_case")]
 pub enum MigrationStep {
     /// Shard migration: the data is being copied while the source still accepts writes.
+    #[n(0)]
     Copy,
     /// Shard migration: writes are paused while the remaining writes are copied.
+    #[n(1)]
     Fence,
     /// Shard migration: the target owns the shards, and the source is deleting its copy.
+    #[n(2)]
     Cleanup,
     /// Replica migration: the new replica is catching up.
+    #[n(3)]
     CatchUp,
     /// Replica migration: the new replica is in sync, and the old one is being removed.
+    #[n(4)]
     Replace,
     /// Replica migration: the migration was aborted after the new replica had joined the in-sync
     /// set. The new replica is being removed again.
+    #[n(5)]
     Rollback,
 }
 
@@ -107,35 +125,50 @@ impl MigrationStep {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Migration {
     /// Migration ID. Later migrations have higher IDs.
+    #[n(0)]
     pub id: u64,
     /// What is being migrated.
+    #[n(1)]
     pub kind: MigrationKind,
     /// Current step.
+    #[n(2)]
     pub step: MigrationStep,
     /// Number of the current cutover attempt, starting at 0.
+    #[n(3)]
     pub attempt: u32,
     /// Epoch of the primary that last updated the row.
+    #[n(4)]
     pub primary_epoch: Option<Token>,
     /// Epoch of the target's primary that has acknowledged the current write pause.
+    #[n(5)]
     pub target_epoch: Option<Token>,
     /// Source log offset up to which the target had all writes at the cutover.
+    #[n(6)]
     pub position: Option<u64>,
     /// Amount of existing data copied so far, in the host's own unit.
+    #[n(7)]
     pub copied: u64,
     /// Estimated total amount of existing data, in the same unit.
+    #[n(8)]
     pub total: u64,
     /// Maximum write pause of the first cutover attempt. `None` selects the `pause` option of
     /// the source group's primary.
+    #[n(9)]
     pub max_pause: Option<Duration>,
     /// Duration of the write pause at cutover.
+    #[n(10)]
     pub pause: Option<Duration>,
     /// Ledger time at which the migration started.
+    #[n(11)]
     pub started_at: LedgerTime,
     /// Ledger time of the last progress.
+    #[n(12)]
     pub progress_at: LedgerTime,
     /// Human-readable status from the primary.
+    #[n(13)]
     pub note: Option<String>,
     /// Table revision at which the row last changed.
+    #[n(14)]
     pub rev: u64,
 }
 
@@ -193,15 +226,20 @@ impl Migration {
 #[serde(rename_all = "snake_case")]
 pub enum AbortReason {
     /// A command aborted the migration.
+    #[n(0)]
     Requested,
     /// The migration made no progress for too long.
+    #[n(1)]
     Stalled,
     /// The target is unreachable or has no primary.
+    #[n(2)]
     Unreachable,
     /// The remaining writes could not be copied within the maximum pause: the write rate is too
     /// high, or a single write takes too long.
+    #[n(3)]
     PauseExceeded,
     /// The host rejected the copy.
+    #[n(4)]
     Rejected,
 }
 
@@ -210,19 +248,24 @@ pub enum AbortReason {
 #[serde(rename_all = "snake_case")]
 pub enum MigrationOutcome {
     /// The migration completed.
+    #[n(0)]
     Done,
     /// The migration was aborted and rolled back.
-    Aborted(AbortReason),
+    #[n(1)]
+    Aborted(#[n(0)] AbortReason),
 }
 
 /// A finished migration.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct FinishedMigration {
     /// Final state of the migration.
+    #[n(0)]
     pub row: Migration,
     /// Outcome.
+    #[n(1)]
     pub end: MigrationOutcome,
     /// Ledger time at which the migration finished.
+    #[n(2)]
     pub ended_at: LedgerTime,
 }
 

@@ -7,21 +7,25 @@ use super::{
     AbortReason, GroupConfig, GroupId, GroupProgress, LogPosition, NodeSpec, PageCursor,
     ReplicaChange, ReplicaPosition, ReplicationMode, RouteRow, SettingsConflict, ShardRange,
 };
-use crate::base::codec::{Decode, Encode};
+use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{LedgerTime, Token};
 
 /// A replica's report of its log position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct PositionReport {
     /// Group ID.
+    #[n(0)]
     pub group: GroupId,
     /// The position.
+    #[n(1)]
     pub position: ReplicaPosition,
     /// The election round ([`super::GroupRow::round`]) in which the replica detached (stopped
     /// replicating). The replica read its position after detaching. `None` if the report does not
     /// count in an election.
+    #[n(2)]
     pub detached_in: Option<u64>,
     /// True if the replica has lost records or started a resynchronization since its last report.
+    #[n(3)]
     pub has_regressed: bool,
 }
 
@@ -29,61 +33,84 @@ pub struct PositionReport {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RouteOp {
     /// Registers the calling session's node, or updates its row.
+    #[n(0)]
     Join {
         /// What the node declares.
+        #[n(0)]
         spec: NodeSpec,
         /// ID of the previously registered process, if the caller has verified that the previous
         /// process has exited.
+        #[n(1)]
         exited: Option<u64>,
     },
     /// Clears the registration of the process with this ID.
-    Leave(u64),
+    #[n(1)]
+    Leave(#[n(0)] u64),
     /// Records that the calling node has deleted its data for the named group, which the node has
     /// left.
-    Dropped(String),
+    #[n(2)]
+    Dropped(#[n(0)] String),
     /// Records the calling node's log positions.
+    #[n(3)]
     Report {
         /// ID of the reporting process.
+        #[n(0)]
         process: u64,
         /// Sequence number of the report. It increases with each report of the process, so that the
         /// ledger can ignore a delayed report.
+        #[n(1)]
         seq: u64,
         /// Table revision that the node has seen.
+        #[n(2)]
         seen_rev: u64,
         /// One report per group.
+        #[n(3)]
         reports: Vec<PositionReport>,
     },
     /// Starts an election in a group whose lease is free.
+    #[n(4)]
     OpenElection {
         /// Group ID.
+        #[n(0)]
         group: GroupId,
         /// The group's `round` (the table revision at which its current phase started), as the
         /// caller saw it. The operation does nothing if the round has changed.
+        #[n(1)]
         round: u64,
     },
     /// Executes a command from an operator or the rebalancer.
+    #[n(5)]
     Command {
         /// The command.
+        #[n(0)]
         command: RouteCommand,
         /// The table revision on which the command is based; `None` skips the check. The command is
         /// rejected if a row that it names has changed since that revision.
+        #[n(1)]
         expected: Option<u64>,
     },
     /// Applies a change proposed by a group's primary.
+    #[n(6)]
     Primary {
         /// The group's lock and the primary's epoch.
+        #[n(0)]
         lock: RequiredLock,
         /// The change.
+        #[n(1)]
         step: PrimaryOp,
     },
     /// Executes a command from the elected rebalancer. Only `Migrate`, `ChangeReplica`,
     /// `Switchover` and `Abort` are allowed.
+    #[n(7)]
     Rebalance {
         /// The [`super::BALANCER_KEY`] lock and its holder's token.
+        #[n(0)]
         lock: RequiredLock,
         /// The command.
+        #[n(1)]
         command: RouteCommand,
         /// Revision on which the command is based, as in [`RouteOp::Command`].
+        #[n(2)]
         expected: u64,
     },
 }
@@ -92,17 +119,22 @@ pub enum RouteOp {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct GroupSpec {
     /// Group name, with the same syntax as a node ID.
+    #[n(0)]
     pub name: String,
     /// Nodes of the initial replicas, in order of preference for becoming primary.
+    #[n(1)]
     pub replicas: Vec<String>,
 
     /// The first primary: the replica whose existing data replaces that of the other replicas. If
     /// no replica is named, the group elects a primary only once every replica has reported that it
     /// has no data.
+    #[n(2)]
     pub primary: Option<String>,
     /// Unassigned shards to assign to the new group.
+    #[n(3)]
     pub shards: Vec<ShardRange>,
     /// The settings that differ from their defaults.
+    #[n(4)]
     pub config: GroupConfig,
 }
 
@@ -118,69 +150,97 @@ impl GroupSpec {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RouteCommand {
     /// Sets the number of shards, which cannot be changed afterwards.
-    DefineShards(u32),
+    #[n(0)]
+    DefineShards(#[n(0)] u32),
     /// Creates a group.
-    CreateGroup(GroupSpec),
+    #[n(1)]
+    CreateGroup(#[n(0)] GroupSpec),
     /// Changes the settings of a group.
+    #[n(2)]
     AlterGroup {
         /// Name of the group.
+        #[n(0)]
         group: String,
         /// The new values.
+        #[n(1)]
         config: GroupConfig,
     },
     /// Deletes a group that owns no shards.
-    DropGroup(String),
+    #[n(3)]
+    DropGroup(#[n(0)] String),
     /// Migrates shards to a group.
+    #[n(4)]
     Migrate {
         /// The shards, in ascending order. All must have the same owner, or all be unassigned.
+        #[n(0)]
         ranges: Vec<ShardRange>,
         /// Name of the target group.
+        #[n(1)]
         to: String,
         /// See [`super::Migration::max_pause`].
+        #[n(2)]
         max_pause: Option<Duration>,
     },
     /// Adds, removes or replaces a replica of a group.
+    #[n(5)]
     ChangeReplica {
         /// Name of the group.
+        #[n(0)]
         group: String,
         /// The change.
+        #[n(1)]
         change: ReplicaChange,
     },
     /// Requests a switchover to an in-sync replica. In a group that has never had a primary, names
     /// the first primary instead.
+    #[n(6)]
     Switchover {
         /// Name of the group.
+        #[n(0)]
         group: String,
         /// Node that is to become primary.
+        #[n(1)]
         node: String,
     },
     /// Evacuates a node: each group whose primary is on the node switches over to another replica.
     /// From then on, the node loses ties in elections; see [`super::NodeState::Evacuating`].
-    Evacuate(String),
+    #[n(7)]
+    Evacuate(#[n(0)] String),
     /// Makes an evacuated or decommissioned node active again.
-    Restore(String),
+    #[n(8)]
+    Restore(#[n(0)] String),
     /// Decommissions nodes: their primary roles and replicas move to other nodes.
-    Decommission(Vec<String>),
+    #[n(9)]
+    Decommission(#[n(0)] Vec<String>),
     /// Aborts the migration with this ID.
-    Abort(u64),
+    #[n(10)]
+    Abort(#[n(0)] u64),
     /// Makes a replica the primary of a group whose election is blocked, like Kafka's unclean
     /// leader election. The writes that this replica lacks are lost.
+    #[n(11)]
     AcceptLoss {
         /// Name of the group.
+        #[n(0)]
         group: String,
         /// Node of the replica.
+        #[n(1)]
         node: String,
     },
     /// Enables or disables automatic load balancing.
-    Balance(bool),
+    #[n(12)]
+    Balance(#[n(0)] bool),
     /// Reassigns shards without migrating data. Allowed only to correct a frozen table.
+    #[n(13)]
     Assign {
         /// The shards, in ascending order.
+        #[n(0)]
         ranges: Vec<ShardRange>,
         /// Name of the group that has their data.
+        #[n(1)]
         to: String,
     },
     /// Confirms that a frozen table is correct, and unfreezes it.
+    #[n(14)]
     Confirm,
 }
 
@@ -189,71 +249,98 @@ pub enum RouteCommand {
 pub enum PrimaryOp {
     /// Records that the elected replica has promoted its host: the database server now acts as
     /// primary.
+    #[n(0)]
     Promoted {
         /// TTL with which the replica holds the lease.
+        #[n(0)]
         lease_ttl: Duration,
     },
     /// Advances a shard migration.
+    #[n(1)]
     Migrate {
         /// Migration ID.
+        #[n(0)]
         id: u64,
         /// The step.
+        #[n(1)]
         step: MigrationOp,
     },
     /// Aborts a migration before its cutover.
+    #[n(2)]
     Abort {
         /// Migration ID.
+        #[n(0)]
         id: u64,
         /// Reason for the abort.
+        #[n(1)]
         reason: AbortReason,
         /// Human-readable explanation.
+        #[n(2)]
         note: String,
     },
     /// Adds a caught-up replica to the in-sync set, and marks it as proven (see
     /// [`super::GroupReplica::is_proven`]).
+    #[n(3)]
     Admit {
         /// Node of the replica.
+        #[n(0)]
         node: String,
         /// Revision of the group's row on which the primary based this admission. The admission is
         /// rejected if the row has changed since.
+        #[n(1)]
         rev: u64,
     },
     /// Removes a replica from the in-sync set, so that writes no longer wait for it.
+    #[n(4)]
     Exclude {
         /// Node of the replica.
+        #[n(0)]
         node: String,
     },
     /// Removes a replica for the migration with this ID: the old replica, or the new one if the
     /// migration was aborted.
-    RemoveReplica(u64),
+    #[n(5)]
+    RemoveReplica(#[n(0)] u64),
     /// Completes a membership change (the addition or removal of a replica) in `async` mode. During
     /// the change, an election also needs position reports from half of the replicas that the group
     /// had before the change. This operation lifts that requirement.
+    #[n(6)]
     ConfirmMembership {
         /// The replicas that have all log records from before the membership change.
+        #[n(0)]
         holders: Vec<String>,
         /// Revision of the group's row, as for `Admit`.
+        #[n(1)]
         rev: u64,
     },
     /// Requests a switchover to the replica on this node.
-    RequestSwitchover(String),
+    #[n(7)]
+    RequestSwitchover(#[n(0)] String),
     /// Completes a switchover: the primary has drained its gate, and the successor has caught up.
+    #[n(8)]
     HandOver {
         /// The primary's final position.
+        #[n(0)]
         position: LogPosition,
         /// How long writes have been paused.
+        #[n(1)]
         pause: Duration,
         /// Revision of the group's row, as for `Admit`.
+        #[n(2)]
         rev: u64,
     },
     /// Abandons a switchover. The string is the reason.
-    CancelSwitchover(String),
+    #[n(9)]
+    CancelSwitchover(#[n(0)] String),
     /// Raises the group's floor ([`GroupProgress::floor`]) to the primary's position. A primary
     /// proposes this when it shuts down without a successor.
+    #[n(10)]
     RaiseFloor {
         /// The primary's position.
+        #[n(0)]
         position: LogPosition,
         /// False if writes were still in flight, in which case the position may not cover them.
+        #[n(1)]
         is_final: bool,
     },
 }
@@ -262,43 +349,59 @@ pub enum PrimaryOp {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum MigrationOp {
     /// Fences the migrating shards, which pauses writes to them.
+    #[n(0)]
     Fence {
         /// Cutover attempt number.
+        #[n(0)]
         attempt: u32,
     },
     /// Acknowledges that the source group has paused writes to the migrating shards. The target
     /// group's primary proposes this, and from then on does not redirect requests for the migrating
     /// shards to the source.
+    #[n(1)]
     AcknowledgeFence {
         /// Cutover attempt number.
+        #[n(0)]
         attempt: u32,
     },
     /// Abandons a cutover attempt, so that writes resume at the source.
+    #[n(2)]
     Unfence {
         /// Cutover attempt number.
+        #[n(0)]
         attempt: u32,
         /// Human-readable reason.
+        #[n(1)]
         note: String,
     },
     /// Cuts over: transfers ownership of the shards to the target group.
+    #[n(3)]
     Cutover {
         /// Cutover attempt number.
+        #[n(0)]
         attempt: u32,
         /// Epoch of the target primary that confirmed the copy.
+        #[n(1)]
         target_epoch: Token,
         /// Source log offset up to which the target has all writes.
+        #[n(2)]
         position: u64,
         /// Duration of the write pause.
+        #[n(3)]
         pause: Duration,
     },
     /// Records the progress of a migration and restarts the migration's stall timeout.
+    #[n(4)]
     Progress {
         /// Amount of existing data copied so far.
+        #[n(0)]
         copied: u64,
         /// Estimated total amount of existing data.
+        #[n(1)]
         total: u64,
     },
     /// Completes a migration after the source has deleted its copy.
+    #[n(5)]
     CleanupDone,
 }
 
@@ -306,88 +409,126 @@ pub enum MigrationOp {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RouteRejection {
     /// A row has changed since the revision on which the command is based.
+    #[n(0)]
     Changed {
         /// Current revision of that row.
+        #[n(0)]
         rev: u64,
     },
     /// The caller does not hold the required lock under the token that it sent. A cutover is also
     /// rejected in this way if the target group's primary has changed.
+    #[n(1)]
     NotPrimary {
         /// Token of the lock's current holder.
+        #[n(0)]
         current: Option<Token>,
     },
     /// The migration or the group is no longer in the state that the operation assumes.
+    #[n(2)]
     Stale,
     /// A migration in progress involves the same shards, or changes the same group's replicas.
+    #[n(3)]
     Busy {
         /// ID of that migration.
+        #[n(0)]
         id: u64,
     },
     /// The command's shards belong to more than one group.
+    #[n(4)]
     SeveralGroups,
     /// The number of shards is already defined.
+    #[n(5)]
     AlreadyDefined,
     /// No such shard.
+    #[n(6)]
     NoShard,
     /// No such group.
+    #[n(7)]
     NoGroup,
     /// The node is not registered or has no live session.
+    #[n(8)]
     NoNode,
     /// The node is not active, or the target of a switchover is down or draining.
+    #[n(9)]
     NotActive,
     /// The node has reached its maximum number of groups.
+    #[n(10)]
     NodeFull,
     /// The node has been decommissioned.
+    #[n(11)]
     Decommissioned,
     /// Another process with a live session is registered under the node's name.
+    #[n(12)]
     NameInUse,
     /// The node has yet to delete the data of a former replica. Either that replica belonged to the
     /// requested group, or its data occupies the capacity that the new replica needs.
+    #[n(13)]
     StillDropping,
     /// The node is configured to join only a different group, or its host cannot store shards.
+    #[n(14)]
     WrongHost,
     /// The migration has more shard ranges than one of its nodes supports.
+    #[n(15)]
     TooManyRanges {
         /// The lowest limit among those nodes.
+        #[n(0)]
         max: u32,
     },
     /// The previous membership change of the group is still in progress.
+    #[n(16)]
     MembershipChanging,
     /// The settings of the group contradict each other.
-    InvalidSettings(SettingsConflict),
+    #[n(17)]
+    InvalidSettings(#[n(0)] SettingsConflict),
     /// A host does not support this mode.
-    UnsupportedMode(ReplicationMode),
+    #[n(18)]
+    UnsupportedMode(#[n(0)] ReplicationMode),
     /// A node's session TTL is shorter than this lease TTL.
-    LeaseOutlastsSession(Duration),
+    #[n(19)]
+    LeaseOutlastsSession(#[n(0)] Duration),
     /// The group has a primary, or can elect one without losing data.
+    #[n(20)]
     HasPrimary,
     /// The replica is not in sync.
+    #[n(21)]
     NotInSync,
     /// The group has no such replica.
+    #[n(22)]
     NoReplica,
     /// The node already has a replica of the group, or a group with this name exists with different
     /// replicas or settings.
+    #[n(23)]
     Exists,
     /// The group has no primary.
+    #[n(24)]
     NoPrimary,
     /// The group would have fewer than `min_in_sync` in-sync replicas.
+    #[n(25)]
     TooFewInSync,
     /// Too few nodes would remain to place the replicas of some groups.
+    #[n(26)]
     TooFewNodes,
     /// Other nodes are being decommissioned.
+    #[n(27)]
     DecommissionInProgress,
     /// The group to delete has shards or a migration, or the shards for a new group already have an
     /// owner.
+    #[n(28)]
     InUse,
     /// The migration has already cut over.
+    #[n(29)]
     PastCutover,
     /// The replica is the group's primary.
+    #[n(30)]
     IsPrimary,
     /// A size limit of the table has been reached.
+    #[n(31)]
     Full,
     /// The table is frozen until an operator confirms it.
+    #[n(32)]
     Frozen,
     /// The table is not frozen.
+    #[n(33)]
     NotFrozen,
 }
 
@@ -395,17 +536,22 @@ pub enum RouteRejection {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RouteOutcome {
     /// The operation is complete.
+    #[n(0)]
     Done {
         /// Table revision after the operation.
+        #[n(0)]
         rev: u64,
     },
     /// A migration is in progress.
+    #[n(1)]
     Migrating {
         /// Migration ID.
+        #[n(0)]
         id: u64,
     },
     /// The operation was rejected and changed nothing.
-    Rejected(RouteRejection),
+    #[n(2)]
+    Rejected(#[n(0)] RouteRejection),
 }
 
 pub(super) type RouteOpResult = Result<RouteOutcome, RouteRejection>;
@@ -414,24 +560,31 @@ pub(super) type RouteOpResult = Result<RouteOutcome, RouteRejection>;
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RouteQuery {
     /// One page of rows, in a fixed order, starting after the cursor; `None` for the first page.
-    Page(Option<PageCursor>),
+    #[n(0)]
+    Page(#[cbor(n(0), decode_with = "tagged::optional")] Option<PageCursor>),
     /// Rows that have changed after this revision.
-    Changes(u64),
+    #[n(1)]
+    Changes(#[n(0)] u64),
     /// An empty page, which carries the table's revision.
+    #[n(2)]
     Revision,
     /// The reported positions of the groups with these IDs, at most
     /// [`REPORTS_MAX`](super::REPORTS_MAX).
-    Progress(Vec<GroupId>),
+    #[n(3)]
+    Progress(#[n(0)] Vec<GroupId>),
 }
 
 /// The reported positions of some groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ProgressPage {
     /// Table revision at the time of the read.
+    #[n(0)]
     pub rev: u64,
     /// Ledger time of the read.
+    #[n(1)]
     pub clock: LedgerTime,
     /// One entry for each requested group that exists.
+    #[n(2)]
     pub groups: Vec<GroupProgress>,
 }
 
@@ -446,12 +599,16 @@ impl ProgressPage {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct RoutePage {
     /// Table revision at which the rows were read.
+    #[n(0)]
     pub rev: u64,
     /// Ledger time of the read.
+    #[n(1)]
     pub clock: LedgerTime,
     /// The rows.
+    #[n(2)]
     pub rows: Vec<RouteRow>,
     /// Cursor for the next page; `None` on the last page.
+    #[cbor(n(3), decode_with = "tagged::optional")]
     pub next: Option<PageCursor>,
 }
 
@@ -459,9 +616,12 @@ pub struct RoutePage {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RouteQueryResult {
     /// One page, or all requested changes.
-    Rows(RoutePage),
+    #[n(0)]
+    Rows(#[n(0)] RoutePage),
     /// The changes are too old or too large to return. The caller must read the whole table.
+    #[n(1)]
     Compacted,
     /// Reported positions.
-    Progress(ProgressPage),
+    #[n(2)]
+    Progress(#[n(0)] ProgressPage),
 }

@@ -1,19 +1,23 @@
 //! Rows of the routing table. Snapshots and query results both use these row types.
 
 use super::{FinishedMigration, GroupId, GroupRow, Migration, NodeRow, ShardRange};
-use crate::base::codec::{Decode, Encode};
+use crate::base::tagged::{Decode, Encode};
 
 /// Table-wide settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct RouteSettings {
     /// Number of shards; 0 until defined.
+    #[n(0)]
     pub shards: u32,
     /// True if the rebalancer balances load automatically.
+    #[n(1)]
     pub balance: bool,
     /// Number of groups created so far, from which the next ID is derived.
+    #[n(2)]
     pub groups_created: u32,
     /// Set by a forced recovery, and cleared when an operator confirms the table. While it is set,
     /// no group has a primary, and nothing is migrated or deleted.
+    #[n(3)]
     pub frozen: bool,
 }
 
@@ -21,40 +25,56 @@ pub struct RouteSettings {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RouteRow {
     /// The settings.
-    Settings(RouteSettings),
+    #[n(0)]
+    Settings(#[n(0)] RouteSettings),
     /// A node.
-    Node(NodeRow),
+    #[n(1)]
+    Node(#[n(0)] NodeRow),
     /// A group.
-    Group(GroupRow),
+    #[n(2)]
+    Group(#[n(0)] GroupRow),
     /// A migration in progress.
-    Migration(Migration),
+    #[n(3)]
+    Migration(#[n(0)] Migration),
     /// A finished migration.
-    Finished(FinishedMigration),
+    #[n(4)]
+    Finished(#[n(0)] FinishedMigration),
     /// A shard range and the ID of the group that owns it.
-    Shards(ShardRange, GroupId),
+    #[n(5)]
+    Shards(#[n(0)] ShardRange, #[n(1)] GroupId),
     /// Tombstone for a node that is no longer registered.
-    NodeDeleted(String),
+    #[n(6)]
+    NodeDeleted(#[n(0)] String),
     /// Tombstone for a deleted group.
-    GroupDeleted(GroupId),
+    #[n(7)]
+    GroupDeleted(#[n(0)] GroupId),
     /// Tombstone for a migration that is no longer in progress.
-    MigrationDeleted(u64),
+    #[n(8)]
+    MigrationDeleted(#[n(0)] u64),
     /// The table's revision. This is the last row of a snapshot.
-    Revision(u64),
+    #[n(9)]
+    Revision(#[n(0)] u64),
 }
 
 /// Pagination cursor: the position after which a page starts.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum PageCursor {
     /// After the settings.
+    #[n(0)]
     Settings,
     /// After this node.
-    Node(String),
+    #[n(1)]
+    Node(#[n(0)] String),
     /// After this group.
-    Group(GroupId),
+    #[n(2)]
+    Group(#[n(0)] GroupId),
     /// After this migration in progress.
-    Migration(u64),
+    #[n(3)]
+    Migration(#[n(0)] u64),
     /// After this finished migration.
-    Finished(u64),
+    #[n(4)]
+    Finished(#[n(0)] u64),
     /// After this shard.
-    Shard(u32),
+    #[n(5)]
+    Shard(#[n(0)] u32),
 }

@@ -17,8 +17,8 @@ use super::{
     RouteOutcome, RoutePage, RouteQuery, RouteQueryResult, RouteRejection, RouteRow, RouteSettings,
     RouteTable, ShardRange, group_lock_key, group_of, limits,
 };
-use crate::base::codec::{self, Decode, Encode};
 use crate::base::mutant::mutant;
+use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{FeatureLevel, Key, LedgerTime, Result, SessionId, Token};
 
 /// Maximum number of entries in the change log.
@@ -57,9 +57,11 @@ pub struct Routes {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum RoutesImage {
     /// Rows of the table.
-    Rows(Vec<RouteRow>),
+    #[n(0)]
+    Rows(#[n(0)] Vec<RouteRow>),
     /// Reported positions.
-    Progress(Vec<GroupProgress>),
+    #[n(1)]
+    Progress(#[n(0)] Vec<GroupProgress>),
 }
 
 /// The effects of an operation on other parts of the ledger.
@@ -329,7 +331,7 @@ impl Routes {
         let mut rows = Vec::new();
         let mut length = 0;
         for row in keys.into_iter().flat_map(|key| self.rows_of(key)) {
-            length += codec::length(&row);
+            length += tagged::length(&row);
             if length > CHANGES_BYTES {
                 return RouteQueryResult::Compacted;
             }
@@ -438,7 +440,7 @@ impl Routes {
         let mut page = RoutePage { rev: self.table.rev, clock, ..RoutePage::default() };
         let mut length = 0;
         for (row, cursor) in self.rows_after(after) {
-            length += codec::length(&row);
+            length += tagged::length(&row);
             page.rows.push(row);
             if length >= PAGE_BYTES {
                 page.next = Some(cursor);

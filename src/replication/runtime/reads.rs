@@ -10,8 +10,9 @@ use std::time::Duration;
 use super::Shards;
 use super::admin::errors::unknown_group_error;
 use crate::base::clock::NS_PER_MS;
-use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
+use crate::base::codec::EnvelopeKind;
 use crate::base::sync::lock;
+use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{Error, LocalTime, Result};
 use crate::ledger::replication::{GroupId, GroupReplica, LogPosition, MigrationStep};
 use crate::replication::{ReadDecision, ReadIndexCache, ReadLevel, ReadTicket};
@@ -26,17 +27,22 @@ const CLOSED_TIMESTAMP_TIMEOUT: Duration = Duration::from_millis(100);
 #[derive(Debug, Encode, Decode)]
 struct ReadIndexRequest {
     /// Send time on the replica's monotonic clock.
+    #[n(0)]
     sent_at: LocalTime,
     /// Group IDs.
+    #[n(1)]
     groups: Vec<GroupId>,
 }
 
 /// The primary's log position and closed timestamp for one group.
 #[derive(Debug, Encode, Decode)]
 struct GroupReadIndex {
+    #[n(0)]
     group: GroupId,
+    #[n(1)]
     position: LogPosition,
     /// The closed timestamp, in Unix ms.
+    #[n(2)]
     closed_ms: Option<u64>,
 }
 
@@ -44,9 +50,12 @@ struct GroupReadIndex {
 #[derive(Debug, Encode, Decode)]
 struct ReadIndexResponse {
     /// Echoed from the request.
+    #[n(0)]
     sent_at: LocalTime,
     /// Revision of the primary's copy of the routing table.
+    #[n(1)]
     rev: u64,
+    #[n(2)]
     groups: Vec<GroupReadIndex>,
 }
 
@@ -128,7 +137,7 @@ impl Shards {
         if groups.is_empty() {
             return Ok(Vec::new());
         }
-        codec::encode(EnvelopeKind::ShardReads, &ReadIndexRequest { sent_at, groups })
+        tagged::encode(EnvelopeKind::ShardReads, &ReadIndexRequest { sent_at, groups })
     }
 
     /// On the primary, builds the response to a request from [`Shards::read_index_request`]. Calls
@@ -164,7 +173,10 @@ impl Shards {
         // only once its own table has reached that revision. By then the replica knows of the
         // fence, and forwards reads of the shard instead of serving stale data.
         let rev = core.with_state(|state| state.view().table.rev)?;
-        codec::encode(EnvelopeKind::ShardReads, &ReadIndexResponse { sent_at, rev, groups: states })
+        tagged::encode(
+            EnvelopeKind::ShardReads,
+            &ReadIndexResponse { sent_at, rev, groups: states },
+        )
     }
 
     /// Records a primary's read-index response.
@@ -200,7 +212,7 @@ impl Shards {
     }
 }
 
-fn decode_message<T: Decode<()>>(bytes: &[u8]) -> Result<T> {
-    codec::decode(EnvelopeKind::ShardReads, bytes, MESSAGE_MAX)
+fn decode_message<T: tagged::Tagged>(bytes: &[u8]) -> Result<T> {
+    tagged::decode(EnvelopeKind::ShardReads, bytes, MESSAGE_MAX)
         .map_err(|error| Error::invalid("message", error.message()))
 }

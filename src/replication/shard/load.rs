@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::codec::{self, Decode, Encode, EnvelopeKind};
+use crate::base::codec::{self, EnvelopeKind};
+use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{Error, Result, Status};
 use crate::ledger::replication::{GroupId, RouteTable, ShardRange};
 use crate::replication::context::GroupPrimary;
@@ -21,10 +22,13 @@ const INITIAL_DEVIATION: f32 = 0.3;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ShardLoad {
     /// The shard.
+    #[n(0)]
     pub shard: u32,
     /// Data size, in bytes.
+    #[n(1)]
     pub bytes: u64,
     /// Requests per second.
+    #[n(2)]
     pub requests: u64,
 }
 
@@ -45,14 +49,19 @@ pub struct NodeLoad {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct LoadReport {
     /// CPU utilization, in thousandths.
+    #[n(0)]
     pub cpu: Option<u16>,
     /// 95th percentile request latency, in microseconds.
+    #[n(1)]
     pub p95_us: Option<u64>,
     /// The hottest shards whose primary is this node.
+    #[n(2)]
     pub hottest: Vec<ShardLoad>,
     /// Total size of the other shards whose primary is this node, in bytes.
+    #[n(3)]
     pub other_bytes: u64,
     /// Total requests per second to those other shards.
+    #[n(4)]
     pub other_requests: u64,
 }
 
@@ -93,7 +102,7 @@ impl LoadReport {
         shards.sort_by_key(|shard| (std::cmp::Reverse(heat(shard)), shard.shard));
         let mut length = codec::HEADER + MAX_REPORT_HEADER_BYTES;
         for shard in shards {
-            length += codec::length(&shard);
+            length += tagged::length(&shard);
             if length <= MAX_REPORT_BYTES {
                 report.hottest.push(shard);
             } else {
@@ -109,7 +118,7 @@ impl LoadReport {
     /// # Errors
     /// [`Status::Internal`] if the report is too large or cannot be encoded.
     pub fn encode(&self) -> Result<Vec<u8>> {
-        let bytes = codec::encode(EnvelopeKind::Meta, self)?;
+        let bytes = tagged::encode(EnvelopeKind::Meta, self)?;
         if bytes.len() > MAX_REPORT_BYTES {
             let message = format!(
                 "cannot encode a load report: {} bytes exceeds the {MAX_REPORT_BYTES}-byte limit",
@@ -126,7 +135,7 @@ impl LoadReport {
     /// [`Status::DataVersion`] for a newer format version; [`Status::DataCorrupt`] for other
     /// invalid input.
     pub fn decode(bytes: &[u8]) -> Result<LoadReport> {
-        codec::decode(EnvelopeKind::Meta, bytes, MAX_REPORT_BYTES)
+        tagged::decode(EnvelopeKind::Meta, bytes, MAX_REPORT_BYTES)
     }
 }
 

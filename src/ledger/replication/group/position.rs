@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::base::codec::{Decode, Encode};
+use crate::base::tagged::{Decode, Encode};
 
 /// Maximum number of samples in a [`PositionHistory`].
 const SAMPLES_MAX: usize = 32;
@@ -18,8 +18,10 @@ const SAMPLES_MAX: usize = 32;
 )]
 pub struct LogPosition {
     /// Epoch of the primary that wrote the last record; 0 if the record predates the group.
+    #[n(0)]
     pub epoch: u64,
     /// Offset of the end of the log, in the host's own unit, such as bytes or records.
+    #[n(1)]
     pub offset: u64,
 }
 
@@ -36,13 +38,17 @@ impl fmt::Display for LogPosition {
 #[serde(rename_all = "snake_case")]
 pub enum ReplicaPosition {
     /// A full resynchronization has started to replace the data, and has not finished.
+    #[n(0)]
     Resyncing,
     /// The replica has no data.
+    #[n(1)]
     Empty,
     /// The replica has data, but cannot determine its offset.
+    #[n(2)]
     Unknown,
     /// The log ends at this position. Offset 0 is an ordinary position.
-    At(LogPosition),
+    #[n(3)]
+    At(#[n(0)] LogPosition),
 }
 
 impl ReplicaPosition {
@@ -77,6 +83,7 @@ impl fmt::Display for ReplicaPosition {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct PositionHistory<T> {
     /// Samples as (time, position), ascending in both.
+    #[n(0)]
     samples: VecDeque<(T, LogPosition)>,
 }
 

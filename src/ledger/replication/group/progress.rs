@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::base::codec::{Decode, Encode};
 use crate::base::mutant::mutant;
+use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{LedgerTime, SessionId};
 use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
@@ -22,15 +22,20 @@ use crate::ledger::replication::{
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ReplicaProgress {
     /// The position; `None` until the replica's current process has reported.
+    #[cbor(n(0), decode_with = "tagged::optional")]
     pub position: Option<ReplicaPosition>,
     /// True if the replica has detached and reported in the current election.
+    #[n(1)]
     pub is_detached: bool,
     /// Table revision that the replica had seen when it sent the report.
+    #[n(2)]
     pub seen_rev: u64,
     /// Sequence number of the report, which orders the reports of one process.
+    #[n(3)]
     pub(crate) seq: u64,
     /// The replica's last position before it restarted. Set only if that restart is the sole reason
     /// why the replica is unproven (may have lost writes).
+    #[cbor(n(4), decode_with = "tagged::optional")]
     pub(crate) before_restart: Option<ReplicaPosition>,
 }
 
@@ -38,22 +43,30 @@ pub struct ReplicaProgress {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct GroupProgress {
     /// Group ID.
+    #[n(0)]
     pub group: GroupId,
     /// The *floor*: the highest position that all in-sync replicas have reported. A replica that is
     /// behind it is not elected automatically.
+    #[cbor(n(1), decode_with = "tagged::optional")]
     pub floor: Option<LogPosition>,
     /// The reports, by node name.
+    #[n(2)]
     pub replicas: BTreeMap<String, ReplicaProgress>,
     /// The positions that the last promoted primary has reported, each with its ledger time.
+    #[n(3)]
     pub(crate) history: PositionHistory<LedgerTime>,
     /// The replicas that have been chosen as primary since the last recorded promotion. No other
     /// replica of the group can have written log records in a later epoch than that promotion.
+    #[n(4)]
     pub(crate) winners: BTreeSet<String>,
     /// Ledger time since which the current election has had at least one report.
+    #[cbor(n(5), decode_with = "tagged::optional")]
     pub(crate) first_report_at: Option<LedgerTime>,
     /// Ledger time since which the current election has had enough reports.
+    #[cbor(n(6), decode_with = "tagged::optional")]
     pub(crate) enough_since: Option<LedgerTime>,
     /// Ledger time at which to evaluate the election again.
+    #[cbor(n(7), decode_with = "tagged::optional")]
     pub(crate) timer: Option<LedgerTime>,
 }
 

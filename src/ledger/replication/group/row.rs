@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::base::codec::{Decode, Encode};
+use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{LedgerTime, SessionId, Token};
 use crate::ledger::replication::{
     GroupSettings, GroupSpec, LogPosition, ReplicaPosition, ShardRange,
@@ -14,14 +14,18 @@ use crate::ledger::replication::{
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct GroupReplica {
     /// Name of the node.
+    #[n(0)]
     pub node: String,
     /// Session under which the node is registered; `None` after the session has ended.
+    #[n(1)]
     pub session: Option<SessionId>,
     /// True if the replica is in the *in-sync set*. In `sync` mode, it then has every acknowledged
     /// write. In `async` mode, it lags by at most [`GroupSettings::lag_limit`].
+    #[n(2)]
     pub in_sync: bool,
     /// Table revision at which the replica last restarted, resynchronized or lost records; `None`
     /// if the primary has seen it catch up since.
+    #[n(3)]
     pub unproven_rev: Option<u64>,
 }
 
@@ -45,9 +49,11 @@ pub enum ReplicationMode {
     /// A write is acknowledged once all in-sync replicas have it. A failover loses no acknowledged
     /// write.
     #[default]
+    #[n(0)]
     Sync,
     /// A write is acknowledged immediately. A failover can lose the latest writes, which span at
     /// most the lag limit plus one lease TTL.
+    #[n(1)]
     Async,
 }
 
@@ -68,13 +74,17 @@ impl ReplicationMode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum PromotionCause {
     /// The replica won an election.
+    #[n(0)]
     Election {
         /// Upper bound on the time span of the lost writes; `None` if there is no bound.
+        #[n(0)]
         max_loss: Option<Duration>,
     },
     /// The previous primary handed over to the replica.
+    #[n(1)]
     Switchover {
         /// How long writes had been paused at the handover.
+        #[n(0)]
         pause: Duration,
     },
 }
@@ -83,15 +93,20 @@ pub enum PromotionCause {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct PrimaryElect {
     /// Name of the node.
+    #[n(0)]
     pub node: String,
     /// The only session that can acquire the group's lock; `None` if the replica's session or data
     /// has changed since the replica was chosen, or if it was not promoted in time.
+    #[n(1)]
     pub session: Option<SessionId>,
     /// The replica's position when it was chosen.
+    #[n(2)]
     pub position: ReplicaPosition,
     /// How it was chosen.
+    #[n(3)]
     pub cause: PromotionCause,
     /// Ledger time at which it was chosen.
+    #[n(4)]
     pub since: LedgerTime,
 }
 
@@ -99,12 +114,16 @@ pub struct PrimaryElect {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Promotion {
     /// Name of the node.
+    #[n(0)]
     pub node: String,
     /// The *epoch*: the fencing token under which the node holds the group's lock.
+    #[n(1)]
     pub epoch: Token,
     /// TTL with which the node holds that lock.
+    #[n(2)]
     pub lease_ttl: Duration,
     /// Upper bound on the time span of the writes that are lost if this primary fails.
+    #[n(3)]
     pub max_loss: Duration,
 }
 
@@ -113,12 +132,15 @@ pub struct Promotion {
 pub enum GroupPhase {
     /// There is no primary. The replicas detach and report their positions.
     #[default]
+    #[n(0)]
     Electing,
     /// A replica has been chosen. It acquires the lease and then makes its database server the
     /// primary.
-    Elected(PrimaryElect),
+    #[n(1)]
+    Elected(#[n(0)] PrimaryElect),
     /// The replica of [`GroupRow::last_promotion`] is the primary, and the other replicas follow
     /// it.
+    #[n(2)]
     Serving,
 }
 
@@ -127,21 +149,27 @@ pub enum GroupPhase {
 pub enum ElectionBasis {
     /// The replica with the highest position wins, once enough replicas have reported.
     #[default]
+    #[n(0)]
     Positions,
     /// The group is new. A replica is elected once all replicas have reported that they are empty.
+    #[n(1)]
     AllEmpty,
     /// The group is new, and an operator has named the replica that has its data.
-    FirstPrimary(String),
+    #[n(2)]
+    FirstPrimary(#[n(0)] String),
     /// An operator has named a replica, and accepts the loss of the writes that it lacks.
-    AcceptedLoss(String),
+    #[n(3)]
+    AcceptedLoss(#[n(0)] String),
     /// Like `Positions`, but an operator or `unclean_election` has accepted a data loss since the
     /// last promotion. The next failover event therefore reports no bound on the lost writes.
+    #[n(4)]
     Unclean,
 }
 
 /// A group's ID. IDs are never reused, so a group that is dropped and created again has a new one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub struct GroupId(pub u32);
+#[cbor(transparent)]
+pub struct GroupId(#[n(0)] pub u32);
 
 impl std::fmt::Display for GroupId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -153,39 +181,53 @@ impl std::fmt::Display for GroupId {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct GroupRow {
     /// Group ID.
+    #[n(0)]
     pub id: GroupId,
     /// Name of the group.
+    #[n(1)]
     pub name: String,
     /// The replicas. An election chooses the replica with the highest position. It breaks a tie by
     /// preferring, in this order: a replica on an available node, the last primary, an in-sync
     /// replica, and the replica that is earlier in this list.
+    #[n(2)]
     pub replicas: Vec<GroupReplica>,
     /// The settings.
+    #[n(3)]
     pub settings: GroupSettings,
     /// The request that created the group, by which the ledger recognizes a retry.
+    #[n(4)]
     pub created_as: Box<GroupSpec>,
     /// The phase of the failover cycle.
+    #[n(5)]
     pub phase: GroupPhase,
     /// The *round*: the table revision at which the current phase started. It distinguishes this
     /// phase from earlier ones of the same kind.
+    #[n(6)]
     pub round: u64,
     /// The rule for the next election.
+    #[n(7)]
     pub basis: ElectionBasis,
     /// The last promotion. Its node may have failed or left the group since.
+    #[cbor(n(8), decode_with = "tagged::optional")]
     pub last_promotion: Option<Promotion>,
     /// In `async` mode, the group's replicas before the current membership change (the addition or
     /// removal of a replica).
+    #[cbor(n(9), decode_with = "tagged::optional")]
     pub previous_members: Option<Vec<String>>,
     /// The smallest range that covers the shards of all past and current migrations into or out of
     /// the group. A replica may have data for shards that its group does not own. A migration can
     /// have left such data only inside this range. Outside the range, such data predates the group
     /// and is never deleted.
+    #[cbor(n(10), decode_with = "tagged::optional")]
     pub migrated: Option<ShardRange>,
     /// Target node of a pending switchover.
+    #[n(11)]
     pub successor: Option<String>,
     /// Why the last switchover failed.
+    #[n(12)]
     pub switchover_error: Option<String>,
     /// Table revision at which the row last changed.
+    #[n(13)]
     pub rev: u64,
 }
 

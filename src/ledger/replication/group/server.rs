@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::base::SessionId;
-use crate::base::codec::{Decode, Encode};
+use crate::base::tagged::{Decode, Encode};
 use crate::ledger::replication::{GroupSettings, ReplicationMode, RouteRejection};
 
 /// Administrative state of a node.
@@ -15,15 +15,19 @@ use crate::ledger::replication::{GroupSettings, ReplicationMode, RouteRejection}
 pub enum NodeState {
     /// The node may become primary and may receive new replicas.
     #[default]
+    #[n(0)]
     Active,
     /// Each group whose primary is on the node switches over to another replica. The node can still
     /// win an election if its replica has the highest position, but it loses a tie to a replica on
     /// an active node that is not draining.
+    #[n(1)]
     Evacuating,
     /// The node is being decommissioned: it is evacuated, and its replicas migrate to other nodes.
+    #[n(2)]
     Decommissioning,
     /// The node is decommissioned. No process can register under its name until an operator
     /// restores the node.
+    #[n(3)]
     Decommissioned,
 }
 
@@ -44,11 +48,14 @@ impl NodeState {
 pub struct ProcessIdentity {
     /// Random ID of the process. It changes on a restart, but not when the same process opens a new
     /// session.
+    #[n(0)]
     pub id: u64,
     /// Identifies the current boot of the machine and the PID namespace; `None` if unknown.
+    #[n(1)]
     pub namespace: Option<u64>,
     /// Operating system process ID (PID) within that namespace. A later process on the same machine
     /// uses the PID to verify that the registered process has exited.
+    #[n(2)]
     pub pid: u32,
 }
 
@@ -56,12 +63,16 @@ pub struct ProcessIdentity {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
 pub struct CallbackError {
     /// Name of the callback.
+    #[n(0)]
     pub callback: String,
     /// The group for which it was called.
+    #[n(1)]
     pub group: Option<String>,
     /// The error message.
+    #[n(2)]
     pub message: String,
     /// False if the callback has since succeeded for that group, or is no longer needed.
+    #[n(3)]
     pub is_failing: bool,
 }
 
@@ -69,31 +80,44 @@ pub struct CallbackError {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct NodeSpec {
     /// Address at which the host's clients reach the node.
+    #[n(0)]
     pub address: String,
     /// Node labels. A group's replicas are spread across distinct values of `zone`.
+    #[n(1)]
     pub labels: BTreeMap<String, String>,
     /// Relative capacity; an ordinary node has 1000.
+    #[n(2)]
     pub weight: u32,
     /// Maximum number of groups with a replica on this node.
+    #[n(3)]
     pub max_groups: Option<u32>,
     /// Maximum number of shard ranges in a migration from or to this node.
+    #[n(4)]
     pub max_ranges: Option<u32>,
     /// The only group that the node can join, if its host cannot migrate shards.
+    #[n(5)]
     pub only_group: Option<String>,
     /// The replication modes that the host supports.
+    #[n(6)]
     pub modes: Vec<ReplicationMode>,
     /// Deadline of the host's callbacks.
+    #[n(7)]
     pub callback_timeout: Duration,
     /// TTL of the node's session, which no lease of the node can outlast.
+    #[n(8)]
     pub session_ttl: Duration,
     /// The node's process.
+    #[n(9)]
     pub process: ProcessIdentity,
     /// True if the node belongs to no group and may have data. It is then never assigned to a group
     /// automatically.
+    #[n(10)]
     pub has_data: bool,
     /// True while the process is draining or closing. It then transfers its primary roles.
+    #[n(11)]
     pub is_draining: bool,
     /// The last error of each callback that has ever failed in this process.
+    #[n(12)]
     pub errors: Vec<CallbackError>,
 }
 
@@ -124,17 +148,23 @@ impl NodeSpec {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct NodeRow {
     /// Node name, which is the name of its session.
+    #[n(0)]
     pub name: String,
     /// Session under which the node is registered; `None` after the session has ended.
+    #[n(1)]
     pub session: Option<SessionId>,
     /// What the node declared when it last registered.
+    #[n(2)]
     pub spec: NodeSpec,
     /// Administrative state.
+    #[n(3)]
     pub state: NodeState,
     /// Former groups whose data the node has yet to delete. The node cannot rejoin a group before
     /// it has deleted that group's data.
+    #[n(4)]
     pub drops: Vec<String>,
     /// Table revision at which the row last changed, ignoring changes to its callback errors.
+    #[n(5)]
     pub rev: u64,
 }
 

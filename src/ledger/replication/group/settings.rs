@@ -4,12 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use minicbor::{Decoder, Encoder, decode, encode};
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
-use crate::base::codec::{Decode, Encode};
 use crate::base::config::{self, BOOL, Setting, SettingType};
 use crate::base::suggestions::did_you_mean;
+use crate::base::tagged::{Decode, Encode};
 use crate::base::time::millis;
 use crate::base::{Error, FeatureLevel, Result};
 use crate::ledger::bounds::check_bytes;
@@ -68,7 +69,7 @@ macro_rules! group_settings {
 
         /// The value of every setting of a group. All servers read it from the ledger, so they
         /// agree on it.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub struct GroupSettings {
             $(#[doc = $description] pub $field: $type,)*
         }
@@ -89,6 +90,35 @@ macro_rules! group_settings {
             /// Returns each setting with its value.
             pub fn values(&self) -> impl Iterator<Item = (&'static GroupSetting, Value)> + use<> {
                 GROUP_SETTINGS.iter().zip([$(self.$field.to_json()),*])
+            }
+        }
+
+        impl<C> Encode<C> for GroupSettings {
+            fn encode<W: encode::Write>(
+                &self,
+                out: &mut Encoder<W>,
+                context: &mut C,
+            ) -> std::result::Result<(), encode::Error<W::Error>> {
+                out.array(GROUP_SETTINGS.len() as u64)?;
+                $(out.encode_with(self.$field, context)?;)*
+                Ok(())
+            }
+        }
+
+        /// A setting that the writer did not know has its default. Unknown settings are skipped.
+        impl<'b, C> Decode<'b, C> for GroupSettings {
+            fn decode(
+                input: &mut Decoder<'b>,
+                context: &mut C,
+            ) -> std::result::Result<GroupSettings, decode::Error> {
+                let unsized_array = || decode::Error::message("expected an array with a length");
+                let mut items = 0..input.array()?.ok_or_else(unsized_array)?;
+                let mut settings = GroupSettings::table_defaults();
+                $(if items.next().is_some() {
+                    settings.$field = input.decode_with(context)?;
+                })*
+                items.try_for_each(|_| input.skip())?;
+                Ok(settings)
             }
         }
 
@@ -199,10 +229,13 @@ group_settings! {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum SettingsConflict {
     /// `min_in_sync` exceeds `size`.
+    #[n(0)]
     MinInSyncAboveSize,
     /// `min_in_sync` exceeds 1 in `async` mode.
+    #[n(1)]
     MinInSyncInAsyncMode,
     /// `trust_restarted_disks` is on, but `durable` is off.
+    #[n(2)]
     TrustWithoutDurability,
 }
 
@@ -292,7 +325,8 @@ impl std::fmt::Display for GroupSettings {
 ///
 /// Settings travel by name, so a member of an older release rejects one that it does not know.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct GroupConfig(pub(in crate::ledger) BTreeMap<String, String>);
+#[cbor(transparent)]
+pub struct GroupConfig(#[n(0)] pub(in crate::ledger) BTreeMap<String, String>);
 
 impl GroupConfig {
     /// Returns a configuration that sets nothing.
@@ -408,5 +442,55 @@ impl SettingValue for ReplicationMode {
 
     fn to_json(self) -> Value {
         json!(self)
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn defaults_are_valid() {
+        for mode in ReplicationMode::ALL {
+            let settings = GroupSettings::new(&GroupConfig::new(), *mode, 3);
+            assert_eq!(settings.check(), Ok(()));
+            for (row, value) in settings.values() {
+                let value = text(value);
+                checked_row(row.setting.name, &value).unwrap();
+                assert!(row.setting.default.is_empty() || row.setting.default == value);
+            }
+        }
+    }
+
+    #[test]
+    fn settings_of_an_older_or_a_newer_release_are_readable() {
+        let older = minicbor::to_vec((ReplicationMode::Async, false, 3, 1)).unwrap();
+        let read: GroupSettings = minicbor::decode(&older).unwrap();
+        assert_eq!((read.size, read.lease_ttl), (3, Duration::from_secs(2)));
+
+        // The first byte of a short array holds its length.
+        let mut newer = minicbor::to_vec(read).unwrap();
+        newer[0] += 1;
+        minicbor::encode("a later setting", &mut newer).unwrap();
+        let mut input = Decoder::new(&newer);
+        assert_eq!(input.decode::<GroupSettings>().unwrap(), read);
+        assert_eq!(input.position(), newer.len());
+    }
+
+    #[test]
+    fn invalid_settings_are_rejected_by_name() {
+        for (name, value, expected) in [
+            ("sizes", "1", "did you mean"),
+            ("size", "0", "size: 0 is out of range"),
+            ("mode", "", "mode: "),
+            ("lease_ttl_ms", "99", "lease_ttl_ms: "),
+        ] {
+            let error = GroupConfig::new().set(name, value).unwrap_err();
+            assert!(error.message().contains(expected), "{error}");
+        }
+        assert!(GroupConfig::new().size(0).check().is_err());
+        assert!(GroupConfig::new().check_alterable().is_err());
+        assert!(GroupConfig::new().durable(true).check_alterable().is_err());
     }
 }

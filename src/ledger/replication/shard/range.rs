@@ -2,15 +2,17 @@
 
 use serde::Serialize;
 
-use crate::base::codec::{Decode, Encode};
+use crate::base::tagged::{Decode, Encode};
 use crate::base::{Error, Result};
 
 /// An inclusive range of shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
 pub struct ShardRange {
     /// The first shard.
+    #[n(0)]
     pub first: u32,
     /// The last shard, inclusive.
+    #[n(1)]
     pub last: u32,
 }
 
