@@ -4,11 +4,12 @@ use std::ops::{Add, Sub};
 use std::time::Duration;
 
 use super::clock::Clock;
-use super::codec::{Decode, Encode};
+use super::tagged::{Decode, Encode};
 
 /// A reading of this node's monotonic clock: the time since the clock's origin. The default is the
 /// origin, which is always in the past.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(transparent)]
 pub struct LocalTime(pub Duration);
 
 impl LocalTime {
@@ -30,6 +31,7 @@ impl LocalTime {
 
 /// A reading of the ledger clock, which has a resolution of 1 ms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(transparent)]
 pub struct LedgerTime(u64);
 
 impl LedgerTime {

@@ -12,6 +12,9 @@ use super::catalog::{
 };
 use super::gates::{CampaignedLease, GateQuery, GateQueryResult, SwitchoverCommand};
 use super::reads::{Query, QueryResult};
+use super::replication::{
+    GroupId, PageCursor, ProgressPage, RoutePage, RouteQuery, RouteQueryResult,
+};
 
 /// A query with a known result type.
 pub trait TypedQuery {
@@ -168,4 +171,38 @@ pub struct CatalogCheckers;
 typed_query!(|_: CatalogCheckers| -> Vec<String> {
     CatalogQuery::Checkers;
     CatalogQueryResult::Names(names) => names,
+});
+
+/// Returns the page of the routing table that starts after a cursor; `None` for the first page.
+pub struct RoutesAfter(pub Option<PageCursor>);
+
+typed_query!(|query: RoutesAfter| -> RoutePage {
+    RouteQuery::Page(query.0);
+    RouteQueryResult::Rows(page) => page,
+});
+
+/// Returns the rows of the routing table that changed after a revision; `None` if the caller must
+/// read the whole table.
+pub struct RouteChanges(pub u64);
+
+typed_query!(|query: RouteChanges| -> Option<RoutePage> {
+    RouteQuery::Changes(query.0);
+    RouteQueryResult::Rows(page) => Some(page),
+    RouteQueryResult::Compacted => None,
+});
+
+/// Returns an empty page, which carries the routing table's revision and the ledger time.
+pub struct RoutesRevision;
+
+typed_query!(|_: RoutesRevision| -> RoutePage {
+    RouteQuery::Revision;
+    RouteQueryResult::Rows(page) => page,
+});
+
+/// Returns the reported positions of some groups.
+pub struct ProgressOf(pub Vec<GroupId>);
+
+typed_query!(|query: ProgressOf| -> ProgressPage {
+    RouteQuery::Progress(query.0);
+    RouteQueryResult::Progress(page) => page,
 });

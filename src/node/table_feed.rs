@@ -4,12 +4,9 @@
 use crate::base::change_feed::FeedReadyCallback;
 use crate::base::{Error, Result, Status};
 use crate::engine::{Engine, KeyWatch, LedgerReader};
-use crate::ledger::replication::{
-    GroupId, ProgressPage, REPORTS_MAX, RoutePage, RouteQuery, RouteQueryResult, RouteRow,
-};
-use crate::ledger::{
-    ComponentQuery, ComponentResult, HolderChange, KeyPattern, Query, QueryResult,
-};
+use crate::ledger::queries::{ProgressOf, RouteChanges, RoutesAfter};
+use crate::ledger::replication::{GroupId, ProgressPage, REPORTS_MAX, RoutePage, RouteRow};
+use crate::ledger::{HolderChange, KeyPattern};
 
 /// Delay before a failed watch is reopened.
 const REOPEN_DELAY_US: u64 = 1_000_000;
@@ -78,20 +75,6 @@ impl LockFeed {
     }
 }
 
-/// Queries the routing table.
-///
-/// # Errors
-/// Any engine error.
-pub(crate) fn query_table(
-    ledger: &impl LedgerReader,
-    query: RouteQuery,
-) -> Result<RouteQueryResult> {
-    match ledger.query(Query::Component(ComponentQuery::Routes(query)))? {
-        QueryResult::Component(ComponentResult::Routes(result)) => Ok(result),
-        other => Err(Error::new(Status::Internal, format!("unexpected query result: {other:?}"))),
-    }
-}
-
 /// An update to a copy of the routing table.
 pub(crate) enum TableUpdate<C> {
     /// The rows that have changed.
@@ -109,26 +92,23 @@ pub(crate) fn read_table<C: Default>(
     rev: u64,
     put: impl Fn(&mut C, RouteRow),
 ) -> Result<TableUpdate<C>> {
-    if let RouteQueryResult::Rows(page) = query_table(ledger, RouteQuery::Changes(rev))? {
+    if let Some(page) = ledger.read(RouteChanges(rev))? {
         return Ok(TableUpdate::Changes(page));
     }
     // There are too many changes, so read the whole table page by page. The table can change
     // between pages. To make the copy consistent, finally apply all changes that were made since
     // the first page was read.
-    let (mut copy, mut after, mut first) = (C::default(), None, None);
+    let mut copy = C::default();
+    let mut page = ledger.read(RoutesAfter(None))?;
+    let since = page.rev;
     loop {
-        let RouteQueryResult::Rows(page) = query_table(ledger, RouteQuery::Page(after))? else {
-            return Err(Error::new(Status::Internal, "unexpected result of a routing table query"));
-        };
         page.rows.into_iter().for_each(|row| put(&mut copy, row));
-        first.get_or_insert(page.rev);
-        after = page.next;
-        if after.is_none() {
+        if page.next.is_none() {
             break;
         }
+        page = ledger.read(RoutesAfter(page.next))?;
     }
-    let since = first.unwrap_or(0);
-    let RouteQueryResult::Rows(mut page) = query_table(ledger, RouteQuery::Changes(since))? else {
+    let Some(mut page) = ledger.read(RouteChanges(since))? else {
         return Err(Error::new(
             Status::Unavailable,
             "cannot read the routing table: it changes faster than this node can read it; retry",
@@ -149,22 +129,11 @@ pub(crate) fn read_progress(
 ) -> Result<ProgressPage> {
     let mut all: Option<ProgressPage> = None;
     for groups in groups.chunks(REPORTS_MAX) {
-        let query = RouteQuery::Progress(groups.to_vec());
-        let RouteQueryResult::Progress(page) = query_table(ledger, query)? else {
-            return Err(Error::new(Status::Internal, "unexpected result of a progress query"));
-        };
+        let page = ledger.read(ProgressOf(groups.to_vec()))?;
         match &mut all {
             Some(all) => all.groups.extend(page.groups),
             None => all = Some(page),
         }
     }
     Ok(all.unwrap_or_default())
-}
-
-/// Returns an empty page, which carries the table's revision and the ledger time.
-pub(crate) fn read_revision(ledger: &impl LedgerReader) -> Result<RoutePage> {
-    match query_table(ledger, RouteQuery::Revision)? {
-        RouteQueryResult::Rows(page) => Ok(page),
-        _ => Err(Error::new(Status::Internal, "unexpected result of a revision query")),
-    }
 }

@@ -14,7 +14,7 @@ use super::format::{
 use super::view::{GateRow, MemberRole, MemberRow, PhaseReason, ScheduleRow, StatusView};
 use crate::catalog::CatalogHostRow;
 use crate::gate::{DenialReason, GateMode};
-use crate::node::{EngineKind, LeaseState, MemberHealth, ProcessInfo};
+use crate::node::{LeaseState, MemberHealth, ProcessInfo};
 use crate::orchestrator::RunState;
 use crate::replication::GroupStatus;
 use crate::status::NodeCallbackError;
@@ -732,6 +732,7 @@ fn safe_setting(option: &str) -> String {
 mod tests {
     use super::*;
     use crate::base::SessionId;
+    use crate::node::EngineKind;
     use crate::replication::{CallbackError, ReplicaStatus};
     use crate::status::view::{MigrationRow, NextTicks, ObservedPhase, ScheduleScope};
 

@@ -124,7 +124,10 @@ fn layers_use_only_their_listed_dependencies() {
 /// Names, and the only modules that may mention them. `clippy.toml` restricts single calls.
 const RESTRICTED: &[(&str, &[&str])] = &[
     ("bincode::", &["src/base/codec.rs", "src/base/key.rs", "src/base/tagged/"]),
-    ("minicbor::", &["src/base/key.rs", "src/base/tagged/"]),
+    (
+        "minicbor::",
+        &["src/base/key.rs", "src/base/tagged/", "src/ledger/replication/group/settings.rs"],
+    ),
     ("redb::", &["src/store/"]),
     ("openraft::", &["src/consensus/"]),
     ("hyper::", &["src/http/"]),

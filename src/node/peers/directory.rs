@@ -23,11 +23,12 @@ use crate::ledger::gossip::{
     GOSSIP_HOSTS_MAX, GOSSIP_WATCH_KEY, GossipKeys, GossipOp, GossipOutcome, GossipQuery,
     GossipRow, ParticipantStatus,
 };
-use crate::ledger::replication::{self, RouteQuery, RouteQueryResult};
+use crate::ledger::queries::RoutesRevision;
+use crate::ledger::replication;
 use crate::ledger::{ComponentOutcome, KeyPattern, Outcome, Request};
 use crate::node::convert::unexpected;
 use crate::node::session::Session;
-use crate::node::table_feed::{LockFeed, query_table};
+use crate::node::table_feed::LockFeed;
 
 /// Minimum interval between directory reads, so that one read covers a burst of changes.
 const READ_INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -266,10 +267,8 @@ impl DirectoryMirror {
         if !is_stale && changes.iter().all(|changes| changes.as_ref().is_some_and(Vec::is_empty)) {
             return Ok(());
         }
-        let updated = query_table(engine, RouteQuery::Revision).and_then(|result| {
-            if let RouteQueryResult::Rows(page) = result {
-                self.routes_rev.store(page.rev, SeqCst);
-            }
+        let updated = engine.read(RoutesRevision).and_then(|page| {
+            self.routes_rev.store(page.rev, SeqCst);
             state.list.update(engine)
         });
         let departed = updated.inspect_err(|_| self.is_stale.store(true, SeqCst))?;

@@ -5,9 +5,9 @@
 //! An `each_target` schedule starts one run per target at each fire time.
 
 use super::host::TargetList;
-use crate::engine::Engine;
-use crate::ledger::replication::{RouteQuery, RouteQueryResult, RouteRow};
-use crate::node::table_feed::query_table;
+use crate::engine::{Engine, LedgerReader};
+use crate::ledger::queries::RoutesAfter;
+use crate::ledger::replication::RouteRow;
 
 /// Returns each group that has in-sync replicas, with the node names of those replicas.
 ///
@@ -17,15 +17,9 @@ use crate::node::table_feed::query_table;
 pub(super) fn group_targets(engine: &Engine) -> Result<TargetList, String> {
     let (mut groups, mut after) = (TargetList::new(), None);
     loop {
-        let page = match query_table(engine, RouteQuery::Page(after)) {
-            Ok(RouteQueryResult::Rows(page)) => page,
-            Ok(other) => return Err(format!("unexpected routing table query result: {other:?}")),
-            Err(error) => {
-                return Err(format!(
-                    "no topology callback is set, and the routing table is unreadable: {error}"
-                ));
-            }
-        };
+        let page = engine.read(RoutesAfter(after)).map_err(|error| {
+            format!("no topology callback is set, and the routing table is unreadable: {error}")
+        })?;
         for row in page.rows {
             let RouteRow::Group(group) = row else { continue };
             let replicas = group.replicas.into_iter().filter(|replica| replica.in_sync);

@@ -27,6 +27,7 @@ use crate::base::{
     process,
 };
 use crate::engine::{Engine, LedgerReader};
+use crate::ledger::queries::RoutesRevision;
 use crate::ledger::replication::{
     GroupId, NodeSpec, ProcessIdentity, ReplicationMode, RouteOp, RouteOutcome, RouteRejection,
     RouteRow, RouteTable,
@@ -38,7 +39,7 @@ use crate::node::event::Event;
 use crate::node::gate::{Gate, GateRegistry};
 use crate::node::peers::NodePeers;
 use crate::node::session::Session;
-use crate::node::table_feed::{LockFeed, TableUpdate, read_revision, read_table};
+use crate::node::table_feed::{LockFeed, TableUpdate, read_table};
 use crate::node::wake::{Deadline, WakeSignal};
 use crate::replication::{
     CallId, CallResult, DriverCommand, GroupPrimary, ShardDriver, ShardOptions, TableView,
@@ -309,7 +310,7 @@ impl ShardsCore {
     pub(super) fn catch_up(&self) -> Result<LedgerTime> {
         check_may_block()?;
         self.session.context.check()?;
-        let page = read_revision(self.engine())?;
+        let page = self.engine().read(RoutesRevision)?;
         self.wait_for_revision(page.rev)?;
         Ok(page.clock)
     }

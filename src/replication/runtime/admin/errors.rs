@@ -239,8 +239,8 @@ pub(crate) fn rejection_error(
             mode.as_str()
         )),
         RouteRejection::LeaseOutlastsSession(ttl) => invalid(&format!(
-            "lease_ttl_ms: {} ms exceeds the session TTL of {}; raise its session_ttl_ms, or choose \
-             a shorter lease",
+            "lease_ttl_ms: {} ms exceeds the session TTL of {}; raise its session_ttl_ms, or \
+             choose a shorter lease",
             ttl.as_millis(),
             culprit(command, table, |spec| spec.session_ttl < ttl)
         )),

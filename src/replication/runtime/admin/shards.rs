@@ -8,7 +8,7 @@ use super::errors::{rejection_error, unplaceable_groups};
 use super::{migration_result, submit};
 use crate::base::{Result, Status};
 use crate::ledger::replication::{
-    GroupId, ReplicaChange, RouteCommand, RouteOutcome, RouteRejection, ShardRange, format_ranges,
+    ReplicaChange, RouteCommand, RouteOutcome, RouteRejection, ShardRange, format_ranges,
 };
 use crate::node::delivery::check_may_block;
 use crate::replication::{ExplainSubject, Explanation, Migrations, RangeStatus, Shards};
