@@ -189,7 +189,7 @@ pub struct MigrationNotice {
 }
 
 /// A command for the node to execute. The result of a command that has a [`CallId`] must be passed
-/// to [`super::ShardDriver::on_result`].
+/// to [`super::ReplicationDriver::on_result`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DriverCommand {
     /// Campaign for a group's lock.

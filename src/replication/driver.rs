@@ -1,4 +1,5 @@
-//! [`ShardDriver`]: a node's copy of the routing table, and the state machines that act on it.
+//! [`ReplicationDriver`]: a node's copy of the routing table, and the state machines that act on
+//! it.
 //!
 //! The *driver* runs the node's replica groups and shard migrations. It does no I/O: it returns
 //! commands for the node to execute, and receives their results. A node has one `ReplicaMachine`
@@ -29,7 +30,7 @@ use crate::ledger::replication::{
     REPORTS_MAX, ReplicationMode, RouteOp, RoutePage, RouteRejection, RouteRow, RouteTable,
 };
 
-/// The exclusive right to write one batch of a migration, from [`ShardDriver::begin_import`].
+/// The exclusive right to write one batch of a migration, from [`ReplicationDriver::begin_import`].
 #[derive(Debug, PartialEq, Eq)]
 pub struct ImportTicket {
     id: u64,
@@ -37,10 +38,10 @@ pub struct ImportTicket {
     pub group: String,
 }
 
-/// The replica group and sharding state machine of one node. Call [`ShardDriver::poll`] after every
-/// input.
+/// The replica group and sharding state machine of one node. Call [`ReplicationDriver::poll`] after
+/// every input.
 #[derive(Debug, Default)]
-pub struct ShardDriver {
+pub struct ReplicationDriver {
     name: String,
     options: ShardOptions,
     table: RouteTable,
@@ -98,11 +99,16 @@ impl ShardOptions {
     }
 }
 
-impl ShardDriver {
+impl ReplicationDriver {
     /// Creates the driver for the node `name`, which registers as `spec`.
-    pub fn new(name: &str, options: ShardOptions, spec: NodeSpec) -> ShardDriver {
+    pub fn new(name: &str, options: ShardOptions, spec: NodeSpec) -> ReplicationDriver {
         let registration = NodeRegistration::new(spec);
-        ShardDriver { name: name.to_owned(), options, registration, ..ShardDriver::default() }
+        ReplicationDriver {
+            name: name.to_owned(),
+            options,
+            registration,
+            ..ReplicationDriver::default()
+        }
     }
 
     /// Sets the node's current session.
@@ -146,7 +152,7 @@ impl ShardDriver {
         self.closing.get_or_insert(CloseDeadlines { switchover, drain });
     }
 
-    /// Returns whether the shutdown that [`ShardDriver::close`] started is complete.
+    /// Returns whether the shutdown that [`ReplicationDriver::close`] started is complete.
     pub fn is_closed(&self) -> bool {
         self.registration.has_left || self.closing.is_some() && !self.is_active()
     }
@@ -264,7 +270,7 @@ impl ShardDriver {
 
     /// Admits a batch of copied data for migration `id`. This node must be the target group's
     /// primary. `epoch` is the epoch of the source primary that sent the batch. Pass the ticket to
-    /// [`ShardDriver::end_import`] once the batch has been written.
+    /// [`ReplicationDriver::end_import`] once the batch has been written.
     ///
     /// # Errors
     /// [`Status::Fenced`] if the migration no longer accepts data here or the source has a newer
@@ -428,8 +434,9 @@ impl ShardDriver {
     /// `confirmations` returns the position that a replica's session has confirmed in a group.
     ///
     /// Before it executes the commands, the caller must make the current routing entries and
-    /// [`ShardDriver::ack_rule`] visible to the host's writers. A command may read the position or
-    /// wait for the writes in flight, and relies on all later writes using the new values.
+    /// [`ReplicationDriver::ack_rule`] visible to the host's writers. A command may read the
+    /// position or wait for the writes in flight, and relies on all later writes using the new
+    /// values.
     pub fn poll(
         &mut self,
         now: LocalTime,

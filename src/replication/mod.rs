@@ -32,7 +32,7 @@ pub use command::{
     MigrationNotice, ShardCopy, Upstream,
 };
 pub use context::GroupPrimary;
-pub use driver::{ImportTicket, ShardDriver};
+pub use driver::{ImportTicket, ReplicationDriver};
 pub use explain::ExplainSubject;
 pub use group::acks::{AckRule, AckTracker, WriteKind};
 pub use options::{ReplicaOptions, ShardOptions};

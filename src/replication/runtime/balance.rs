@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use super::admin::submit;
-use super::core::ShardsCore;
+use super::core::ReplicationCore;
 use crate::base::interrupt::{receive, uninterruptible};
 use crate::base::sync::lock;
 use crate::base::{Key, LedgerTime, LocalTime, Result, Token};
@@ -38,7 +38,7 @@ const MIN_PLAN_INTERVAL: Duration = Duration::from_millis(200);
 const REPORT_PAGE_SIZE: usize = 1_000;
 
 /// Snapshot of the routing state, as input for a plan.
-pub(super) struct ShardsSnapshot {
+pub(super) struct BalanceInput {
     pub(super) table: RouteTable,
     pub(super) primaries: BTreeMap<String, GroupPrimary>,
     /// Local estimate of the ledger clock.
@@ -95,7 +95,7 @@ impl PlannedState {
 
 /// Guard that allows only one task at a time. Dropping the guard allows the next task to start,
 /// even if the guarded task never ran.
-pub(super) struct BalanceTask(Arc<ShardsCore>);
+pub(super) struct BalanceTask(Arc<ReplicationCore>);
 
 impl Drop for BalanceTask {
     fn drop(&mut self) {
@@ -143,7 +143,7 @@ impl BalanceRunner {
 
     /// Returns a task if one is due, and the monotonic time at which to call again.
     pub(super) fn next_task(
-        core: &Arc<ShardsCore>,
+        core: &Arc<ReplicationCore>,
         table: &RouteTable,
         now: LocalTime,
     ) -> (Option<BalanceTask>, Option<LocalTime>) {
@@ -184,7 +184,7 @@ impl BalanceRunner {
     }
 
     /// Reports the load and runs the rebalancer, each only if due.
-    fn run_due(&self, core: &ShardsCore) {
+    fn run_due(&self, core: &ReplicationCore) {
         let round = core.options.balance_interval;
         let now = core.now();
         let plan_due = lock(&self.schedule).next_plan <= now;
@@ -207,7 +207,7 @@ impl BalanceRunner {
     }
 
     /// Publishes this node's load for the rebalancer.
-    fn report(&self, core: &ShardsCore) -> Result<()> {
+    fn report(&self, core: &ReplicationCore) -> Result<()> {
         let Some(load) = lock(&self.load).take() else { return Ok(()) };
         let session = &core.session;
         let key = report_key(&core.session)?;
@@ -253,7 +253,7 @@ impl BalanceRunner {
 
     /// Returns a copy of the rebalancer's state. If this node is not the rebalancer, returns a new
     /// state that has no load history.
-    fn balancer(&self, core: &ShardsCore) -> Balancer {
+    fn balancer(&self, core: &ReplicationCore) -> Balancer {
         let election = lock(&self.election);
         let elected = election.planner().and_then(|planner| planner.balancer.clone());
         elected.unwrap_or_else(|| Balancer::new(core.options.clone()))
@@ -265,7 +265,7 @@ fn report_key(session: &Session) -> Result<Key> {
 }
 
 /// Reads all nodes' load reports.
-fn read_loads(core: &ShardsCore) -> Result<BTreeMap<String, LoadReport>> {
+fn read_loads(core: &ReplicationCore) -> Result<BTreeMap<String, LoadReport>> {
     let mut loads = BTreeMap::new();
     let mut after = None;
     loop {
@@ -304,13 +304,13 @@ impl Proposal for RouteOp {
 impl ElectedPlanner for ElectedBalancer {
     const KEY: &'static [u8] = replication::BALANCER_KEY;
     type Op = RouteOp;
-    type Owner = ShardsCore;
+    type Owner = ReplicationCore;
 
     fn new(_: u64, token: Token) -> ElectedBalancer {
         ElectedBalancer { token, balancer: None }
     }
 
-    fn plan(&mut self, core: &ShardsCore) -> Result<(Vec<RouteOp>, Option<u64>)> {
+    fn plan(&mut self, core: &ReplicationCore) -> Result<(Vec<RouteOp>, Option<u64>)> {
         let now = core.now();
         if lock(&core.balance.schedule).next_plan > now {
             return Ok((Vec::new(), None));
@@ -336,7 +336,7 @@ impl ElectedPlanner for ElectedBalancer {
 
     fn handle_responses(
         &mut self,
-        _core: &ShardsCore,
+        _core: &ReplicationCore,
         ops: &[RouteOp],
         responses: Vec<Result<RouteOutcome>>,
         _latency: u64,
@@ -358,9 +358,9 @@ fn log_rejection(op: &impl std::fmt::Debug, response: &Result<RouteOutcome>) {
     }
 }
 
-impl ShardsCore {
+impl ReplicationCore {
     /// Returns the plan that the rebalancer would make in `state`.
-    pub(super) fn plan(&self, state: &ShardsSnapshot) -> Result<BalancePlan> {
+    pub(super) fn plan(&self, state: &BalanceInput) -> Result<BalancePlan> {
         let loads = read_loads(self)?;
         Ok(self.balance.balancer(self).plan(&state.table, &state.primaries, &loads, state.clock))
     }

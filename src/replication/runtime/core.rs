@@ -1,8 +1,8 @@
-//! The I/O layer around [`ShardDriver`]: keeps the node's copy of the routing table current, polls
-//! the driver, and publishes the routing entries (each shard's gate and state) that the host's
-//! writers read.
+//! The I/O layer around [`ReplicationDriver`]: keeps the node's copy of the routing table current,
+//! polls the driver, and publishes the routing entries (each shard's gate and state) that the
+//! host's writers read.
 //!
-//! One thread, `tenure-shards`, calls [`ShardsCore::round`] in a loop; each call is a
+//! One thread, `tenure-shards`, calls [`ReplicationCore::round`] in a loop; each call is a
 //! *round*. The `execute` module runs the driver's commands. Commands that may block run on the
 //! `tenure-replica` worker pool.
 
@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use super::balance::{BalanceRunner, ShardsSnapshot};
+use super::balance::{BalanceInput, BalanceRunner};
 use super::execute::PositionQueue;
 use super::gates::GroupGates;
 use super::hints::PrimaryHints;
@@ -42,7 +42,7 @@ use crate::node::session::Session;
 use crate::node::table_feed::{LockFeed, TableUpdate, read_table};
 use crate::node::wake::{Deadline, WakeSignal};
 use crate::replication::{
-    CallId, CallResult, DriverCommand, GroupPrimary, ShardDriver, ShardOptions, TableView,
+    CallId, CallResult, DriverCommand, GroupPrimary, ReplicationDriver, ShardOptions, TableView,
 };
 
 /// Maximum sleep between rounds.
@@ -59,8 +59,8 @@ pub(super) enum DriverInput {
 }
 
 /// State written by the `tenure-shards` thread and read by callers.
-pub(super) struct ShardsState {
-    pub(super) driver: ShardDriver,
+pub(super) struct ReplicationState {
+    pub(super) driver: ReplicationDriver,
     pub(super) hints: PrimaryHints,
     pub(super) gates: GroupGates,
     /// Increases whenever `routing_digest` changes.
@@ -88,7 +88,7 @@ pub(super) struct ShardsState {
     read_error: Option<Error>,
 }
 
-impl ShardsState {
+impl ReplicationState {
     pub(super) fn view(&self) -> TableView<'_> {
         TableView { table: self.driver.table(), primaries: self.driver.primaries() }
     }
@@ -100,12 +100,12 @@ impl ShardsState {
     }
 }
 
-pub(super) struct ShardsCore {
+pub(super) struct ReplicationCore {
     pub(super) session: Session,
     pub(super) registry: Arc<GateRegistry>,
     host: Option<HostKind>,
     pub(super) options: ShardOptions,
-    pub(super) state: Mutex<ShardsState>,
+    pub(super) state: Mutex<ReplicationState>,
     pub(super) balance: BalanceRunner,
     /// Signalled after each round.
     round_done: Condvar,
@@ -137,14 +137,14 @@ fn identify(session: &Session) -> ProcessIdentity {
     }
 }
 
-impl ShardsCore {
+impl ReplicationCore {
     pub(super) fn new(
         session: &Session,
         registry: &Arc<GateRegistry>,
         peers: Option<Arc<NodePeers>>,
         host: Option<HostKind>,
         options: &ShardOptions,
-    ) -> Result<ShardsCore> {
+    ) -> Result<ReplicationCore> {
         let wake: Arc<WakeSignal> = Arc::default();
         let feed = |pattern: KeyPattern| {
             let wake = wake.clone();
@@ -161,15 +161,15 @@ impl ShardsCore {
             spec.only_group = host.only_group().map(str::to_owned);
             spec.check()?;
         }
-        Ok(ShardsCore {
+        Ok(ReplicationCore {
             table_feed: feed(KeyPattern::Key(Key::new(replication::ROUTES_WATCH_KEY)?)),
             lease_feed: feed(KeyPattern::Prefix(replication::GROUP_LOCK_PREFIX.to_vec())),
             session: session.clone(),
             registry: registry.clone(),
             options: options.clone(),
             balance: BalanceRunner::new(session, &wake),
-            state: Mutex::new(ShardsState {
-                driver: ShardDriver::new(session.name(), options.clone(), spec),
+            state: Mutex::new(ReplicationState {
+                driver: ReplicationDriver::new(session.name(), options.clone(), spec),
                 hints: PrimaryHints::new(peers),
                 gates: GroupGates::new(matches!(host, Some(HostKind::Shards(_))))?,
                 routing_version: 0,
@@ -216,7 +216,7 @@ impl ShardsCore {
     /// # Errors
     /// Fails if the table has not been read within the request timeout. The error is that of the
     /// last read, or [`Status::Unavailable`] if no read has failed.
-    pub(super) fn with_state<R>(&self, read: impl FnOnce(&ShardsState) -> R) -> Result<R> {
+    pub(super) fn with_state<R>(&self, read: impl FnOnce(&ReplicationState) -> R) -> Result<R> {
         self.session.context.check()?;
         let deadline = Deadline::after(self.session.request_timeout());
         loop {
@@ -237,9 +237,9 @@ impl ShardsCore {
     /// Copies the state for a rebalancer plan.
     ///
     /// # Errors
-    /// As [`ShardsCore::with_state`].
-    pub(super) fn snapshot(&self) -> Result<ShardsSnapshot> {
-        self.with_state(|state| ShardsSnapshot {
+    /// As [`ReplicationCore::with_state`].
+    pub(super) fn snapshot(&self) -> Result<BalanceInput> {
+        self.with_state(|state| BalanceInput {
             table: state.driver.table().clone(),
             primaries: state.driver.primaries().clone(),
             clock: state.driver.clock(self.now()),
@@ -247,7 +247,7 @@ impl ShardsCore {
     }
 
     /// Waits up to `timeout` for the next round.
-    fn wait_round(&self, state: MutexGuard<'_, ShardsState>, timeout: Duration) -> Result<()> {
+    fn wait_round(&self, state: MutexGuard<'_, ReplicationState>, timeout: Duration) -> Result<()> {
         self.round_done.wait(state, timeout.min(Duration::from_millis(200)));
         interrupt::check()
     }
@@ -255,11 +255,11 @@ impl ShardsCore {
     /// Waits for the first read of the table, and then up to `timeout` for `done` to return `Some`.
     ///
     /// # Errors
-    /// As [`ShardsCore::with_state`].
+    /// As [`ReplicationCore::with_state`].
     pub(super) fn wait_for<R>(
         &self,
         timeout: Duration,
-        mut done: impl FnMut(&ShardsState) -> Option<R>,
+        mut done: impl FnMut(&ReplicationState) -> Option<R>,
     ) -> Result<Option<R>> {
         self.with_state(|_| ())?;
         self.wait_until(timeout, |state| done(state))
@@ -272,7 +272,7 @@ impl ShardsCore {
     pub(super) fn wait_until<R>(
         &self,
         timeout: Duration,
-        mut done: impl FnMut(&mut ShardsState) -> Option<R>,
+        mut done: impl FnMut(&mut ReplicationState) -> Option<R>,
     ) -> Result<Option<R>> {
         let deadline = Deadline::after(timeout);
         loop {
@@ -302,7 +302,7 @@ impl ShardsCore {
                 self.wake.raise();
             }
         }
-        let is_visible = |state: &ShardsState| (state.view().table.rev >= rev).then_some(());
+        let is_visible = |state: &ReplicationState| (state.view().table.rev >= rev).then_some(());
         self.wait_for(self.session.request_timeout(), is_visible).map(drop)
     }
 
@@ -545,7 +545,7 @@ impl ShardsCore {
     }
 
     /// Passes the node's state to the driver, and logs a rejected registration.
-    fn update_registration(&self, state: &mut ShardsState) {
+    fn update_registration(&self, state: &mut ReplicationState) {
         let context = &self.session.context;
         let driver = &mut state.driver;
         driver.set_session(self.session_id());

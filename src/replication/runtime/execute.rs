@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use super::admin::errors::abort_reason_name;
-use super::core::{DriverInput, MAX_SLEEP, ShardsCore, outcome};
+use super::core::{DriverInput, MAX_SLEEP, ReplicationCore, outcome};
 use crate::base::sync::lock;
 use crate::base::{Error, LocalTime, Result, Status, Token};
 use crate::ledger::replication::RouteOp;
@@ -37,7 +37,7 @@ pub(super) struct PositionQueue {
     head: Option<(CallId, LocalTime)>,
 }
 
-impl ShardsCore {
+impl ReplicationCore {
     fn complete(&self, call: CallId, result: Result<CallResult>) {
         let result = result.unwrap_or_else(CallResult::Failed);
         lock(&self.inputs).push(DriverInput::Completed(call, result));
@@ -179,7 +179,7 @@ impl ShardsCore {
     fn spawn(
         self: &Arc<Self>,
         call: CallId,
-        job: impl FnOnce(&ShardsCore) -> Result<CallResult> + Send + 'static,
+        job: impl FnOnce(&ReplicationCore) -> Result<CallResult> + Send + 'static,
     ) {
         let core = self.clone();
         if let Err(error) = self.pool.submit(Box::new(move || core.complete(call, job(&core)))) {
@@ -203,7 +203,7 @@ impl ShardsCore {
         let mut is_started = true;
         for _ in 0..wanted.min(POSITION_THREADS) {
             let core = self.clone();
-            let next = |core: &ShardsCore| lock(&core.positions).calls.pop_front();
+            let next = |core: &ReplicationCore| lock(&core.positions).calls.pop_front();
             let job = move || {
                 while let Some((call, request)) = next(&core) {
                     core.complete(call, core.call_host(request));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Shards;
 use super::admin::errors::rejection_error;
 use super::admin::{choose_successor, switchover_result, timeout_error};
-use super::core::ShardsCore;
+use super::core::ReplicationCore;
 use super::routing::RouteReplica;
 use crate::base::sync::lock;
 use crate::base::{Error, NodeId, Result, Status};
@@ -19,7 +19,7 @@ use crate::replication::{
     ExplainSubject, Explanation, GroupStatus, ProblemCode, ReplicaRole, TableView,
 };
 
-impl ShardsCore {
+impl ReplicationCore {
     /// Reads the reported positions of a subject's groups. Returns an empty page if the ledger is
     /// unavailable.
     fn progress(&self, subject: ExplainSubject<'_>) -> Result<ProgressPage> {

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::host::{HostKind, ReplicaHost};
-use super::{RouteReplica, ShardLocation, Shards};
+use super::service::ReplicationService;
+use super::{RouteReplica, ShardLocation};
 use crate::base::sync::lock;
 use crate::base::{Error, NodeId, Result, Status};
 use crate::gate::GroupGate;
@@ -17,7 +18,7 @@ use crate::replication::{GroupStatus, ReplicaOptions, ReplicaRole};
 /// the node had crashed.
 #[derive(Clone, Debug)]
 pub struct Replica {
-    shards: Shards,
+    service: Arc<ReplicationService>,
     group: Arc<str>,
     gate: GroupGate,
 }
@@ -38,19 +39,19 @@ impl Node {
     ) -> Result<Replica> {
         NodeId::from_argument("group", group)?;
         let host = HostKind::Replica { group: group.to_owned(), host };
-        let shards = self.open_shards(Some(host), &options.clone().into())?;
-        let gate = GroupGate(shards.0.core.open_gate(group)?.cell());
-        Ok(Replica { shards, group: group.into(), gate })
+        let service = ReplicationService::open(self, Some(host), &options.clone().into())?;
+        let gate = GroupGate(service.core.open_gate(group)?.cell());
+        Ok(Replica { service, group: group.into(), gate })
     }
 }
 
 impl Replica {
-    /// See [`Shards::start`].
+    /// See [`super::Shards::start`].
     ///
     /// # Errors
     /// The common errors; see [`Node`].
     pub fn start(&self) -> Result<()> {
-        self.shards.start()
+        self.service.start()
     }
 
     /// Returns the name of the group.
@@ -64,16 +65,16 @@ impl Replica {
         self.gate
     }
 
-    /// See [`Shards::confirmed`].
+    /// See [`super::Shards::confirmed`].
     pub fn confirmed(&self, replica_id: u64, position: LogPosition) {
-        self.shards.confirmed(&self.group, replica_id, position);
+        self.service.core.confirmed(&self.group, replica_id, position);
     }
 
     /// Returns the group's primary, which may be this node; `None` if no reachable primary is
     /// known. The result comes from a local copy of the routing table that may be stale, so use the
     /// result only to redirect clients. Never blocks.
     pub fn primary(&self) -> Option<ShardLocation> {
-        let core = &self.shards.0.core;
+        let core = &self.service.core;
         core.session.context.check().ok()?;
         lock(&core.state).locate_group(&self.group).ok()
     }
@@ -83,7 +84,7 @@ impl Replica {
     /// # Errors
     /// The common errors; see [`Node`].
     pub fn role(&self) -> Result<ReplicaRole> {
-        self.shards.0.core.role(&self.group)
+        self.service.core.role(&self.group)
     }
 
     /// Returns the group's replicas on other nodes, from the local copy of the routing table. Never
@@ -92,7 +93,7 @@ impl Replica {
     /// # Errors
     /// The common errors; see [`Node`].
     pub fn peers(&self) -> Result<Vec<RouteReplica>> {
-        self.shards.0.core.peers(&self.group)
+        self.service.core.peers(&self.group)
     }
 
     /// Returns the group's status. Unlike [`super::Groups::status`], this also works while the
@@ -103,7 +104,7 @@ impl Replica {
     pub fn status(&self) -> Result<GroupStatus> {
         let missing =
             || Error::new(Status::NotFound, format!("group {} does not exist", self.group));
-        self.shards.0.core.status(&self.group)?.ok_or_else(missing)
+        self.service.core.status(&self.group)?.ok_or_else(missing)
     }
 
     /// Like [`super::Groups::switchover`], but must be called on the primary itself, and needs no
@@ -112,24 +113,24 @@ impl Replica {
     /// # Errors
     /// [`Status::NotHolder`] if this node is not the primary; the errors of the switchover.
     pub fn resign(&self, to: Option<&str>, timeout: Duration) -> Result<String> {
-        self.shards.resign(&self.group, to, timeout)
+        self.service.core.resign(&self.group, to, timeout)
     }
 
     /// Calls [`Node::poison`] on the node that owns this replica.
     pub fn poison_node(&self, reason: &str) {
-        self.shards.poison_node(reason);
+        self.service.core.session.poison_node(reason);
     }
 
-    /// See [`Shards::close`].
+    /// See [`super::Shards::close`].
     ///
     /// # Errors
     /// [`Status::WouldDeadlock`] inside an event callback.
     pub fn close(&self, timeout: Duration) -> Result<()> {
-        self.shards.close(timeout)
+        self.service.close(timeout)
     }
 
-    /// See [`Shards::join`].
+    /// See [`super::Shards::join`].
     pub fn join(&self) {
-        self.shards.join();
+        self.service.join();
     }
 }

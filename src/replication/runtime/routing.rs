@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::Shards;
-use super::core::ShardsState;
+use super::core::ReplicationState;
 use crate::base::sync::lock;
 use crate::base::{Error, Result, Status};
 use crate::ledger::replication::{GroupId, GroupReplica, GroupRow, MigrationStep, ShardRange};
@@ -83,7 +83,7 @@ pub struct Routing {
     pub groups: Vec<RouteGroup>,
 }
 
-impl ShardsState {
+impl ReplicationState {
     /// Returns a group's primary.
     ///
     /// # Errors

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-use super::core::ShardsCore;
+use super::core::ReplicationCore;
 use super::gates::GroupGates;
-use super::{Shards, no_replica_error};
+use super::shards::{Shards, no_replica_error};
 use crate::base::sync::lock;
 use crate::base::{Clock, Error, Result, SessionId, Status, Token};
 use crate::gate::{
@@ -20,7 +20,7 @@ use crate::gate::{
 };
 use crate::ledger::replication::{LogPosition, Migration, ReplicationMode};
 use crate::node::Gate;
-use crate::replication::{AckRule, AckTracker, ImportTicket, ShardDriver, WriteKind};
+use crate::replication::{AckRule, AckTracker, ImportTicket, ReplicationDriver, WriteKind};
 
 /// A write's callback with its verdict. Dropping this value runs the callback, so no code path can
 /// skip the callback.
@@ -127,7 +127,11 @@ impl PendingWrites {
 
     /// Publishes the driver's [`AckRule`] (what a write must wait for) for every group. Returns the
     /// writes that complete as a result.
-    pub(super) fn update(&self, gates: &GroupGates, driver: &ShardDriver) -> Vec<WriteCompletion> {
+    pub(super) fn update(
+        &self,
+        gates: &GroupGates,
+        driver: &ReplicationDriver,
+    ) -> Vec<WriteCompletion> {
         let mut groups = self.groups.write().unwrap_or_else(PoisonError::into_inner);
         let Some(groups) = groups.as_mut() else { return Vec::new() };
         let mut completed = Vec::new();
@@ -156,7 +160,15 @@ impl PendingWrites {
     }
 }
 
-impl ShardsCore {
+impl ReplicationCore {
+    pub(super) fn confirmed(&self, group: &str, replica_id: u64, position: LogPosition) {
+        if let Some(writes) = self.writes_of(group) {
+            let completed = lock(&writes.tracker).confirm(SessionId(replica_id), position);
+            // Release all permits before the first callback runs.
+            drop(Vec::from_iter(completed.into_iter().map(complete)));
+        }
+    }
+
     fn writes_of(&self, group: &str) -> Option<Arc<GroupWrites>> {
         // In a forked child, another thread may have held the mutexes during the fork.
         if self.session.context.is_forked() {
@@ -180,7 +192,7 @@ pub struct CopyPermit {
 /// A guard for the shards of one batch. While the guard exists, no other batch writes to those
 /// shards, and their data is not deleted.
 struct ImportExclusion {
-    core: Arc<ShardsCore>,
+    core: Arc<ReplicationCore>,
     ticket: Option<ImportTicket>,
 }
 
@@ -242,11 +254,7 @@ impl Shards {
     /// runs the callbacks of the writes that it completes. A position whose epoch differs from the
     /// primary's completes no writes.
     pub fn confirmed(&self, group: &str, replica_id: u64, position: LogPosition) {
-        if let Some(writes) = self.0.core.writes_of(group) {
-            let completed = lock(&writes.tracker).confirm(SessionId(replica_id), position);
-            // Release all permits before the first callback runs.
-            drop(Vec::from_iter(completed.into_iter().map(complete)));
-        }
+        self.0.core.confirmed(group, replica_id, position);
     }
 
     /// Requests a permit for a client write to all shards of a group, such as `FLUSHALL`. Unlike a

@@ -10,7 +10,7 @@
 //! - No deletion starts for shards that are being imported, or while a batch for them is being
 //!   written.
 //! - No batch is admitted while a deletion of its shards is running, or while another batch for
-//!   them is being written (see `ShardDriver::begin_import`).
+//!   them is being written (see `ReplicationDriver::begin_import`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -33,7 +33,8 @@
 //!   has changed.
 //! - A new source primary sees the fence before it opens its gate. The new primary lifts the fence
 //!   instead of completing its predecessor's attempt.
-//! - The target rejects copied data from a deposed source primary (`ShardDriver::begin_import`).
+//! - The target rejects copied data from a deposed source primary
+//!   (`ReplicationDriver::begin_import`).
 //! - A write to all shards of a group, such as `FLUSHALL`, is rejected in both groups from the
 //!   start of the migration until the cutover. Both primaries wait for a grace period before the
 //!   copy, so any earlier write of that kind has finished.

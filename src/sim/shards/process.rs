@@ -12,7 +12,7 @@ use crate::base::{Error, Key, Rng, SeededRng, SessionId, Status, Token};
 use crate::ledger::replication::{MigrationStep, ProcessIdentity, RouteOp, group_lock_key};
 use crate::ledger::{ComponentOutcome, Op, Outcome, Spec};
 use crate::replication::{
-    AckTracker, CallId, CallResult, DriverCommand, ShardDriver, ShardOptions,
+    AckTracker, CallId, CallResult, DriverCommand, ReplicationDriver, ShardOptions,
 };
 
 /// TTL of a group's lease.
@@ -111,7 +111,7 @@ pub enum ShardAccess<'a> {
 pub struct Process {
     pub pid: Pid,
     pub name: String,
-    pub driver: ShardDriver,
+    pub driver: ReplicationDriver,
     /// 0 while no session is open.
     pub session: SessionId,
     /// Send time of the last acknowledged renewal.
@@ -219,7 +219,7 @@ impl Cluster {
         host.process = Some(Process {
             pid,
             name: host.name.clone(),
-            driver: ShardDriver::new(&host.name, options, spec),
+            driver: ReplicationDriver::new(&host.name, options, spec),
             session: SessionId(0),
             renewed_us: 0,
             leases: BTreeMap::new(),

@@ -1,0 +1,163 @@
+//! [`ReplicationService`]: the thread and the lifetime behind a `Replica` or a `Shards` handle.
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use super::core::ReplicationCore;
+use super::host::HostKind;
+use super::reads::ReplicaReads;
+use crate::base::sync::lock;
+use crate::base::thread::{self, JoinHandle};
+use crate::base::{Error, Result, Status, process};
+use crate::node::Node;
+use crate::node::delivery::check_may_block;
+use crate::node::subsystems::NodeSubsystem;
+use crate::node::wake::{Deadline, WakeSignal};
+use crate::replication::ShardOptions;
+
+/// A *round* is one iteration of the `tenure-shards` thread. If a round takes longer than this
+/// duration, the thread pauses before the next round.
+const SHORT_ROUND: Duration = Duration::from_millis(5);
+
+/// Maximum pause after a round that took longer than `SHORT_ROUND`.
+const MAX_ROUND_PAUSE: Duration = Duration::from_millis(20);
+
+pub(super) struct ReplicationService {
+    pub(super) core: Arc<ReplicationCore>,
+    thread: Mutex<Option<JoinHandle>>,
+    pub(super) reads: Mutex<ReplicaReads>,
+}
+
+impl std::fmt::Debug for ReplicationService {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ReplicationService")
+            .field("node", &self.core.session.name())
+            .finish_non_exhaustive()
+    }
+}
+
+impl ReplicationService {
+    pub(super) fn open(
+        node: &Node,
+        host: Option<HostKind>,
+        options: &ShardOptions,
+    ) -> Result<Arc<ReplicationService>> {
+        let context = &node.0.context;
+        let session = node.session();
+        context.check()?;
+        options.check()?;
+        context.engine.check_can_store("shards")?;
+        let has_host = host.is_some();
+
+        if has_host && context.has_shard_host.swap(true, SeqCst) {
+            return Err(Error::new(
+                Status::Misuse,
+                "cannot add a host: the node already has a replica host or a shard host",
+            ));
+        }
+        let peers = node.0.core.peers.get().cloned();
+        let opened = ReplicationCore::new(&session, &node.0.core.gates, peers, host, options)
+            .and_then(|core| {
+                let core = Arc::new(core);
+                let weak = Arc::downgrade(&core);
+                let wake = core.wake.clone();
+                let thread = process::spawn("tenure-shards", move || run_loop(&weak, &wake))?;
+                Ok(Arc::new(ReplicationService {
+                    core,
+                    thread: Mutex::new(Some(thread)),
+                    reads: Mutex::default(),
+                }))
+            });
+        if opened.is_err() && has_host {
+            context.has_shard_host.store(false, SeqCst);
+        }
+        let opened = opened?;
+        let subsystem: Weak<ReplicationService> = Arc::downgrade(&opened);
+        context.subsystems.add(subsystem);
+        Ok(opened)
+    }
+
+    pub(super) fn start(&self) -> Result<()> {
+        let core = &self.core;
+        core.check_open()?;
+        core.host()?;
+        core.started.store(true, SeqCst);
+        core.wake.raise();
+        Ok(())
+    }
+
+    pub(super) fn close(&self, timeout: Duration) -> Result<()> {
+        check_may_block()?;
+        self.shutdown(timeout);
+        Ok(())
+    }
+
+    pub(super) fn join(&self) {
+        self.shutdown(Duration::ZERO);
+        if !self.core.session.context.is_forked() {
+            self.core.pool.wait(Duration::MAX);
+        }
+    }
+
+    fn shutdown(&self, timeout: Duration) {
+        let context = &self.core.session.context;
+        // A forked child has none of the threads, and their mutexes may stay locked forever.
+        if context.is_forked() || self.core.closed.load(SeqCst) {
+            return;
+        }
+        let deadline = Deadline::after(timeout);
+        self.core.hand_over_and_deregister(timeout);
+        if self.core.closed.swap(true, SeqCst) {
+            return;
+        }
+        self.core.wake.stop();
+        self.core.shutdown();
+        let thread = lock(&self.thread).take();
+        // If the thread is still waiting for the ledger at the deadline, it exits on its own later.
+        deadline.wait_for_thread(thread);
+        self.core.pool.wait(deadline.remaining());
+        if self.core.host().is_ok() {
+            context.has_shard_host.store(false, SeqCst);
+        }
+    }
+}
+
+impl NodeSubsystem for ReplicationService {
+    fn close(self: Arc<Self>, timeout: Duration) -> Result<()> {
+        self.shutdown(timeout);
+        Ok(())
+    }
+
+    fn drain(&self, deadline: &Deadline) -> Vec<String> {
+        self.core.wait_for_switchovers(deadline.remaining())
+    }
+}
+
+impl Drop for ReplicationService {
+    fn drop(&mut self) {
+        self.shutdown(Duration::ZERO);
+    }
+}
+
+/// Main loop of the `tenure-shards` thread. It holds a strong reference to the shared state,
+/// `ReplicationCore`, only during a round.
+fn run_loop(core: &Weak<ReplicationCore>, wake: &WakeSignal) {
+    loop {
+        let (next, elapsed) = {
+            let Some(core) = core.upgrade() else { return };
+            if core.session.context.check().is_err() || core.closed.load(SeqCst) {
+                return;
+            }
+            let start = core.now();
+            let next = core.round();
+            (next, core.now() - start)
+        };
+        // Rounds are expensive with many groups. Pause, so that the next round batches more
+        // changes.
+        thread::sleep(elapsed.saturating_sub(SHORT_ROUND).min(MAX_ROUND_PAUSE));
+        if !wake.wait(next) {
+            return;
+        }
+    }
+}

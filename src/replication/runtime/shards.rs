@@ -1,0 +1,97 @@
+//! [`Shards`]: the handle of a shard host, or of a process that routes requests to shards.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::host::{HostKind, ShardHost};
+use super::service::ReplicationService;
+use crate::base::sync::lock;
+use crate::base::{Error, Result, Status};
+use crate::gate::{GroupGate, RouteRef};
+use crate::node::{Node, check_not_forked};
+use crate::replication::ShardOptions;
+
+/// A handle to the node's shards. Clones share the same state and may be used from any thread.
+/// Dropping the last clone closes the handle without a switchover. The node's groups then behave as
+/// if the node had crashed.
+#[derive(Clone, Debug)]
+pub struct Shards(pub(super) Arc<ReplicationService>);
+
+impl Node {
+    /// Opens the node's shards. If `host` is given, the node stores replicas once [`Shards::start`]
+    /// has been called. If `host` is `None`, the node can only read the routing table and execute
+    /// commands.
+    ///
+    /// # Errors
+    /// [`Status::Misuse`] if the node already has a replica host or a shard host, or runs on a lock
+    /// service; [`Status::InvalidArgument`] for invalid options; [`Status::Io`] if no thread can be
+    /// spawned.
+    pub fn shards(
+        &self,
+        host: Option<Arc<dyn ShardHost>>,
+        options: &ShardOptions,
+    ) -> Result<Shards> {
+        ReplicationService::open(self, host.map(HostKind::Shards), options).map(Shards)
+    }
+}
+
+impl Shards {
+    /// Adds the node to the routing table and starts calling the host's callbacks. No callback runs
+    /// before this call. Idempotent.
+    ///
+    /// # Errors
+    /// [`Status::Misuse`] if the shards were opened without a host; the common errors.
+    pub fn start(&self) -> Result<()> {
+        self.0.start()
+    }
+
+    /// Returns the lock-free routing table through which writers find a shard's gate. It stays
+    /// readable for the lifetime of the process.
+    ///
+    /// # Errors
+    /// [`Status::Misuse`] if the shards were opened without a host; [`Status::Forked`].
+    pub fn routes(&self) -> Result<RouteRef> {
+        check_not_forked(&self.0.core.session.context)?;
+        let error = || Error::new(Status::Misuse, "these shards were opened without a host");
+        lock(&self.0.core.state).gates.routes().ok_or_else(error)
+    }
+
+    /// Returns a group's gate. Use the gate for the host's internal writes that belong to none of
+    /// the group's shards, such as deleting the data of a shard that has migrated away.
+    ///
+    /// # Errors
+    /// [`Status::InvalidArgument`] if this node has no replica of the group; [`Status::Forked`].
+    pub fn gate(&self, group: &str) -> Result<GroupGate> {
+        check_not_forked(&self.0.core.session.context)?;
+        let gate = self.0.core.gate(group).ok_or_else(|| no_replica_error(group))?;
+        Ok(GroupGate(gate.cell()))
+    }
+
+    /// Closes the shards gracefully within `timeout`. Idempotent.
+    ///
+    /// Each primary on this node switches over to a replica that has caught up. If no replica has
+    /// caught up, the primary records its final position and then releases its lease. The recorded
+    /// position prevents the election of a replica that lacks the last writes. Keep serving
+    /// replicas until this call returns. No callback starts afterwards.
+    ///
+    /// # Errors
+    /// [`Status::WouldDeadlock`] inside an event callback.
+    pub fn close(&self, timeout: Duration) -> Result<()> {
+        self.0.close(timeout)
+    }
+
+    /// Closes the shards without a switchover if they are still open, and waits without a timeout
+    /// until no host callback is running. Must not be called from a host callback.
+    pub fn join(&self) {
+        self.0.join();
+    }
+
+    /// Calls [`Node::poison`] on the node that owns these shards.
+    pub fn poison_node(&self, reason: &str) {
+        self.0.core.session.poison_node(reason);
+    }
+}
+
+pub(super) fn no_replica_error(group: &str) -> Error {
+    Error::invalid("group", format_args!("this node has no replica of {group:?}"))
+}
