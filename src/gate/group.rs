@@ -24,6 +24,7 @@ pub(crate) trait ReplicaWaiter: Send + Sync {
     fn submit(&self, permit: Permit, offset: u64, timeout: Duration, done: WriteCallback);
 
     /// Poisons the group's node.
+    #[cfg(feature = "capi")]
     fn poison_node(&self, reason: &str);
 }
 

@@ -14,7 +14,7 @@ use tenure::gate::Heartbeat;
 use tenure::http::metrics::metrics;
 use tenure::node::{LockOptions, Node};
 use tenure::status::alerts::RULES;
-use tenure::status::{locks, status};
+use tenure::status::{locks, view};
 
 use crate::real_time::{stall_tolerant, unique_address};
 use crate::virtual_node::VirtualNode;
@@ -37,6 +37,10 @@ fn promtool(arguments: &[&str], input: &str) -> Option<String> {
     let text = String::from_utf8_lossy(&text).into_owned();
     assert!(output.status.success(), "promtool {arguments:?}: {text}");
     Some(text)
+}
+
+fn status(node: &Node, whole_cluster: bool) -> Value {
+    serde_json::json!(*view(node, whole_cluster))
 }
 
 /// Returns the IDs of the warning and critical alerts. Informational alerts depend on the machine.
@@ -89,9 +93,9 @@ fn status_lists_locks_gates_and_events() {
     );
     assert_eq!(later["events"][0][2], "Gate orders opened, epoch 7.");
 
-    let matches = locks(&v.node, "al", 10);
-    assert_eq!(matches["locks"].as_array().unwrap().len(), 1);
-    assert_eq!(matches["locks"][0]["key"], "alone");
+    let matches = serde_json::json!(locks(&v.node, "al", 10).unwrap());
+    assert_eq!(matches.as_array().unwrap().len(), 1);
+    assert_eq!(matches[0]["key"], "alone");
 }
 
 #[test]

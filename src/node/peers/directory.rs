@@ -361,6 +361,8 @@ async fn follow(mirror: Weak<DirectoryMirror>, wakeup: Arc<Notify>) {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use crate::ledger::gossip::GossipPage;
+    use crate::ledger::{ComponentQuery, ComponentResult, Query, QueryResult};
 
     /// A fake ledger that returns one row per page.
     struct PagedRows {

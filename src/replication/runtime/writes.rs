@@ -98,6 +98,7 @@ impl ReplicaWaiter for GroupWrites {
         self.wait(permit, WriteKind::Client, offset, timeout, done);
     }
 
+    #[cfg(feature = "capi")]
     fn poison_node(&self, reason: &str) {
         self.gate.poison_node(reason);
     }

@@ -8,9 +8,9 @@ use serde_json::Value;
 use tenure::base::{Result, Status};
 use tenure::node::Node;
 use tenure::replication::{
-    CopyOutcome, CopyProgress, GroupStatus, LogPosition, NodeLoad, Replica, ReplicaHost,
-    ReplicaPosition, ShardCommand, ShardCopy, ShardHost, ShardLoad, ShardOptions, ShardRange,
-    Shards, Upstream,
+    CopyOutcome, CopyProgress, GroupConfig, GroupSpec, GroupStatus, LogPosition, NodeLoad, Replica,
+    ReplicaHost, ReplicaOptions, ReplicaPosition, ReplicationMode, ServerStatus, ShardCopy,
+    ShardHost, ShardLoad, ShardOptions, ShardRange, Shards, Upstream, parse_ranges,
 };
 
 use crate::real_time::{stall_tolerant, unique_address};
@@ -48,7 +48,7 @@ struct Network {
     /// By node and group.
     logs: Mutex<BTreeMap<(String, String), Log>>,
     /// The handle through which each node receives confirmations.
-    handles: Mutex<BTreeMap<String, Shards>>,
+    handles: Mutex<BTreeMap<String, Confirm>>,
 }
 
 impl Network {
@@ -67,7 +67,7 @@ impl Network {
         drop(logs);
         for (upstream, group, end) in confirmations {
             let handle = self.handles.lock().unwrap().get(&upstream.node).cloned();
-            handle.inspect(|shards| shards.confirmed(&group, upstream.replica_id, end));
+            handle.inspect(|confirm| confirm(&group, upstream.replica_id, end));
         }
     }
 }
@@ -143,6 +143,10 @@ impl MemoryHost {
 }
 
 impl ReplicaHost for MemoryHost {
+    fn modes(&self) -> Vec<ReplicationMode> {
+        ReplicationMode::ALL.to_vec()
+    }
+
     fn position(&self, group: &str) -> Result<ReplicaPosition> {
         self.enter("position", group)?;
         Ok(self
@@ -228,6 +232,30 @@ pub struct Cluster {
     _data_dir: tempfile::TempDir,
 }
 
+/// Passes a confirmation to a primary.
+type Confirm = Arc<dyn Fn(&str, u64, LogPosition) + Send + Sync>;
+
+/// Returns a duration that grows with the tests' other time limits.
+pub fn scaled(ms: u64) -> Duration {
+    Duration::from_millis(scaled_ms(ms))
+}
+
+/// Creates a group once its servers have registered. Its lease outlasts a stall of the machine.
+pub fn create(
+    node: &Node,
+    name: &str,
+    replicas: &[&str],
+    shards: Option<&str>,
+    config: GroupConfig,
+) {
+    let spec = GroupSpec {
+        shards: shards.map(|shards| parse_ranges(shards).unwrap()).unwrap_or_default(),
+        config: config.lease_ttl(scaled(30_000)),
+        ..GroupSpec::new(name, replicas.iter().copied())
+    };
+    wait_until("the group is created", || node.groups().create(spec.clone()).ok());
+}
+
 impl Cluster {
     /// Starts the member, and defines 16 shards.
     pub fn new(options: ShardOptions) -> Cluster {
@@ -239,9 +267,9 @@ impl Cluster {
             ("data_dir", &data_dir.path().to_string_lossy()),
         ]);
         let operator = member.shards(None, &ShardOptions::default()).unwrap();
-        operator.execute(ShardCommand::from_json(r#"{"define":16}"#).unwrap()).unwrap();
+        operator.define(16).unwrap();
         // A busy machine may stall a server for longer than an ordinary lease.
-        let options = ShardOptions { lease_ttl_ms: scaled_ms(30_000), ..options };
+
         let network = Arc::<Network>::default();
         let weak: Weak<Network> = Arc::downgrade(&network);
         std::thread::spawn(move || {
@@ -262,8 +290,12 @@ impl Cluster {
     /// Opens a replica of the group `g`, without starting it.
     pub fn open_replica(&self, name: &str) -> Server<Replica> {
         let (node, host, options) = self.open(name);
+        let ShardOptions { address, callback_timeout, .. } = options;
+        let options = ReplicaOptions { address, callback_timeout, ..ReplicaOptions::default() };
         let handle = node.replica("g", host.clone(), &options).unwrap();
-        self.network.handles.lock().unwrap().insert(name.to_owned(), handle.shards().clone());
+        let replica = handle.clone();
+        let confirm: Confirm = Arc::new(move |_, id, end| replica.confirmed(id, end));
+        self.network.handles.lock().unwrap().insert(name.to_owned(), confirm);
         Server { handle, host, node }
     }
 
@@ -271,31 +303,42 @@ impl Cluster {
     pub fn start(&self, name: &str) -> Server<Shards> {
         let (node, host, options) = self.open(name);
         let handle = node.shards(Some(host.clone()), &options).unwrap();
-        self.network.handles.lock().unwrap().insert(name.to_owned(), handle.clone());
+        let shards = handle.clone();
+        let confirm: Confirm = Arc::new(move |group, id, end| shards.confirmed(group, id, end));
+        self.network.handles.lock().unwrap().insert(name.to_owned(), confirm);
         handle.start().unwrap();
-        wait_until(name, || self.rows("nodes").iter().any(|row| row["name"] == name));
+        wait_until(name, || self.servers().iter().any(|row| row["name"] == name));
         Server { handle, host, node }
     }
 
-    /// Retries a command until it is accepted. Returns the ID of its migration, or 0.
-    pub fn execute(&self, command: &str) -> u64 {
-        wait_until(command, || {
-            self.operator.execute(ShardCommand::from_json(command).unwrap()).ok()
-        })
+    /// See [`create`].
+    pub fn create(&self, name: &str, replicas: &[&str], shards: Option<&str>, config: GroupConfig) {
+        create(&self.member, name, replicas, shards, config);
     }
 
-    pub fn rows(&self, query_name: &str) -> Vec<Value> {
-        serde_json::from_str(&self.operator.query(query_name, "", 0).unwrap()).unwrap()
+    /// Starts a migration once the ledger accepts it.
+    pub fn migrate(&self, shards: &str, group: &str) -> u64 {
+        let shards = parse_ranges(shards).unwrap();
+        wait_until("a migration", || self.operator.migrate(&shards, group, None).ok()).unwrap()
+    }
+
+    /// Returns the status of all groups.
+    pub fn groups(&self) -> Vec<GroupStatus> {
+        self.member.groups().list().unwrap()
+    }
+
+    pub fn servers(&self) -> Vec<ServerStatus> {
+        self.member.servers().list().unwrap()
     }
 
     pub fn group(&self, name: &str) -> GroupStatus {
-        self.operator.groups().unwrap().into_iter().find(|group| group.name == name).unwrap()
+        self.groups().into_iter().find(|group| group.name == name).unwrap()
     }
 
     /// Waits until every group has a primary and all its replicas are in sync.
     pub fn wait_healthy(&self) {
         wait_until("healthy groups", || {
-            self.operator.groups().unwrap().iter().all(|group| group.problems.is_empty())
+            self.groups().iter().all(|group| group.problems.is_empty())
         });
     }
 }

@@ -5,20 +5,19 @@ use std::sync::mpsc;
 use tenure::base::Status;
 use tenure::gate::{RouteDenial, Verdict};
 use tenure::node::Event;
-use tenure::replication::{Redirect, ShardOptions, Shards};
+use tenure::replication::{GroupConfig, Redirect, ShardOptions, Shards};
 
-use super::cluster::{Cluster, Server};
-use crate::waiting::{LIMIT, scaled_ms, wait_until};
+use super::cluster::{Cluster, Server, scaled};
+use crate::waiting::{LIMIT, wait_until};
 
 /// Starts `g1` with shards 0-7 on the server `a`, and `g2` with shards 8-15 on `b`.
 fn two_groups() -> (Cluster, [Server<Shards>; 2]) {
-    let pause_ms = scaled_ms(30_000);
-    let options =
-        ShardOptions { pause_ms, callback_timeout_ms: pause_ms, ..ShardOptions::default() };
+    let pause = scaled(30_000);
+    let options = ShardOptions { pause, callback_timeout: pause, ..ShardOptions::default() };
     let cluster = Cluster::new(options);
     let servers = ["a", "b"].map(|name| cluster.start(name));
-    cluster.execute(r#"{"group":"g1","replicas":["a"],"shards":"0-7"}"#);
-    cluster.execute(r#"{"group":"g2","replicas":["b"],"shards":"8-15"}"#);
+    cluster.create("g1", &["a"], Some("0-7"), GroupConfig::new());
+    cluster.create("g2", &["b"], Some("8-15"), GroupConfig::new());
     for (server, shard) in servers.iter().zip([0, 8]) {
         wait_until("an open gate", || server.handle.routes().unwrap().enter(shard).is_ok());
         wait_until("the routes", || {
@@ -35,7 +34,7 @@ fn write_to_all_shards_excludes_a_migration() {
     let (on_source, on_target) =
         (a.handle.enter_all("g1").unwrap(), b.handle.enter_all("g2").unwrap());
     let (epoch, blocked) = (on_source.epoch(), a.host.block("copy_poll"));
-    let id = cluster.execute(r#"{"migrate":"0-3","to":"g2"}"#);
+    let id = cluster.migrate("0-3", "g2");
     for (server, group) in [(&a, "g1"), (&b, "g2")] {
         wait_until("a rejection", || {
             server.handle.enter_all(group).err() == Some(RouteDenial::Migrating)
@@ -64,7 +63,7 @@ fn redirects_never_send_a_client_back() {
     for (source, target, group) in [(&a, &b, "g2"), (&b, &a, "g1")] {
         assert!(is_moved(target) && !is_moved(source));
         let blocked = source.host.block("copy_finish");
-        cluster.execute(&format!(r#"{{"migrate":"0-3","to":"{group}"}}"#));
+        cluster.migrate("0-3", group);
         wait_until("the target holds requests", || !is_moved(target));
         assert!(!is_moved(source));
         drop(blocked);
@@ -85,7 +84,7 @@ fn held_request_is_woken_by_a_routing_event() {
     };
     b.node.subscribe(Box::new(listener)).unwrap();
     let before = b.handle.routing_version();
-    cluster.execute(r#"{"migrate":"0-3","to":"g2"}"#);
+    cluster.migrate("0-3", "g2");
     while b.handle.routes().unwrap().enter(0).is_err() {
         assert!(versions.recv_timeout(*LIMIT).unwrap() <= b.handle.routing_version());
     }
@@ -98,16 +97,16 @@ fn held_request_is_woken_by_a_routing_event() {
 
 #[test]
 fn slow_deletions_stall_nothing_else() {
-    let options = ShardOptions { max_groups: 0, ..ShardOptions::default() };
+    let options = ShardOptions { max_groups: None, ..ShardOptions::default() };
     let cluster = Cluster::new(options);
     let a = cluster.start("a");
     let _blocked = a.host.block("drop_shards");
     let create = |shard: u32| {
-        cluster.execute(&format!(r#"{{"group":"g{shard}","replicas":["a"],"shards":"{shard}"}}"#));
+        cluster.create(&format!("g{shard}"), &["a"], Some(&shard.to_string()), GroupConfig::new());
     };
     (0..=8).for_each(create);
     for shard in 0..8 {
-        cluster.execute(&format!(r#"{{"migrate":"{shard}","to":"g8"}}"#));
+        cluster.migrate(&shard.to_string(), "g8");
     }
     wait_until("eight deletions", || a.host.count("drop_shards") == 8);
     create(9);

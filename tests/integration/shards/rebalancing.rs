@@ -1,22 +1,25 @@
 //! Automatic group repair, node decommission and load balancing.
 
-use serde_json::Value;
-use tenure::replication::{LoadWeights, ShardOptions};
+use std::time::Duration;
+
+use tenure::replication::{
+    BalanceMode, GroupConfig, LoadWeights, NodeState, PlanScenario, ShardOptions,
+};
 
 use super::cluster::Cluster;
 use crate::waiting::{LIMIT, wait_until};
 
 /// Returns the options of a server that can store any number of groups.
 fn unlimited() -> ShardOptions {
-    ShardOptions { max_groups: 0, ..ShardOptions::default() }
+    ShardOptions { max_groups: None, ..ShardOptions::default() }
 }
 
 impl Cluster {
     /// Returns the number of groups that have a replica on `node`.
     fn group_count(&self, node: &str) -> usize {
-        let rows = self.rows("nodes");
-        let row = rows.iter().find(|row| row["name"] == node);
-        row.map_or(0, |row| row["groups"].as_array().unwrap().len())
+        let rows = self.servers();
+        let row = rows.iter().find(|row| row.name == node);
+        row.map_or(0, |row| row.groups.len())
     }
 
     fn primary_of(&self, shard: u32) -> Option<String> {
@@ -26,28 +29,28 @@ impl Cluster {
 
 #[test]
 fn replicas_of_decommissioned_or_dead_nodes_are_replaced() {
-    let options = ShardOptions { replace_after_ms: 500, balance_ms: 300, ..unlimited() };
+    let config = GroupConfig::new().replace_after(Duration::from_millis(500));
+    let options = ShardOptions { balance_interval: Duration::from_millis(300), ..unlimited() };
     let cluster = Cluster::new(options);
     let [one, _two, three] = ["s1", "s2", "s3"].map(|name| cluster.start(name));
-    cluster.execute(r#"{"group":"g1","replicas":["s1","s2"],"shards":"0-7"}"#);
-    cluster.execute(r#"{"group":"g2","replicas":["s2","s1"],"shards":"8-15"}"#);
+    cluster.create("g1", &["s1", "s2"], Some("0-7"), config.clone());
+    cluster.create("g2", &["s2", "s1"], Some("8-15"), config.clone());
     wait_until("both groups have primaries", || {
         [0, 8].iter().all(|s| cluster.primary_of(*s).is_some())
     });
 
-    let plan: Value = serde_json::from_str(
-        &cluster.operator.query("plan", r#"{"decommission":["s2"]}"#, 0).unwrap(),
-    )
-    .unwrap();
-    assert_eq!(plan["commands"].as_array().unwrap().len(), 2, "{plan}");
-    let plan = cluster.operator.query("plan", r#"{"decommission":["s2","s3"]}"#, 0).unwrap();
-    assert!(plan.contains("too few nodes remain for group g1"), "{plan}");
+    let plan = |nodes: &[&str]| {
+        let decommission = nodes.iter().map(|node| (*node).to_owned()).collect();
+        cluster.operator.plan(&PlanScenario { balance: false, decommission }).unwrap()
+    };
+    assert_eq!(plan(&["s2"]).changes.len(), 2);
+    assert!(plan(&["s2", "s3"]).rejections.concat().contains("too few nodes remain for group g1"));
     assert_eq!(cluster.group_count("s2"), 2, "planning changes nothing");
 
-    cluster.execute(r#"{"decommission":["s2"]}"#);
-    cluster.operator.wait_node("s2", *LIMIT).unwrap();
+    cluster.member.servers().decommission(["s2"]).unwrap();
+    cluster.member.servers().wait("s2", *LIMIT).unwrap();
     assert!(
-        cluster.rows("nodes").iter().any(|n| n["name"] == "s2" && n["state"] == "decommissioned")
+        cluster.servers().iter().any(|n| n.name == "s2" && n.state == NodeState::Decommissioned)
     );
     assert_eq!((cluster.group_count("s1"), cluster.group_count("s3")), (2, 2));
 
@@ -68,15 +71,15 @@ fn replicas_of_decommissioned_or_dead_nodes_are_replaced() {
 
 #[test]
 fn new_node_gets_shards_before_the_next_balance_round() {
-    let options = ShardOptions { balance_ms: 3_600_000, ..unlimited() };
+    let options =
+        ShardOptions { balance_interval: Duration::from_millis(3_600_000), ..unlimited() };
     let cluster = Cluster::new(options);
     let _one = cluster.start("s1");
     for group in 0..4 {
         let shards = format!("{}-{}", 4 * group, 4 * group + 3);
-        cluster
-            .execute(&format!(r#"{{"group":"g{group}","replicas":["s1"],"shards":"{shards}"}}"#));
+        cluster.create(&format!("g{group}"), &["s1"], Some(shards), GroupConfig::new());
     }
-    cluster.execute(r#"{"balance":"on"}"#);
+    cluster.operator.balance(BalanceMode::On).unwrap();
     let _two = cluster.start("s2");
     wait_until("s2 is the primary of some shards", || {
         (0..16).any(|shard| cluster.primary_of(shard).as_deref() == Some("s2"))
@@ -86,12 +89,16 @@ fn new_node_gets_shards_before_the_next_balance_round() {
 #[test]
 fn hot_shard_is_migrated_automatically() {
     let weights = LoadWeights { bytes: 0.0, requests: 1.0, cpu: 0.0, count: 0.0 };
-    let options = ShardOptions { balance_ms: 200, balance_weights: weights, ..unlimited() };
+    let options = ShardOptions {
+        balance_interval: Duration::from_millis(200),
+        balance_weights: weights,
+        ..unlimited()
+    };
     let cluster = Cluster::new(options);
     let _servers = ["s1", "s2"].map(|name| cluster.start(name));
-    cluster.execute(r#"{"group":"g1","replicas":["s1"],"shards":"0-7"}"#);
-    cluster.execute(r#"{"group":"g2","replicas":["s2"],"shards":"8-15"}"#);
-    cluster.execute(r#"{"balance":"on"}"#);
+    cluster.create("g1", &["s1"], Some("0-7"), GroupConfig::new());
+    cluster.create("g2", &["s2"], Some("8-15"), GroupConfig::new());
+    cluster.operator.balance(BalanceMode::On).unwrap();
     wait_until("the hot shards are separated", || {
         let [first, second] = [0, 1].map(|shard| cluster.primary_of(shard));
         first.is_some() && second.is_some() && first != second
@@ -102,13 +109,13 @@ fn hot_shard_is_migrated_automatically() {
 fn load_is_balanced_on_demand() {
     let cluster = Cluster::new(unlimited());
     let _one = cluster.start("s1");
-    cluster.execute(r#"{"group":"g1","replicas":["s1"]}"#);
-    cluster.execute(r#"{"group":"g2","replicas":["s1"]}"#);
+    cluster.create("g1", &["s1"], None, GroupConfig::new());
+    cluster.create("g2", &["s1"], None, GroupConfig::new());
     wait_until("both groups have primaries", || {
-        cluster.rows("groups").iter().all(|group| !group["primary"].is_null())
+        cluster.groups().iter().all(|group| group.primary.is_some())
     });
-    cluster.execute(r#"{"balance":"now"}"#);
+    cluster.operator.balance(BalanceMode::Now).unwrap();
     wait_until("the shards are balanced", || {
-        cluster.rows("groups").iter().all(|group| group["shards"] == 8)
+        cluster.groups().iter().all(|group| group.shards == 8)
     });
 }

@@ -6,28 +6,32 @@ use std::time::Duration;
 
 use tenure::base::Status;
 use tenure::gate::{GroupPermit, Verdict};
-use tenure::replication::{CallbackError, Replica, RouteCommand, ShardOptions};
+use tenure::replication::ReplicationMode::{Async, Sync};
+use tenure::replication::{
+    BalanceMode, CallbackError, GroupConfig, Replica, ReplicationMode, ShardOptions,
+};
 
-use super::cluster::{Cluster, Server};
+use super::cluster::{Cluster, Server, scaled};
 use crate::waiting::{LIMIT, scaled_ms, wait_until};
 
-const MODES: [&str; 2] = ["sync", "async"];
+const MODES: [ReplicationMode; 2] = [Sync, Async];
 
 /// Returns options under which a stalled machine does not cancel a switchover.
-fn patient() -> ShardOptions {
-    ShardOptions { switchover_timeout_ms: scaled_ms(30_000), ..ShardOptions::default() }
+fn patient() -> GroupConfig {
+    GroupConfig::new().switchover_timeout(scaled(30_000))
 }
 
 /// Starts the group `g` on the servers `a` and `b`, and waits until `a` admits writes. A replica
 /// that stalls stays in the in-sync set.
-fn pair(mode: &str, options: ShardOptions) -> (Cluster, [Server<Replica>; 2]) {
-    let (min_in_sync, lag_ms) = if mode == "sync" { (2, 0) } else { (1, scaled_ms(30_000)) };
-    let cluster = Cluster::new(ShardOptions { lag_ms, ..options });
+fn pair(mode: ReplicationMode, config: GroupConfig) -> (Cluster, [Server<Replica>; 2]) {
+    let config = match mode {
+        Sync => config.min_in_sync(2),
+        Async => config.lag_limit(scaled(30_000)),
+    };
+    let cluster = Cluster::new(ShardOptions::default());
     let servers = ["a", "b"].map(|name| cluster.open_replica(name));
     servers.iter().for_each(|server| server.handle.start().unwrap());
-    cluster.execute(&format!(
-        r#"{{"group":"g","replicas":["a","b"],"mode":"{mode}","min_in_sync":{min_in_sync}}}"#
-    ));
+    cluster.create("g", &["a", "b"], None, config.mode(mode));
     assert_eq!(servers[0].write(), Verdict::Held);
     wait_until("b has the first write", || servers[1].host.records("g").len() == 2);
     cluster.wait_healthy();
@@ -78,16 +82,17 @@ fn wait_for_error(
 
 #[test]
 fn host_is_called_only_between_start_and_join() {
-    let cluster = Cluster::new(patient());
+    let cluster = Cluster::new(ShardOptions::default());
     let a = cluster.open_replica("a");
     assert_eq!(a.handle.status().unwrap_err().status(), Status::NotFound);
     // Waits for further rounds of the background thread.
-    a.handle.shards().execute(RouteCommand::Balance(true).into()).unwrap();
-    assert!(a.host.calls().is_empty() && cluster.rows("nodes").is_empty());
+    cluster.operator.balance(BalanceMode::On).unwrap();
+    assert_eq!(a.handle.status().unwrap_err().status(), Status::NotFound);
+    assert!(a.host.calls().is_empty() && cluster.servers().is_empty());
 
     let blocked = a.host.block("promote");
     a.handle.start().unwrap();
-    cluster.execute(r#"{"group":"g","replicas":["a"]}"#);
+    cluster.create("g", &["a"], None, patient());
     wait_until("promote", || a.host.count("promote") == 1);
     assert!(a.handle.gate().enter().is_err() && a.handle.primary().is_none());
     std::thread::scope(|scope| {
@@ -106,13 +111,15 @@ fn host_is_called_only_between_start_and_join() {
 
 #[test]
 fn existing_data_is_adopted_only_from_the_named_primary() {
-    let cluster = Cluster::new(patient());
+    let cluster = Cluster::new(ShardOptions::default());
     let [a, b] = ["a", "b"].map(|name| cluster.open_replica(name));
     b.host.append("g", 0);
     [&a, &b].iter().for_each(|server| server.handle.start().unwrap());
-    cluster.execute(r#"{"group":"g","replicas":["a","b"],"mode":"async"}"#);
-    wait_until("the explanation", || cluster.group("g").problems.concat().contains("data on b"));
-    assert_eq!(cluster.operator.switchover("g", Some("b"), *LIMIT).unwrap(), "b");
+    cluster.create("g", &["a", "b"], None, patient().mode(Async));
+    wait_until("the explanation", || {
+        cluster.group("g").problem_summary().unwrap_or_default().contains("data on b")
+    });
+    assert_eq!(cluster.member.groups().switchover("g", Some("b"), *LIMIT).unwrap(), "b");
     cluster.wait_healthy();
     assert_eq!(a.host.records("g")[0], 0);
     let primary = wait_until("the primary", || a.handle.primary());
@@ -122,7 +129,7 @@ fn existing_data_is_adopted_only_from_the_named_primary() {
 
 #[test]
 fn every_ending_releases_the_permit_and_storage_failures_are_counted() {
-    let (_cluster, [a, _b]) = pair("sync", patient());
+    let (_cluster, [a, _b]) = pair(Sync, patient());
     a.begin_write().0.storage_failed();
     wait_until("an open gate", || a.handle.gate().enter().ok()).nothing_written();
     drop(a.begin_write());
@@ -134,7 +141,7 @@ fn every_ending_releases_the_permit_and_storage_failures_are_counted() {
 
 #[test]
 fn sync_write_finishes_when_the_replica_confirms_it() {
-    let (_cluster, [a, b]) = pair("sync", patient());
+    let (_cluster, [a, b]) = pair(Sync, patient());
     b.host.set_paused("g", true);
     let (waiting, short) = (a.write_async(*LIMIT), Duration::from_millis(20));
     let (permit, offset) = a.begin_write();
@@ -153,10 +160,10 @@ fn sync_write_finishes_when_the_replica_confirms_it() {
 #[test]
 fn furthest_replica_takes_over_after_a_crash() {
     for mode in MODES {
-        let cluster = Cluster::new(patient());
+        let cluster = Cluster::new(ShardOptions::default());
         let [a, b, c] = ["a", "b", "c"].map(|name| cluster.open_replica(name));
         [&a, &b, &c].iter().for_each(|server| server.handle.start().unwrap());
-        cluster.execute(&format!(r#"{{"group":"g","replicas":["a","b","c"],"mode":"{mode}"}}"#));
+        cluster.create("g", &["a", "b", "c"], None, patient().mode(mode));
         assert_eq!(a.write(), Verdict::Held);
         wait_until("b has the first write", || b.host.records("g").len() == 2);
         b.host.set_paused("g", true);
@@ -168,12 +175,12 @@ fn furthest_replica_takes_over_after_a_crash() {
         a.crash();
         wait_until("c is the primary", || c.handle.gate().enter().is_ok());
         b.host.set_paused("g", false);
-        assert_eq!(c.write(), Verdict::Held, "{mode}");
+        assert_eq!(c.write(), Verdict::Held, "{mode:?}");
         assert!(c.host.records("g").starts_with(&acknowledged));
         wait_until("b follows c", || b.host.records("g") == c.host.records("g"));
         let events = cluster.member.ledger_events(0).unwrap().events;
         let event = events.iter().find(|event| event.kind.as_str() == "failover").unwrap();
-        let bound_ms = if mode == "sync" { 0 } else { 5_000 + scaled_ms(30_000) };
+        let bound_ms = if mode == Sync { 0 } else { 5_000 + scaled_ms(30_000) };
         assert_eq!(
             (event.successor.as_deref(), event.max_loss),
             (Some("c"), Some(Duration::from_millis(bound_ms)))
@@ -203,10 +210,10 @@ fn resignation_under_load_loses_no_write() {
                 });
                 let successor = from.handle.resign(None, *LIMIT);
                 is_over.store(true, SeqCst);
-                assert_eq!(successor.unwrap(), name, "{mode}");
+                assert_eq!(successor.unwrap(), name, "{mode:?}");
             });
             assert_eq!(to.write(), Verdict::Held);
-            assert_eq!(to.host.records("g")[offset as usize - 1], epoch, "{mode}");
+            assert_eq!(to.host.records("g")[offset as usize - 1], epoch, "{mode:?}");
             assert!(from.handle.gate().enter().is_err());
         }
     }
@@ -214,10 +221,10 @@ fn resignation_under_load_loses_no_write() {
 
 #[test]
 fn switchover_that_times_out_keeps_the_lease_and_resumes_writes() {
-    let options = ShardOptions { switchover_timeout_ms: 300, ..ShardOptions::default() };
-    let (cluster, [a, b]) = pair("async", options);
+    let options = GroupConfig::new().switchover_timeout(Duration::from_millis(300));
+    let (cluster, [a, b]) = pair(Async, options);
     let failure = || {
-        let error = cluster.operator.switchover("g", Some("b"), *LIMIT).unwrap_err();
+        let error = cluster.member.groups().switchover("g", Some("b"), *LIMIT).unwrap_err();
         assert_eq!(error.status(), Status::Cancelled, "{error}");
         error.message().to_owned()
     };
@@ -236,48 +243,53 @@ fn switchover_that_times_out_keeps_the_lease_and_resumes_writes() {
 fn drain_and_close_switch_over() {
     for mode in MODES {
         let (cluster, [a, b]) = pair(mode, patient());
-        assert_eq!(a.node.drain(*LIMIT).unwrap().remaining, [""; 0], "{mode}");
+        assert_eq!(a.node.drain(*LIMIT).unwrap().remaining, [""; 0], "{mode:?}");
         assert_eq!(b.write(), Verdict::Held);
         a.node.undrain().unwrap();
-        let is_available = |node: &serde_json::Value| node["draining"] == false;
-        wait_until("the end of the drain", || cluster.rows("nodes").iter().all(is_available));
+
+        wait_until("the end of the drain", || {
+            cluster.servers().iter().all(|server| !server.draining)
+        });
         // Waits until b's copy of the table shows that too.
-        b.handle.shards().execute(RouteCommand::Balance(false).into()).unwrap();
+        b.handle.status().unwrap();
         let acknowledged = b.host.records("g");
         b.node.close(*LIMIT).unwrap();
         drop(a.begin_write());
         assert!(a.host.records("g").starts_with(&acknowledged));
         let events = cluster.member.ledger_events(0).unwrap().events;
         let kinds: Vec<_> = events.iter().map(|event| event.kind.as_str()).collect();
-        assert_eq!(kinds, ["handed_over", "handed_over"], "{mode}");
+        assert_eq!(kinds, ["handed_over", "handed_over"], "{mode:?}");
     }
 }
 
 #[test]
 fn close_without_a_successor_protects_the_last_writes() {
-    let options =
-        ShardOptions { switchover_timeout_ms: scaled_ms(2_000), ..ShardOptions::default() };
-    let (cluster, [a, b]) = pair("async", options);
+    let options = GroupConfig::new().switchover_timeout(scaled(2_000));
+    let (cluster, [a, b]) = pair(Async, options);
     b.host.set_paused("g", true);
     assert_eq!(a.write(), Verdict::Held);
     assert!(a.node.drain(Duration::ZERO).unwrap().remaining.concat().contains("group g"));
     a.handle.close(*LIMIT).unwrap();
     wait_until("a blocked election", || {
-        cluster.group("g").problems.concat().contains("no reporting replica has reached")
+        cluster
+            .group("g")
+            .problem_summary()
+            .unwrap_or_default()
+            .contains("no reporting replica has reached")
     });
     assert_eq!(cluster.group("g").floor.unwrap().offset, 3);
-    cluster.execute(r#"{"accept_loss":"g","node":"b"}"#);
+    cluster.member.groups().accept_loss("g", "b", *LIMIT).unwrap();
     assert_eq!(b.write(), Verdict::Held);
 }
 
 #[test]
 fn winner_that_cannot_promote_steps_down_and_shows_its_error() {
-    let cluster = Cluster::new(patient());
+    let cluster = Cluster::new(ShardOptions::default());
     let [a, b] = ["a", "b"].map(|name| cluster.open_replica(name));
     a.host.fail("promote", Status::Io);
     b.host.fail("promote", Status::Again);
     [&a, &b].iter().for_each(|server| server.handle.start().unwrap());
-    cluster.execute(r#"{"group":"g","replicas":["a","b"]}"#);
+    cluster.create("g", &["a", "b"], None, patient());
     wait_until("b repeats promote", || b.host.count("promote") > 3);
     b.host.set_hook(|_, _| Ok(()));
     assert_eq!(b.write(), Verdict::Held);
@@ -286,12 +298,12 @@ fn winner_that_cannot_promote_steps_down_and_shows_its_error() {
 
 #[test]
 fn hung_callback_is_reported_and_never_overlaps_another() {
-    let options = ShardOptions { callback_timeout_ms: scaled_ms(1_000), ..patient() };
+    let options = ShardOptions { callback_timeout: scaled(1_000), ..ShardOptions::default() };
     let cluster = Cluster::new(options);
     let a = cluster.open_replica("a");
     let blocked = a.host.block("follow");
     a.handle.start().unwrap();
-    cluster.execute(r#"{"group":"g","replicas":["a"]}"#);
+    cluster.create("g", &["a"], None, patient());
     let error = wait_for_error(&cluster, 0, "follow", true);
     assert!(error.message.contains("did not return within"), "{error:?}");
     assert_eq!((a.host.count("follow"), a.host.count("promote")), (1, 0));

@@ -5,22 +5,18 @@ use std::sync::Arc;
 use tenure::base::Status;
 use tenure::gate::{RouteDenial, Verdict};
 use tenure::node::Node;
-use tenure::replication::{ShardCommand, ShardOptions, Shards};
+use tenure::replication::{GroupConfig, ShardOptions, Shards, parse_ranges};
 
-use super::cluster::MemoryHost;
+use super::cluster::{MemoryHost, create};
 use crate::real_time::stall_tolerant;
-use crate::waiting::{LIMIT, scaled_ms, wait_until};
+use crate::waiting::{LIMIT, wait_until};
 
 fn open(host: &Arc<MemoryHost>) -> (Node, Shards) {
     let mut config = stall_tolerant();
     config.set("node_id", "n1").unwrap();
     let node = Node::open(&config).unwrap();
-    let options = ShardOptions {
-        address: "n1:6379".into(),
-        lease_ttl_ms: scaled_ms(30_000),
-        max_groups: 2,
-        ..ShardOptions::default()
-    };
+    let options =
+        ShardOptions { address: "n1:6379".into(), max_groups: Some(2), ..ShardOptions::default() };
     let shards = node.shards(Some(host.clone()), &options).unwrap();
     shards.start().unwrap();
     (node, shards)
@@ -32,19 +28,10 @@ fn single_node_migrates_shards_between_two_groups() {
     let (node, shards) = open(&host);
     let routes = shards.routes().unwrap();
     assert!(matches!(routes.enter(3), Err(RouteDenial::Unknown)));
-    shards.execute(ShardCommand::from_json(r#"{"define":16}"#).unwrap()).unwrap();
+    shards.define(16).unwrap();
     assert_eq!(shards.locate(3).unwrap_err().status(), Status::Unavailable);
-    wait_until("the node is registered", || {
-        shards
-            .execute(
-                ShardCommand::from_json(r#"{"group":"g1","replicas":["n1"],"shards":"0-15"}"#)
-                    .unwrap(),
-            )
-            .ok()
-    });
-    shards
-        .execute(ShardCommand::from_json(r#"{"group":"g2","replicas":["n1"]}"#).unwrap())
-        .unwrap();
+    create(&node, "g1", &["n1"], Some("0-15"), GroupConfig::new());
+    create(&node, "g2", &["n1"], None, GroupConfig::new());
     let permit = wait_until("the group has a primary", || routes.enter(3).ok());
     assert!(permit.epoch() > 0);
     permit.extend(4).unwrap();
@@ -52,15 +39,11 @@ fn single_node_migrates_shards_between_two_groups() {
     let location = wait_until("the primary is known", || shards.locate(3).ok());
     assert_eq!((location.group.as_str(), location.address.as_str()), ("g1", "n1:6379"));
     wait_until("the other group has a primary", || {
-        let groups = shards.query("groups", "", 0).unwrap();
-        !groups.contains(r#""primary":null"#)
+        node.groups().status("g2").unwrap().primary.is_some()
     });
     let copying = host.block("copy_begin");
-    let id = shards
-        .execute(
-            ShardCommand::from_json(r#"{"migrate":"0-7","to":"g2","pause_ms":20000}"#).unwrap(),
-        )
-        .unwrap();
+    let max_pause = Some(std::time::Duration::from_secs(20));
+    let id = shards.migrate(&parse_ranges("0-7").unwrap(), "g2", max_pause).unwrap().unwrap();
     wait_until("the copy starts", || host.count("copy_begin") == 1);
     // The migration waits for the in-flight write before it transfers the shard.
     let before = routes.enter(3).unwrap();
@@ -94,16 +77,16 @@ fn single_node_migrates_shards_between_two_groups() {
 fn rejected_commands_report_the_reason() {
     let host = Arc::new(MemoryHost::default());
     let (node, shards) = open(&host);
-    let rejection =
-        |command: &str| shards.execute(ShardCommand::from_json(command).unwrap()).unwrap_err();
-    assert!(rejection(r#"{"define":0}"#).message().contains("between 1 and 1048576"));
-    shards.execute(ShardCommand::from_json(r#"{"define":16}"#).unwrap()).unwrap();
-    assert_eq!(rejection(r#"{"define":17}"#).status(), Status::Misuse);
-    assert!(rejection(r#"{"migrate":"0-16","to":"g1"}"#).message().contains("group"));
-    assert!(rejection(r#"{"evacuate":"x"}"#).message().contains("x is not registered"));
+
+    assert!(shards.define(0).unwrap_err().message().contains("between 1 and 1048576"));
+    shards.define(16).unwrap();
+    assert_eq!(shards.define(17).unwrap_err().status(), Status::Misuse);
+    let unknown = shards.migrate(&parse_ranges("0-16").unwrap(), "g1", None).unwrap_err();
+    assert!(unknown.message().contains("group"));
+    assert!(node.servers().evacuate("x").unwrap_err().message().contains("x is not registered"));
     let other = node.shards(Some(host.clone()), &ShardOptions::default());
     assert_eq!(other.unwrap_err().status(), Status::Misuse, "a node has one host");
     let reader = node.shards(None, &ShardOptions::default()).unwrap();
-    assert_eq!(reader.query("ranges", "", 0).unwrap().matches("first").count(), 1);
+    assert_eq!(reader.ranges().unwrap().len(), 1);
     assert_eq!(reader.routes().unwrap_err().status(), Status::Misuse);
 }

@@ -90,7 +90,7 @@ def test_gate_of_a_client_shows_what_the_ledger_knows(tmp_path: Path) -> None:
 
         standby.close()
         primary.resign()
-        document = wait_for_gates(operator, ("orders", "", "closed", "free"))
+        document = wait_for_gates(operator, ("orders", None, "closed", "free"))
         assert document["health"]["level"] == "critical"
         assert document["health"]["headline"].startswith("Rejecting writes.")
         assert LEASE_KEY in alert(document, "gate_no_holder")["text"]

@@ -127,7 +127,7 @@ fn replica_row(status: &GroupStatus, replica: &ReplicaStatus) -> Vec<String> {
     let errors: Vec<String> = failing.map(|e| format!("{}: {}", e.callback, e.message)).collect();
     vec![
         Name::new(&status.name).to_string(),
-        status.mode.as_str().to_owned(),
+        status.settings.mode.as_str().to_owned(),
         Name::new(&replica.node).to_string(),
         format!("{} {}", shape(level), replica.state),
         position(replica),
