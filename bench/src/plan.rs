@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use tenure::base::{SessionId, Token};
+use tenure::base::{LedgerTime, SessionId, Token};
 use tenure::ledger::replication::{
-    GroupReplica, GroupRow, NodeRow, NodeSpec, RouteRow, RouteSettings, RouteTable, ShardRange,
+    GroupConfig, GroupId, GroupReplica, GroupRow, GroupSettings, NodeRow, NodeSpec,
+    ReplicationMode, RouteRow, RouteSettings, RouteTable, ShardRange,
 };
 use tenure::replication::{Balancer, GroupPrimary, LoadReport, ShardLoad, ShardOptions};
 use tenure_bench::report::{median, report, target};
@@ -20,14 +21,19 @@ pub fn run() {
     table.put(RouteRow::Settings(RouteSettings {
         shards: SHARDS,
         balance: true,
-        last_group: NODES,
+        groups_created: NODES,
         ..RouteSettings::default()
     }));
     for node in 0..NODES {
         table.put(RouteRow::Node(NodeRow {
             name: format!("n{node}"),
-            session: SessionId(u64::from(node) + 1),
-            spec: NodeSpec { weight: 1_000, ..NodeSpec::default() },
+            session: Some(SessionId(u64::from(node) + 1)),
+            spec: NodeSpec {
+                weight: 1_000,
+                modes: ReplicationMode::ALL.to_vec(),
+                session_ttl: std::time::Duration::MAX,
+                ..NodeSpec::default()
+            },
             ..NodeRow::default()
         }));
     }
@@ -37,17 +43,16 @@ pub fn run() {
             let node = (group + offset) % NODES;
             GroupReplica {
                 node: format!("n{node}"),
-                session: SessionId(u64::from(node) + 1),
+                session: Some(SessionId(u64::from(node) + 1)),
                 in_sync: true,
-                unproven_rev: 0,
+                unproven_rev: None,
             }
         };
         table.put(RouteRow::Group(GroupRow {
-            number: group + 1,
+            id: GroupId(group + 1),
             name: format!("g{group}"),
             replicas: (0..REPLICAS).map(replica).collect(),
-            size: REPLICAS,
-            min_in_sync: 2,
+            settings: GroupSettings::new(&GroupConfig::new(), ReplicationMode::Sync, REPLICAS),
             ..GroupRow::default()
         }));
         let shards_per_group = SHARDS / NODES;
@@ -55,7 +60,7 @@ pub fn run() {
             first: group * shards_per_group,
             last: (group + 1) * shards_per_group - 1,
         };
-        table.set_owner(range, group + 1);
+        table.set_owner(range, GroupId(group + 1));
         primaries.insert(
             format!("g{group}"),
             GroupPrimary { node: format!("n{group}"), epoch: Token(1) },
@@ -74,7 +79,8 @@ pub fn run() {
     let mut times: Vec<f64> = (0..ROUNDS)
         .map(|round| {
             let start = Instant::now();
-            let plan = balancer.plan(&table, &primaries, &loads, round * 30_000);
+            let plan =
+                balancer.plan(&table, &primaries, &loads, LedgerTime::from_millis(round * 30_000));
             let elapsed = start.elapsed();
             commands += plan.commands.len();
             elapsed.as_secs_f64() * 1e3

@@ -625,7 +625,11 @@ mod tests {
         let group = GroupStatus {
             name: "g".to_owned(),
             replicas: vec![
-                ReplicaStatus { position, lag_ms: Some(1_500), ..replica("a") },
+                ReplicaStatus {
+                    position,
+                    lag: Some(std::time::Duration::from_millis(1_500)),
+                    ..replica("a")
+                },
                 replica("b"),
             ],
             ..GroupStatus::default()

@@ -17,9 +17,10 @@ use super::gates::{GateOp, HANDOVER_RECORD_MAX, SWITCHOVER_FAILURE_MAX, Switchov
 use super::gossip::{GOSSIP_ADDRESS_MAX, GossipOp, GossipSecret};
 use super::issued_leases::{IssuedLeaseOp, RequiredLock};
 use super::replication::{
-    CALLBACK_ERRORS_MAX, COMMAND_NODES_MAX, CallbackError, GROUP_NAME_MAX, GroupChange, GroupSpec,
-    NODE_LABELS_MAX, NODE_TEXT_MAX, NOTE_MAX, NodeSpec, PositionReport, PrimaryOp, RANGES_MAX,
-    REPLICAS_MAX, REPORTS_MAX, ReplicaPosition, RouteCommand, RouteOp, ShardRange,
+    CALLBACK_ERRORS_MAX, COMMAND_NODES_MAX, CallbackError, GROUP_NAME_MAX, GroupConfig, GroupId,
+    GroupSpec, MigrationOp, NODE_LABELS_MAX, NODE_TEXT_MAX, NOTE_MAX, NodeSpec, PositionReport,
+    PrimaryOp, RANGES_MAX, REPLICAS_MAX, REPORTS_MAX, ReplicaChange, ReplicaPosition, RouteCommand,
+    RouteOp, ShardRange,
 };
 use super::schedules::{
     AttemptOutcome, CHECKPOINT_MAX, Claim, NAME_MAX, OrchOp, PARAMS_MAX, RunScope, Schedule,
@@ -27,6 +28,7 @@ use super::schedules::{
 };
 use crate::base::ids::NODE_ID_MAX;
 use crate::base::{Key, SessionId, Token};
+use crate::ledger::replication::ReplicationMode;
 
 /// A field with a length limit.
 pub(crate) struct BoundedField {
@@ -162,7 +164,8 @@ pub(super) fn routes(op: RouteOp) -> Op {
 }
 
 pub(super) fn join_routes(spec: NodeSpec) -> Op {
-    routes(RouteOp::Join { spec, exited: 0 })
+    let spec = NodeSpec { modes: ReplicationMode::ALL.to_vec(), ..spec };
+    routes(RouteOp::Join { spec, exited: None })
 }
 
 fn join_with_error(error: CallbackError) -> Op {
@@ -171,7 +174,8 @@ fn join_with_error(error: CallbackError) -> Op {
 
 pub(super) fn position_reports(count: usize) -> Op {
     let position = ReplicaPosition::Empty;
-    let report = PositionReport { group: 1, position, detached_in: None, has_regressed: false };
+    let report =
+        PositionReport { group: GroupId(1), position, detached_in: None, has_regressed: false };
     routes(RouteOp::Report { process: 0, seq: 1, seen_rev: 0, reports: vec![report; count] })
 }
 
@@ -325,7 +329,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     BoundedField {
         name: "group",
         max: GROUP_NAME_MAX,
-        op: |n| join_routes(NodeSpec { only_group: text(n), ..NodeSpec::default() }),
+        op: |n| join_routes(NodeSpec { only_group: Some(text(n)), ..NodeSpec::default() }),
     },
     BoundedField {
         name: "errors",
@@ -345,7 +349,7 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     BoundedField {
         name: "errors",
         max: NOTE_MAX,
-        op: |n| join_with_error(CallbackError { group: text(n), ..CallbackError::default() }),
+        op: |n| join_with_error(CallbackError { group: Some(text(n)), ..CallbackError::default() }),
     },
     BoundedField {
         name: "errors",
@@ -358,19 +362,19 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         max: NODE_ID_MAX,
         op: |n| {
             route_command(RouteCommand::CreateGroup(GroupSpec {
-                primary: text(n),
-                ..GroupSpec::default()
+                primary: Some(text(n)),
+                ..GroupSpec::new("g", [text(n.min(NODE_ID_MAX))])
             }))
         },
     },
     BoundedField {
         name: "group",
-        max: NODE_ID_MAX,
+        max: GROUP_NAME_MAX,
         op: |n| {
-            route_command(RouteCommand::AlterGroup(GroupChange {
+            route_command(RouteCommand::AlterGroup {
                 group: text(n),
-                ..GroupChange::default()
-            }))
+                config: GroupConfig::new().size(1),
+            })
         },
     },
     BoundedField {
@@ -407,19 +411,18 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     BoundedField {
         name: "group",
         max: GROUP_NAME_MAX,
-        op: |n| {
-            route_command(RouteCommand::CreateGroup(GroupSpec {
-                name: text(n),
-                ..GroupSpec::default()
-            }))
-        },
+        op: |n| route_command(RouteCommand::CreateGroup(GroupSpec::new(&text(n), ["n"]))),
     },
     BoundedField {
         name: "replicas",
         max: REPLICAS_MAX,
         op: |n| {
             let replicas = names(n).collect();
-            route_command(RouteCommand::CreateGroup(GroupSpec { replicas, ..GroupSpec::default() }))
+            route_command(RouteCommand::CreateGroup(GroupSpec {
+                name: "g".into(),
+                replicas,
+                ..GroupSpec::default()
+            }))
         },
     },
     BoundedField {
@@ -427,7 +430,11 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         max: NODE_ID_MAX,
         op: |n| {
             let replicas = vec![text(n)];
-            route_command(RouteCommand::CreateGroup(GroupSpec { replicas, ..GroupSpec::default() }))
+            route_command(RouteCommand::CreateGroup(GroupSpec {
+                name: "g".into(),
+                replicas,
+                ..GroupSpec::default()
+            }))
         },
     },
     BoundedField {
@@ -436,41 +443,54 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         op: |n| {
             let run = |n: usize| ShardRange { first: 2 * n as u32, last: 2 * n as u32 };
             let (ranges, to) = ((0..n).map(run).collect(), "g".into());
-            route_command(RouteCommand::Migrate { ranges, to, budget_ms: 0 })
+            route_command(RouteCommand::Migrate { ranges, to, max_pause: None })
         },
     },
     BoundedField {
-        name: "to",
-        max: NODE_ID_MAX,
+        name: "group",
+        max: GROUP_NAME_MAX,
         op: |n| {
-            route_command(RouteCommand::Migrate { ranges: Vec::new(), to: text(n), budget_ms: 0 })
+            route_command(RouteCommand::Migrate {
+                ranges: vec![ShardRange { first: 0, last: 0 }],
+                to: text(n),
+                max_pause: None,
+            })
         },
     },
     BoundedField {
-        name: "to",
-        max: NODE_ID_MAX,
-        op: |n| route_command(RouteCommand::Assign { ranges: Vec::new(), to: text(n) }),
+        name: "group",
+        max: GROUP_NAME_MAX,
+        op: |n| {
+            route_command(RouteCommand::Assign {
+                ranges: vec![ShardRange { first: 0, last: 0 }],
+                to: text(n),
+            })
+        },
     },
     BoundedField {
-        name: "replica",
+        name: "node",
         max: NODE_ID_MAX,
         op: |n| {
-            let (group, replaces) = (String::new(), String::new());
-            route_command(RouteCommand::ChangeReplica { group, node: text(n), replaces })
+            route_command(RouteCommand::ChangeReplica {
+                group: "g".into(),
+                change: ReplicaChange::Add(text(n)),
+            })
         },
     },
     BoundedField {
         name: "replaces",
         max: NODE_ID_MAX,
         op: |n| {
-            let (group, node) = (String::new(), String::new());
-            route_command(RouteCommand::ChangeReplica { group, node, replaces: text(n) })
+            route_command(RouteCommand::ChangeReplica {
+                group: "g".into(),
+                change: ReplicaChange::Replace { old: text(n), new: "n".into() },
+            })
         },
     },
     BoundedField {
         name: "node",
         max: NODE_ID_MAX,
-        op: |n| route_command(RouteCommand::Switchover { group: String::new(), node: text(n) }),
+        op: |n| route_command(RouteCommand::Switchover { group: "g".into(), node: text(n) }),
     },
     BoundedField {
         name: "node",
@@ -485,7 +505,12 @@ pub(crate) const FIELDS: &[BoundedField] = &[
     BoundedField {
         name: "note",
         max: NOTE_MAX,
-        op: |n| primary_op(PrimaryOp::Progress { id: 1, copied: 0, total: 0, note: text(n) }),
+        op: |n| {
+            primary_op(PrimaryOp::Migrate {
+                id: 1,
+                step: MigrationOp::Unfence { attempt: 0, note: text(n) },
+            })
+        },
     },
     BoundedField {
         name: "node",

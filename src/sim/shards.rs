@@ -37,18 +37,20 @@ mod tree;
 mod writers;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use self::cluster::{Cluster, group_spec};
 use self::faults::{CrashPoints, STEPS};
 use self::host::{CallbackFault, OWN_DATA};
 use self::process::ShardAccess;
 use super::runs::seeds;
-use crate::base::{Rng, Token};
+use crate::base::time::{micros, millis};
+use crate::base::{LocalTime, Rng, Token};
 use crate::ledger::replication::ReplicationMode::{self, Async, Sync};
 use crate::ledger::replication::{
-    AbortReason, FinishedMigration, GroupSpec, MigrationKind, MigrationOutcome, MigrationStep,
-    PrimaryOp, RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteRow, ShardRange,
-    group_lock_key,
+    AbortReason, FinishedMigration, GroupConfig, GroupId, MigrationKind, MigrationOp,
+    MigrationOutcome, MigrationStep, PrimaryOp, ReplicaChange, RouteCommand, RouteOp, RouteOutcome,
+    RoutePage, RouteRow, ShardRange, group_lock_key,
 };
 use crate::ledger::{ComponentOutcome, HistoryKind, Outcome, RequiredLock};
 use crate::replication::{MigrationEvent, ShardOptions};
@@ -61,7 +63,11 @@ const PROMOTIONS: [&str; 4] =
     ["switchover", "lossless failover", "bounded failover", "unbounded failover"];
 
 fn short_timeouts() -> ShardOptions {
-    ShardOptions { unreachable_ms: 3_000, callback_timeout_ms: 3_000, ..ShardOptions::default() }
+    ShardOptions {
+        unreachable: Duration::from_millis(3_000),
+        callback_timeout: Duration::from_millis(3_000),
+        ..ShardOptions::default()
+    }
 }
 
 /// Creates three groups on five machines, and waits until each has a primary.
@@ -78,7 +84,8 @@ fn three_groups(seed: u64, options: ShardOptions, mode: ReplicationMode) -> Clus
 
 /// Creates two groups on disjoint machines, with a lag limit of 20 s.
 fn two_groups(options: ShardOptions) -> Cluster {
-    let mut c = Cluster::new(1, 3, ShardOptions { lag_ms: 20_000, ..options });
+    let mut c = Cluster::new(1, 3, options);
+    c.group_config = GroupConfig::new().lag_limit(Duration::from_secs(20));
     c.create_group(1, &[1, 2], (0, 3), Sync);
     c.create_group(2, &[3], (4, 7), Sync);
     c.run_until("two primaries", 3_000_000, |c| {
@@ -91,7 +98,7 @@ fn migrate(group: &str, first: u32, last: u32) -> RouteCommand {
     RouteCommand::Migrate {
         ranges: vec![ShardRange { first, last }],
         to: group.into(),
-        budget_ms: 0,
+        max_pause: None,
     }
 }
 
@@ -113,21 +120,21 @@ fn random_groups(seed: u64) -> Cluster {
     // Even seeds set `lag_ms` to 0, which selects the default lag limit (5 s in `async` mode). Odd
     // seeds use 1.5 s, so that faults push the replicas of `async` groups over the limit more
     // often.
-    let lag_ms = if seed.is_multiple_of(2) { 0 } else { 1_500 };
-    let mut c = Cluster::new(seed, 6, ShardOptions { lag_ms, ..short_timeouts() });
+    let mut c = Cluster::new(seed, 6, short_timeouts());
     c.load_data(5, OWN_DATA, 1);
     for (number, shards) in (1..).zip([(0, 2), (3, 5), (6, 7)]) {
         let size = [1, 2, 2, 3, 3, 3, 4, 5][c.rng.below(8) as usize];
         let first = c.rng.below(5) as usize;
         let replicas: Vec<usize> = (first..first + size).map(|index| index % 5 + 1).collect();
         let mode = if c.chance(50) { Sync } else { Async };
-        let mut spec = GroupSpec {
-            durable: Some(c.chance(70)),
-            ..group_spec(number, &replicas, shards, mode)
-        };
+        let mut spec = group_spec(number, &replicas, shards, mode);
+        spec.config = spec.config.durable(c.chance(70));
+        if !seed.is_multiple_of(2) {
+            spec.config = spec.config.lag_limit(Duration::from_millis(1_500));
+        }
         if number == 1 && c.chance(30) {
             c.load_data(first, "g1", 30);
-            spec.primary = spec.replicas[0].clone();
+            spec.primary = Some(spec.replicas[0].clone());
         }
         c.execute(RouteCommand::CreateGroup(spec)).unwrap();
     }
@@ -205,7 +212,10 @@ fn migration_pauses_writes_only_briefly() {
     let (finished, pauses_us) = (finished_migration(&c, id), c.checks.max_ack_gap_us);
     println!("migrated in {elapsed_us} us, pauses {pauses_us:?} us, {finished:?}");
     assert_eq!(finished.end, MigrationOutcome::Done);
-    assert!(finished.row.pause_us < 100_000 && pauses_us[..2].iter().all(|us| *us < 250_000));
+    assert!(
+        micros(finished.row.pause.unwrap()) < 100_000
+            && pauses_us[..2].iter().all(|us| *us < 250_000)
+    );
     c.await_convergence();
 }
 
@@ -243,14 +253,17 @@ fn cutover_and_unfence_are_mutually_exclusive() {
         let (primary, key) = (c.primary_of("g1").unwrap(), group_lock_key("g1").unwrap());
         let session = c.machines[primary].process.as_ref().unwrap().session;
         let lease_lock = RequiredLock { key, token: c.primaries["g1"].epoch };
-        let step = PrimaryOp::Unfence { id, attempt: 0, note: String::new() };
+        let step = PrimaryOp::Migrate {
+            id,
+            step: MigrationOp::Unfence { attempt: 0, note: String::new() },
+        };
         let outcome =
             c.apply_route_op(session, RouteOp::Primary { lock: lease_lock.clone(), step });
         let unfenced = matches!(
             outcome,
             Outcome::Component(ComponentOutcome::Routes(RouteOutcome::Done { .. }))
         );
-        let is_cut_over = c.table.owner(0) != Some(1);
+        let is_cut_over = c.table.owner(0) != Some(GroupId(1));
         assert_ne!(unfenced, is_cut_over, "seed {seed}: {outcome:?}");
         if unfenced {
             // A cutover has no effect if it names the abandoned attempt (attempt 0), or an earlier
@@ -258,11 +271,18 @@ fn cutover_and_unfence_are_mutually_exclusive() {
             c.run_until("the fence", 5_000_000, |c| step_of(c, id) == Some(MigrationStep::Fence));
             let current_epoch = c.primaries["g2"].epoch;
             c.run_until("its acknowledgement", 1_000_000, |c| {
-                c.table.migrations[&id].target_epoch == current_epoch
+                c.table.migrations[&id].target_epoch == Some(current_epoch)
             });
             for (attempt, target_epoch) in [(0, current_epoch), (1, Token(current_epoch.0 - 1))] {
-                let step =
-                    PrimaryOp::Cutover { id, attempt, target_epoch, position: 1, pause_us: 1 };
+                let step = PrimaryOp::Migrate {
+                    id,
+                    step: MigrationOp::Cutover {
+                        attempt,
+                        target_epoch,
+                        position: 1,
+                        pause: Duration::from_micros(1),
+                    },
+                };
                 c.apply_route_op(session, RouteOp::Primary { lock: lease_lock.clone(), step });
                 assert_eq!(step_of(&c, id), Some(MigrationStep::Fence), "seed {seed}");
             }
@@ -310,7 +330,9 @@ fn lost_cutover_response_creates_no_second_owner() {
     c.run_until("the fence", 5_000_000, |c| step_of(c, id) == Some(MigrationStep::Fence));
     // The source gets no response, and learns of the cutover only later from the table.
     let source = c.primary_of("g1").unwrap();
-    c.run_until("its acknowledgement", 1_000_000, |c| c.table.migrations[&id].target_epoch.0 != 0);
+    c.run_until("its acknowledgement", 1_000_000, |c| {
+        c.table.migrations[&id].target_epoch.is_some()
+    });
     let acknowledged_rev = c.table.rev;
     c.run_until("the source's table", 1_000_000, |c| {
         c.machines[source].process.as_ref().unwrap().driver.table().rev >= acknowledged_rev
@@ -328,15 +350,19 @@ fn lost_cutover_response_creates_no_second_owner() {
 
 // I-25.
 #[test]
-fn abort_leaves_no_learner_and_no_data() {
+fn abort_leaves_no_new_replica_and_no_data() {
     let mut c = three_groups(1, ShardOptions::default(), Sync);
     c.start_writers(10_000);
-    // The learner, n5, lags too much to be admitted to the in-sync set.
+    // The new_replica, n5, lags too much to be admitted to the in-sync set.
     (c.host_params.copy_us, c.machines[4].replication_lag_us) = (3_000_000, 700_000);
     let (group, node, replaces) = ("g1".into(), "n5".into(), "n2".into());
     let shard_migration = c.execute(migrate("g2", 0, 1)).unwrap();
-    let replica_migration =
-        c.execute(RouteCommand::ChangeReplica { group, node, replaces }).unwrap();
+    let replica_migration = c
+        .execute(RouteCommand::ChangeReplica {
+            group,
+            change: ReplicaChange::Replace { old: replaces, new: node },
+        })
+        .unwrap();
     let has_data = |c: &Cluster| {
         c.primary_of("g2").is_some_and(|primary| c.data(primary, "g2")[0] != 0)
             && c.machines[4].disks.contains_key("g1")
@@ -385,9 +411,9 @@ fn hot_shard_aborts_with_pause_exceeded() {
     println!("{finished:?}");
     assert_eq!((finished.end, finished.row.attempt), (aborted(AbortReason::PauseExceeded), 12));
     assert!(
-        finished.row.note.contains("a write in flight took longer than"),
+        finished.row.note.as_ref().unwrap().contains("a write in flight took longer than"),
         "{}",
-        finished.row.note
+        finished.row.note.as_ref().unwrap()
     );
     // Case 2: the target never confirms the final writes.
     let mut c = two_groups(ShardOptions::default());
@@ -400,7 +426,10 @@ fn hot_shard_aborts_with_pause_exceeded() {
     // 3 s. It then pauses writes only if the target could catch up in the longest allowed pause.
     for (copy_lag_us, attempts, wait_us) in [(1_000_000, 1, 3_000_000), (5_000_000, 0, 50_000_000)]
     {
-        let mut c = two_groups(ShardOptions { abort_after_ms: 50_000, ..ShardOptions::default() });
+        let mut c = two_groups(ShardOptions {
+            abort_after: Duration::from_millis(50_000),
+            ..ShardOptions::default()
+        });
         (c.host_params.batch_us, c.host_params.copy_lag_us) = (200_000, copy_lag_us);
         // Write often, so that the target cannot catch up during a gap between writes.
         c.start_writers(25_000);
@@ -411,7 +440,11 @@ fn hot_shard_aborts_with_pause_exceeded() {
         assert!(elapsed_us >= wait_us, "{elapsed_us}");
         let row = c.table.migrations.get(&id).unwrap_or_else(|| &finished_migration(&c, id).row);
         assert_eq!(row.attempt, attempts);
-        assert!(row.note.contains("the target lags by"), "{}", row.note);
+        assert!(
+            row.note.as_ref().unwrap().contains("the target lags by"),
+            "{}",
+            row.note.as_ref().unwrap()
+        );
         assert!(
             attempts == 1 || finished_migration(&c, id).end == aborted(AbortReason::PauseExceeded)
         );
@@ -493,12 +526,16 @@ fn stalled_migration_aborts_after_an_hour() {
     let finished = finished_migration(&c, id);
     println!("{finished:?}");
     assert_eq!(finished.end, aborted(AbortReason::Stalled));
-    assert!((3_600_000..3_660_000).contains(&(finished.ended_ms - finished.row.started_ms)));
+    assert!((3_600_000..3_660_000).contains(&millis(finished.ended_at - finished.row.started_at)));
 }
 
 #[test]
 fn new_primary_reports_each_open_migration_once() {
-    let options = ShardOptions { copies: 3, abort_after_ms: 30_000, ..ShardOptions::default() };
+    let options = ShardOptions {
+        copies: 3,
+        abort_after: Duration::from_millis(30_000),
+        ..ShardOptions::default()
+    };
     let mut c = two_groups(options);
     // The first migration makes progress once and then stalls. Its `abort_after_ms` limit expires
     // during the failover below.
@@ -541,14 +578,17 @@ fn invalid_row_blocks_only_its_own_migration() {
     }
     let (rev, now_us) = (c.table.rev, c.local_us(pid));
     let page = RoutePage { rev, rows: vec![RouteRow::Migration(row)], ..RoutePage::default() };
-    c.process_mut(pid).unwrap().driver.update(page, now_us);
+    c.process_mut(pid).unwrap().driver.update(page, LocalTime::from_micros(now_us));
     c.table_changed(pid);
     c.run_until("valid migration finished", 5_000_000, |c| {
         !c.table.migrations.contains_key(&valid)
     });
     c.run_for(5_000_000);
     assert_eq!(finished_migration(&c, valid).end, MigrationOutcome::Done);
-    assert_eq!((step_of(&c, invalid), c.table.owner(0)), (Some(MigrationStep::Copy), Some(1)));
+    assert_eq!(
+        (step_of(&c, invalid), c.table.owner(0)),
+        (Some(MigrationStep::Copy), Some(GroupId(1)))
+    );
     // The next primary has the correct row.
     c.kill(primary);
     c.run_until("migrations finished", 20_000_000, |c| c.table.migrations.is_empty());

@@ -733,7 +733,7 @@ mod tests {
     use super::*;
     use crate::base::SessionId;
     use crate::node::EngineKind;
-    use crate::replication::{CallbackError, ReplicaStatus};
+    use crate::replication::{CallbackError, GroupSettings, ReplicaState, ReplicaStatus};
     use crate::status::view::{MigrationRow, NextTicks, ObservedPhase, ScheduleScope};
 
     fn member(name: &str) -> MemberRow {
@@ -772,7 +772,7 @@ mod tests {
         let node = node.to_owned();
         ReplicaStatus {
             node,
-            state: "in sync",
+            state: ReplicaState::InSync,
             alive: true,
             in_sync: true,
             proven: true,
@@ -822,8 +822,7 @@ mod tests {
             groups: Some(vec![GroupStatus {
                 name: "bills".to_owned(),
                 primary: Some("x".to_owned()),
-                size: 3,
-                min_in_sync: 2,
+                settings: GroupSettings { size: 3, min_in_sync: 2, ..GroupSettings::default() },
                 replicas: ["x", "y", "z"].map(replica).to_vec(),
                 ..GroupStatus::default()
             }]),
@@ -861,10 +860,10 @@ mod tests {
         ),
         (|s| group(s).primary = None, &["group_no_primary"]),
         (|s| s.groups = None, &[]),
-        (|s| group(s).replicas[1].state = "learner", &["group_under_replicated"]),
-        (|s| group(s).replicas[1].state = "unproven", &["group_under_replicated"]),
-        (|s| group(s).replicas[1].state = "syncing", &["group_under_replicated"]),
-        (|s| group(s).replicas[1].state = "down", &["group_under_replicated"]),
+        (|s| group(s).replicas[1].state = ReplicaState::OutOfSync, &["group_under_replicated"]),
+        (|s| group(s).replicas[1].state = ReplicaState::Unproven, &["group_under_replicated"]),
+        (|s| group(s).replicas[1].state = ReplicaState::Syncing, &["group_under_replicated"]),
+        (|s| group(s).replicas[1].state = ReplicaState::Down, &["group_under_replicated"]),
         (|s| s.gates[1].lease = LeaseState::Free, &["gate_no_holder"]),
         // The gate on `a` is in an unknown state, so nothing proves that `a` serves the writes that
         // `b` rejects.
@@ -872,13 +871,20 @@ mod tests {
             |s| (s.gates[0].phase, s.gates[1].rejected_recent) = (ObservedPhase::Unknown, 4),
             &["writes_rejected"],
         ),
-        (|s| group(s).size = 4, &["group_under_replicated"]),
-        (|s| group(s).replicas.push(ReplicaStatus { state: "learner", ..replica("w") }), &[]),
+        (|s| group(s).settings.size = 4, &["group_under_replicated"]),
+        (
+            |s| {
+                group(s)
+                    .replicas
+                    .push(ReplicaStatus { state: ReplicaState::OutOfSync, ..replica("w") })
+            },
+            &[],
+        ),
         (
             |s| {
                 let replicas = &mut group(s).replicas;
-                (replicas[1].in_sync, replicas[1].state) = (false, "learner");
-                (replicas[2].alive, replicas[2].state) = (false, "down");
+                (replicas[1].in_sync, replicas[1].state) = (false, ReplicaState::OutOfSync);
+                (replicas[2].alive, replicas[2].state) = (false, ReplicaState::Down);
             },
             &["group_below_min_in_sync", "group_under_replicated"],
         ),

@@ -16,7 +16,7 @@ use crate::ledger::bounds_probe::{self as probe, SESSION};
 use crate::ledger::catalog::{CatalogOp, CatalogQuery};
 use crate::ledger::gossip::GossipQuery;
 use crate::ledger::gossip::{GossipKeyOp, GossipOp, GossipSecret};
-use crate::ledger::replication::{NodeSpec, PrimaryOp, RouteCommand, RouteOp, RouteQuery};
+use crate::ledger::replication::{GroupId, NodeSpec, PrimaryOp, RouteCommand, RouteOp, RouteQuery};
 use crate::ledger::schedules::{AttemptOutcome, OrchOp, OrchQuery, WindowStatus};
 use crate::ledger::*;
 
@@ -250,7 +250,7 @@ fn operations() -> Vec<CostRow<Op>> {
         Component(C::Routes(RouteOp::Join { .. })) => probe::join_routes(NodeSpec::default());
         Component(C::Routes(RouteOp::Report { .. })) => probe::position_reports(1);
         Component(C::Routes(RouteOp::OpenElection { .. })) =>
-            probe::routes(RouteOp::OpenElection { group: 1, round: 1 });
+            probe::routes(RouteOp::OpenElection { group: GroupId(1), round: 1 });
         Component(C::Routes(RouteOp::Dropped(_))) => probe::routes(RouteOp::Dropped(text()));
         Component(C::Routes(RouteOp::Leave(_))) => probe::routes(RouteOp::Leave(0));
         Component(C::Routes(RouteOp::Command { .. })) =>
@@ -335,11 +335,9 @@ fn queries() -> Vec<CostRow<Query>> {
         Component(C::Routes(RouteQuery::Page(_))) => Component(C::Routes(RouteQuery::Page(None)));
         Component(C::Routes(RouteQuery::Changes(_))) =>
             Component(C::Routes(RouteQuery::Changes(0)));
-        Component(C::Routes(RouteQuery::Rejections(_))) =>
-            Component(C::Routes(RouteQuery::Rejections(RouteCommand::Confirm)));
         Component(C::Routes(RouteQuery::Revision)) => Component(C::Routes(RouteQuery::Revision));
         Component(C::Routes(RouteQuery::Progress(_))) =>
-            Component(C::Routes(RouteQuery::Progress(vec![1])));
+            Component(C::Routes(RouteQuery::Progress(vec![GroupId(1)])));
         Component(C::Gossip(_)) => Component(C::Gossip(GossipQuery { after: 0 }));
 
         Component(C::Gates(GateQuery::Leases { .. })) =>

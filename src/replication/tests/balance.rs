@@ -2,12 +2,14 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use crate::base::{Rng, SeededRng, SessionId, Token};
+use crate::base::{LedgerTime, Rng, SeededRng, SessionId, Token};
+use crate::ledger::replication::ReplicationMode;
 use crate::ledger::replication::{
-    FinishedMigration, GroupPhase, GroupReplica, GroupRow, Migration, MigrationKind,
-    MigrationOutcome, NodeRow, NodeSpec, NodeState, Placement, RouteCommand, RouteRow,
-    RouteSettings, RouteTable, ShardRange,
+    FinishedMigration, GroupId, GroupPhase, GroupReplica, GroupRow, GroupSettings, Migration,
+    MigrationKind, MigrationOutcome, NodeRow, NodeSpec, NodeState, Placement, Promotion,
+    ReplicaChange, RouteCommand, RouteRow, RouteSettings, RouteTable, ShardRange,
 };
 use crate::replication::{
     BalancePlan, Balancer, GroupPrimary, LoadReport, LoadWeights, NodeLoad, ShardLoad, ShardOptions,
@@ -22,7 +24,16 @@ struct BalanceModel {
     primaries: BTreeMap<String, GroupPrimary>,
     loads: BTreeMap<String, LoadReport>,
     balancer: Balancer,
-    now_ms: u64,
+    now: LedgerTime,
+}
+
+fn promotion(node: &str) -> Promotion {
+    Promotion {
+        node: node.into(),
+        epoch: Token(1),
+        lease_ttl: Duration::ZERO,
+        max_loss: Duration::ZERO,
+    }
 }
 
 impl BalanceModel {
@@ -38,7 +49,7 @@ impl BalanceModel {
             primaries: BTreeMap::new(),
             loads: BTreeMap::new(),
             balancer: Balancer::new(ShardOptions::default()),
-            now_ms: 1_000_000,
+            now: LedgerTime::from_millis(1_000_000),
         }
     }
 
@@ -46,17 +57,22 @@ impl BalanceModel {
     fn start(&mut self, number: u64) -> String {
         let name = format!("n{number}");
         let known = self.table.nodes.remove(&name).unwrap_or_default();
-        let spec = NodeSpec { weight: 1_000, ..NodeSpec::default() };
-        let row = NodeRow { name: name.clone(), session: SessionId(number), spec, ..known };
+        let spec = NodeSpec {
+            weight: 1_000,
+            modes: ReplicationMode::ALL.to_vec(),
+            session_ttl: Duration::MAX,
+            ..NodeSpec::default()
+        };
+        let row = NodeRow { name: name.clone(), session: Some(SessionId(number)), spec, ..known };
         self.table.put(RouteRow::Node(row));
         name
     }
 
     fn stop(&mut self, name: &str) {
-        self.node(name).session = SessionId(0);
+        self.node(name).session = None;
         for group in self.table.groups.values_mut() {
             for replica in group.replicas.iter_mut().filter(|replica| replica.node == name) {
-                replica.session = SessionId(0);
+                replica.session = None;
             }
         }
         self.elect();
@@ -70,23 +86,22 @@ impl BalanceModel {
     fn group(&mut self, number: u32, replicas: &[u64], shards: std::ops::Range<u32>) {
         let replica = |number: &u64| GroupReplica {
             node: format!("n{number}"),
-            session: SessionId(*number),
+            session: Some(SessionId(*number)),
             in_sync: true,
-            unproven_rev: 0,
+            unproven_rev: None,
         };
-        self.table.settings.last_group = self.table.settings.last_group.max(number);
+        self.table.settings.groups_created = self.table.settings.groups_created.max(number);
         self.table.put(RouteRow::Group(GroupRow {
-            number,
+            id: GroupId(number),
             name: format!("g{number}"),
             replicas: replicas.iter().map(replica).collect(),
-            size: replicas.len() as u32,
-            min_in_sync: 1,
+            settings: GroupSettings { size: replicas.len() as u32, ..GroupSettings::default() },
             phase: GroupPhase::Serving,
-            epoch: Token(1),
+            last_promotion: Some(promotion(&format!("n{}", replicas[0]))),
             ..GroupRow::default()
         }));
         if let Some(last) = shards.clone().last() {
-            self.table.set_owner(ShardRange { first: shards.start, last }, number);
+            self.table.set_owner(ShardRange { first: shards.start, last }, GroupId(number));
         }
         self.elect();
     }
@@ -109,20 +124,19 @@ impl BalanceModel {
         }
         for group in self.table.groups.values_mut() {
             if let Some(primary) = self.primaries.get(&group.name) {
-                group.primary.clone_from(&primary.node);
+                group.last_promotion = Some(promotion(&primary.node));
             }
         }
     }
 
     /// Plans a round, executes its commands and advances the clock.
     fn round(&mut self) -> BalancePlan {
-        let plan = self.balancer.plan(&self.table, &self.primaries, &self.loads, self.now_ms);
+        let plan = self.balancer.plan(&self.table, &self.primaries, &self.loads, self.now);
         for command in &plan.commands {
-            let has_primary = match command {
-                RouteCommand::Migrate { to, .. } => self.primaries.contains_key(to),
-                _ => true,
-            };
-            let after = self.table.dry_run(command, None, has_primary, self.now_ms);
+            if let RouteCommand::Migrate { to, .. } = command {
+                assert!(self.primaries.contains_key(to), "{command:?}");
+            }
+            let after = self.table.dry_run(command, self.now);
             self.table = after.unwrap_or_else(|reason| panic!("{command:?}: {reason:?}"));
             if let RouteCommand::Switchover { group, node } = command {
                 let primary = GroupPrimary { node: node.clone(), epoch: Token(2) };
@@ -130,14 +144,14 @@ impl BalanceModel {
             }
         }
         for group in self.table.groups.values_mut() {
-            group.successor.clear();
+            group.successor = None;
         }
         self.table.nodes.values_mut().for_each(|node| node.drops.clear());
         for row in std::mem::take(&mut self.table.migrations).into_values() {
             self.finish(row);
         }
         self.elect();
-        self.now_ms += ROUND;
+        self.now = self.now + Duration::from_millis(ROUND);
         plan
     }
 
@@ -146,22 +160,21 @@ impl BalanceModel {
             MigrationKind::Shards { ranges, to, .. } => {
                 ranges.iter().for_each(|range| self.table.set_owner(*range, *to));
             }
-            MigrationKind::Replica { group, node, replaces } => {
+            MigrationKind::Replica { group, change } => {
                 let group = self.table.groups.get_mut(group).unwrap();
                 let name = group.name.clone();
-                let is_alive = |node: &str| self.table.nodes[node].session.0 != 0;
-                if !self.primaries.contains_key(&name) || !(node.is_empty() || is_alive(node)) {
+                let is_alive = |node: &str| self.table.nodes[node].session.is_some();
+                if !self.primaries.contains_key(&name) || !change.added().is_none_or(is_alive) {
                     // The migration is stuck: it has no primary, or its new node is down.
                     return drop(self.table.migrations.insert(row.id, row));
                 }
-                group.replicas.retain(|replica| replica.node != *replaces);
+                group.replicas.retain(|replica| change.removed() != Some(&replica.node));
                 for replica in &mut group.replicas {
                     (replica.session, replica.in_sync) =
                         (self.table.nodes[&replica.node].session, true);
                 }
-                let has_no_replicas = self.table.groups_of(replaces).next().is_none();
-                if has_no_replicas
-                    && !replaces.is_empty()
+                if let Some(replaces) = change.removed()
+                    && self.table.groups_of(replaces).next().is_none()
                     && self.node(replaces).state == NodeState::Decommissioning
                 {
                     self.node(replaces).state = NodeState::Decommissioned;
@@ -169,8 +182,8 @@ impl BalanceModel {
                 self.elect();
             }
         }
-        let (end, ended_ms) = (MigrationOutcome::Done, self.now_ms);
-        self.table.add_to_history(FinishedMigration { row, end, ended_ms });
+        let (end, ended_at) = (MigrationOutcome::Done, self.now);
+        self.table.add_to_history(FinishedMigration { row, end, ended_at });
     }
 }
 
@@ -209,7 +222,8 @@ impl SteadyLoad {
 
     /// Returns the lowest and the highest group load, relative to the mean.
     fn extremes(&self, table: &RouteTable) -> (f64, f64) {
-        let mut sums: BTreeMap<u32, f64> = table.groups.keys().map(|group| (*group, 0.0)).collect();
+        let mut sums: BTreeMap<GroupId, f64> =
+            table.groups.keys().map(|group| (*group, 0.0)).collect();
         for (shard, load) in (0..).zip(&self.loads) {
             *sums.get_mut(&table.owner(shard).unwrap()).unwrap() += load;
         }
@@ -252,13 +266,13 @@ fn steady(before: u64, skew: f64, seed: u64) -> SteadyRun {
     }
     for shard in 0..shards {
         let owner = (load.rng.next_u64() % before) as u32 + 1;
-        model.table.set_owner(ShardRange { first: shard, last: shard }, owner);
+        model.table.set_owner(ShardRange { first: shard, last: shard }, GroupId(owner));
     }
     let mut run = SteadyRun::default();
-    let mut past_owners: BTreeSet<(u32, u32)> = BTreeSet::new();
+    let mut past_owners: BTreeSet<(u32, GroupId)> = BTreeSet::new();
     for round in 1..=100 {
         load.report(&mut model);
-        let owners = |model: &BalanceModel| -> Vec<(u32, u32)> {
+        let owners = |model: &BalanceModel| -> Vec<(u32, GroupId)> {
             (0..shards).map(|shard| (shard, model.table.owner(shard).unwrap())).collect()
         };
         let before = owners(&model);
@@ -308,7 +322,8 @@ fn hot_shards_in_one_group_are_separated() {
     model.group(2, &[2], 8..16);
     for _ in 0..20 {
         for (node, group) in [("n1", 1), ("n2", 2)] {
-            let shards = model.table.ranges_of(group).into_iter().flat_map(|range| range.shards());
+            let shards =
+                model.table.ranges_of(GroupId(group)).into_iter().flat_map(|range| range.shards());
             let load =
                 |shard| ShardLoad { shard, bytes: 10, requests: if shard < 2 { 900 } else { 1 } };
             let hottest = shards.map(load).collect();
@@ -336,7 +351,7 @@ fn overloaded_node_sheds_load_and_receives_none() {
     for command in &plan.commands {
         assert!(matches!(command, RouteCommand::Migrate { to, .. } if to == "g2"), "{command:?}");
     }
-    assert!(model.table.owned(1) < 40 && model.table.owned(3) == 0);
+    assert!(model.table.owned(GroupId(1)) < 40 && model.table.owned(GroupId(3)) == 0);
     assert!(plan.notes.iter().any(|note| note.contains("n3") && note.contains("0.93")));
 }
 
@@ -352,8 +367,8 @@ fn node_with_latency_spike_receives_no_load() {
         model.loads.insert("n2".into(), p95(1_000));
         model.round();
     }
-    model.table.set_owner(ShardRange { first: 0, last: 47 }, 1);
-    model.now_ms += 20 * ROUND;
+    model.table.set_owner(ShardRange { first: 0, last: 47 }, GroupId(1));
+    model.now = model.now + Duration::from_millis(20 * ROUND);
     model.loads.insert("n2".into(), p95(9_000));
     assert_eq!(model.round().commands, []);
     model.loads.insert("n2".into(), p95(1_000));
@@ -369,8 +384,8 @@ fn unowned_shards_are_assigned_in_contiguous_ranges() {
     }
     assert_eq!(model.round().commands.len(), 3);
     for group in 1..=3 {
-        assert_eq!(model.table.ranges_of(group).len(), 1);
-        assert!(model.table.owned(group).abs_diff(5_461) <= 1);
+        assert_eq!(model.table.ranges_of(GroupId(group)).len(), 1);
+        assert!(model.table.owned(GroupId(group)).abs_diff(5_461) <= 1);
     }
 }
 
@@ -384,7 +399,7 @@ fn repair_takes_priority_over_balancing() {
     model.group(2, &[3, 1], 60..64);
     model.stop("n2");
     // The rebalancer waits for the node to return, and balances load in the meantime.
-    let plan = model.balancer.plan(&model.table, &model.primaries, &model.loads, model.now_ms);
+    let plan = model.balancer.plan(&model.table, &model.primaries, &model.loads, model.now);
     let migration_count = |plan: &BalancePlan| {
         plan.commands
             .iter()
@@ -392,12 +407,11 @@ fn repair_takes_priority_over_balancing() {
             .count()
     };
     assert!(migration_count(&plan) > 0 && !plan.has_repairs);
-    model.now_ms += 300_000;
-    let plan = model.balancer.plan(&model.table, &model.primaries, &model.loads, model.now_ms);
+    model.now = model.now + Duration::from_millis(300_000);
+    let plan = model.balancer.plan(&model.table, &model.primaries, &model.loads, model.now);
     let repair = RouteCommand::ChangeReplica {
         group: "g1".into(),
-        node: "n4".into(),
-        replaces: "n2".into(),
+        change: ReplicaChange::Replace { old: "n2".into(), new: "n4".into() },
     };
     assert_eq!(plan.commands.first(), Some(&repair));
     assert!(plan.has_repairs && migration_count(&plan) == 0, "the loaded group is being repaired");
@@ -441,7 +455,7 @@ fn node_with_data_of_its_own_never_receives_a_replica() {
         model.table.groups_of("n3").count()
     };
     assert_eq!(replicas_after_rounds(&mut model), 0, "to balance load");
-    model.table.groups.get_mut(&1).unwrap().size = 3;
+    model.table.groups.get_mut(&GroupId(1)).unwrap().settings.size = 3;
     assert_eq!(replicas_after_rounds(&mut model), 0, "to reach the target size");
     model.stop("n2");
     assert_eq!(replicas_after_rounds(&mut model), 0, "to replace a lost replica");
@@ -460,33 +474,33 @@ fn migrations_respect_the_range_limit_of_both_groups() {
         // The first group owns 16 separate ranges of 3 shards.
         for shard in 0..64 {
             let range = ShardRange { first: shard, last: shard };
-            model.table.set_owner(range, if shard % 4 == 0 { 2 } else { 1 });
+            model.table.set_owner(range, GroupId(if shard % 4 == 0 { 2 } else { 1 }));
         }
-        model.node(limited).spec.max_ranges = 1;
+        model.node(limited).spec.max_ranges = Some(1);
         for command in (0..30).flat_map(|_| model.round().commands) {
             assert!(matches!(&command, RouteCommand::Migrate { ranges, .. } if ranges.len() == 1));
         }
-        assert!(model.table.owned(2) >= 28, "{}", model.table.owned(2));
+        assert!(model.table.owned(GroupId(2)) >= 28, "{}", model.table.owned(GroupId(2)));
     }
 }
 
 #[test]
 fn replica_hosts_receive_no_shards_and_join_only_their_own_group() {
     let mut model = BalanceModel::new(64);
-    for (number, only_group) in [(1, ""), (2, "g2"), (3, "g3"), (4, "")] {
+    for (number, only_group) in [(1, None), (2, Some("g2")), (3, Some("g3")), (4, None)] {
         let name = model.start(number);
-        model.node(&name).spec.only_group = only_group.to_owned();
+        model.node(&name).spec.only_group = only_group.map(str::to_owned);
     }
     model.group(1, &[1], 0..32);
     model.group(2, &[2], 0..0);
-    model.table.groups.values_mut().for_each(|group| group.size = 2);
+    model.table.groups.values_mut().for_each(|group| group.settings.size = 2);
     (0..30).for_each(|_| drop(model.round()));
-    assert_eq!((model.table.owned(1), model.table.owned(2)), (64, 0));
-    assert_eq!(model.table.groups[&1].members(), ["n1", "n4"]);
-    assert_eq!(model.table.groups[&2].members(), ["n2"]);
-    model.node("n3").spec.only_group = "g2".to_owned();
+    assert_eq!((model.table.owned(GroupId(1)), model.table.owned(GroupId(2))), (64, 0));
+    assert_eq!(model.table.groups[&GroupId(1)].members(), ["n1", "n4"]);
+    assert_eq!(model.table.groups[&GroupId(2)].members(), ["n2"]);
+    model.node("n3").spec.only_group = Some("g2".to_owned());
     model.round();
-    assert_eq!(model.table.groups[&2].members(), ["n2", "n3"]);
+    assert_eq!(model.table.groups[&GroupId(2)].members(), ["n2", "n3"]);
 }
 
 /// Stops and decommissions nodes at random. Eventually every replica on such a node must be
@@ -503,7 +517,7 @@ fn replicas_on_lost_and_decommissioned_nodes_are_replaced() {
         let (zones, max_groups) = (pick(4), pick(2) * (2 + pick(3)));
         for number in 1..=nodes {
             let name = model.start(number);
-            model.node(&name).spec.max_groups = max_groups as u32;
+            model.node(&name).spec.max_groups = (max_groups > 0).then_some(max_groups as u32);
             if zones > 0 {
                 let zone = format!("z{}", number % zones);
                 model.node(&name).spec.labels.insert("zone".into(), zone);
@@ -514,7 +528,7 @@ fn replicas_on_lost_and_decommissioned_nodes_are_replaced() {
             let replicas: Vec<u64> = replicas.into_iter().collect();
             model.group(group + 1, &replicas, 8 * group..8 * group + 8);
             if pick(3) == 0 {
-                model.table.groups.get_mut(&(group + 1)).unwrap().size += 1;
+                model.table.groups.get_mut(&GroupId(group + 1)).unwrap().settings.size += 1;
             }
         }
         for _ in 0..40 {
@@ -523,8 +537,7 @@ fn replicas_on_lost_and_decommissioned_nodes_are_replaced() {
                 0 if model.table.nodes.contains_key(&name) => model.stop(&name),
                 1 => {
                     let decommission = RouteCommand::Decommission(vec![name]);
-                    if let Ok(table) = model.table.dry_run(&decommission, None, true, model.now_ms)
-                    {
+                    if let Ok(table) = model.table.dry_run(&decommission, model.now) {
                         model.table = table;
                     }
                 }
@@ -535,7 +548,7 @@ fn replicas_on_lost_and_decommissioned_nodes_are_replaced() {
         (0..60).for_each(|_| drop(model.round()));
         let table = &model.table;
         let is_departing =
-            |node: &NodeRow| node.session.0 == 0 || node.state == NodeState::Decommissioning;
+            |node: &NodeRow| node.session.is_none() || node.state == NodeState::Decommissioning;
         let departing =
             || table.nodes.values().filter(|node| is_departing(node)).map(|node| &*node.name);
         let placement = Placement::new(table, departing());
@@ -575,4 +588,22 @@ fn load_report_fits_in_lock_metadata() {
     let primary_shards: u64 = (0..500).map(|shard| 10 + shard % 7).sum();
     assert_eq!(requests + report.other_requests, primary_shards);
     assert_eq!(report.hottest.len() as u64 + (report.other_bytes >> 40), 500);
+}
+
+#[test]
+fn each_group_replaces_a_replica_after_its_own_timeout() {
+    let mut model = BalanceModel::new(2);
+    (1..=3).for_each(|number| _ = model.start(number));
+    model.group(1, &[1, 2], 0..1);
+    model.group(2, &[1, 2], 1..2);
+    model.table.settings.balance = false;
+    let hasty = model.table.groups.get_mut(&GroupId(2)).unwrap();
+    hasty.settings.replace_after = Duration::from_millis(ROUND);
+    model.node("n2").session = None;
+    assert_eq!(model.round().commands, []);
+    let change = ReplicaChange::Replace { old: "n2".into(), new: "n3".into() };
+    assert_eq!(
+        model.round().commands,
+        [RouteCommand::ChangeReplica { group: "g2".into(), change }]
+    );
 }

@@ -18,7 +18,7 @@ use crate::base::{Result, Status};
 use crate::gate::Verdict;
 use crate::ledger::replication::{LogPosition, ReplicaPosition, ReplicationMode};
 use crate::node::Node;
-use crate::replication::{Replica, ReplicaHost, ShardOptions, Upstream};
+use crate::replication::{Replica, ReplicaHost, ReplicaOptions, Upstream};
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const REPLICATION_INTERVAL: Duration = Duration::from_millis(50);
@@ -61,6 +61,10 @@ pub struct Database {
 }
 
 impl ReplicaHost for Database {
+    fn modes(&self) -> Vec<ReplicationMode> {
+        ReplicationMode::ALL.to_vec()
+    }
+
     fn position(&self, _: &str) -> Result<ReplicaPosition> {
         Ok(lock(&self.log).end().map_or(ReplicaPosition::Empty, ReplicaPosition::At))
     }
@@ -101,8 +105,10 @@ impl Server {
             role: Mutex::new(Role::Detached),
             is_promotion_stuck: Mutex::new(false),
         });
-        let options =
-            ShardOptions { address: format!("{}:6379", process.name), ..ShardOptions::default() };
+        let options = ReplicaOptions {
+            address: format!("{}:6379", process.name),
+            ..ReplicaOptions::default()
+        };
         let replica = node.replica(GROUP, database.clone(), &options).unwrap();
         replica.start().unwrap();
         process.server.get_or_init(|| Server { replica, database });

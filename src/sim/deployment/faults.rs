@@ -163,8 +163,7 @@ const SWITCHOVER: Fault = Fault {
     apply: |deployment, _| {
         let to = deployment.choose(&deployment.replicas);
         deployment.operate(move |node| {
-            let shards = node.shards(None, &Default::default())?;
-            shards.switchover(GROUP, Some(to), Duration::from_secs(10)).map(drop)
+            node.groups().switchover(GROUP, Some(to), Duration::from_secs(10)).map(drop)
         });
     },
 };

@@ -36,7 +36,7 @@ use super::{RunResult, seeding};
 use crate::base::sync::lock;
 use crate::base::{Result, Rng, SeededRng, simulated_thread, thread};
 use crate::ledger::Ledger;
-use crate::ledger::replication::{GroupSpec, ReplicationMode, RouteCommand};
+use crate::ledger::replication::{GroupConfig, GroupSpec, ReplicationMode};
 use crate::net::simulated_network::{LinkConditions, SimulatedNetwork};
 use crate::node::Node;
 use crate::store::crash_disk::CrashDisk;
@@ -156,13 +156,13 @@ impl Deployment {
 
     /// Creates the group, and then keeps the cluster's ACL up to date.
     fn administer(&self, node: &Node) -> Result<()> {
-        let create = RouteCommand::CreateGroup(GroupSpec {
+        let spec = GroupSpec {
             name: GROUP.to_owned(),
             replicas: self.replicas.map(str::to_owned).to_vec(),
-            mode: self.mode,
+            config: GroupConfig::new().mode(self.mode),
             ..GroupSpec::default()
-        });
-        while node.shards(None, &Default::default())?.execute(create.clone().into()).is_err() {
+        };
+        while node.groups().create(spec.clone()).is_err() {
             thread::sleep(SECOND);
         }
         loop {

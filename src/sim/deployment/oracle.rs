@@ -72,7 +72,7 @@ fn read_group(ledger: &Ledger) -> Option<(GroupRow, GroupProgress)> {
         RouteRow::Group(group) if group.name == GROUP => Some(group),
         _ => None,
     })?;
-    match query_routes(ledger, RouteQuery::Progress(vec![group.number])) {
+    match query_routes(ledger, RouteQuery::Progress(vec![group.id])) {
         RouteQueryResult::Progress(mut page) => Some((group, page.groups.pop()?)),
         other => panic!("{other:?}"),
     }

@@ -21,7 +21,7 @@ use super::tree::{EntryId, Tree};
 use crate::base::{SessionId, Token};
 use crate::ledger::HistoryKind;
 use crate::ledger::replication::{
-    ElectionBasis, GroupPhase, GroupReplica, GroupRow, MigrationKind, MigrationOutcome,
+    ElectionBasis, GroupId, GroupPhase, GroupReplica, GroupRow, MigrationKind, MigrationOutcome,
     MigrationStep, ReplicationMode, RouteTable, ShardRange,
 };
 
@@ -69,11 +69,11 @@ pub struct Checks {
     /// The ledger's event for each promotion, except the first promotion of each group.
     pub events: Vec<HistoryKind>,
     /// Initial replicas of each group.
-    initial_replicas: BTreeMap<u32, BTreeSet<String>>,
+    initial_replicas: BTreeMap<GroupId, BTreeSet<String>>,
     /// Groups in which a fault has destroyed data, or has made a replica's position unknown.
     pub damaged_groups: BTreeSet<String>,
     /// Groups that have had an unsafe option or an accepted loss.
-    unsafe_groups: BTreeSet<u32>,
+    unsafe_groups: BTreeSet<GroupId>,
     /// For each group, the last epoch that started with a failover whose data loss was unbounded.
     unbounded_epochs: BTreeMap<String, Token>,
     /// Nodes that are allowed to keep the data of their former groups. Either a clone received the
@@ -145,7 +145,7 @@ impl Checks {
     /// ledger operation can both grant the lock and void the election.
     pub fn check_holder(&self, group: &GroupRow, session: SessionId) {
         let is_elected = matches!(&group.phase, GroupPhase::Elected(elect)
-            if [session, SessionId(0)].contains(&elect.session));
+            if [Some(session), None].contains(&elect.session));
         assert!(is_elected, "{session} was not elected, but holds the lock of {group:?}");
     }
 
@@ -158,7 +158,7 @@ impl Checks {
             let is_new =
                 before.migrations.get(&row.id).is_some_and(|row| row.step == MigrationStep::Fence);
             assert!(
-                !is_new || primary == Some(row.target_epoch),
+                !is_new || primary == row.target_epoch,
                 "cutover after the target's epoch changed to {primary:?}: {row:?}"
             );
             for shard in row.ranges().iter().flat_map(|range| range.shards()).filter(|_| is_new) {
@@ -171,17 +171,21 @@ impl Checks {
     pub fn check_table(&mut self, table: &RouteTable) {
         for group in table.groups.values() {
             let names = group.replicas.iter().map(|replica| replica.node.clone());
-            self.initial_replicas.entry(group.number).or_insert_with(|| names.collect());
+            self.initial_replicas.entry(group.id).or_insert_with(|| names.collect());
             let is_accepted = matches!(group.basis, ElectionBasis::AcceptedLoss(_));
-            if group.unclean_election || group.trust_restarted_disks || is_accepted {
-                self.unsafe_groups.insert(group.number);
+            if group.settings.unclean_election
+                || group.settings.trust_restarted_disks
+                || is_accepted
+            {
+                self.unsafe_groups.insert(group.id);
             }
             let all_registered =
                 group.replicas.iter().all(|replica| table.nodes.contains_key(&replica.node));
             assert!(all_registered, "a replica of {group:?} is not registered");
         }
-        let orphan =
-            table.ranges(0).find(|(_, owner)| *owner != 0 && !table.groups.contains_key(owner));
+        let orphan = table
+            .ranges(0)
+            .find(|(_, owner)| owner.is_some_and(|id| !table.groups.contains_key(&id)));
         assert!(orphan.is_none(), "the owner of shard range {orphan:?} does not exist");
         let open: Vec<_> = table.migrations.values().filter(|row| row.is_abortable()).collect();
         for (i, row) in open.iter().enumerate() {
@@ -197,16 +201,16 @@ impl Checks {
     }
 
     /// Returns a group's expected replicas, by replaying its completed migrations.
-    fn expected_replicas(&self, group: u32, table: &RouteTable) -> BTreeSet<String> {
+    fn expected_replicas(&self, group: GroupId, table: &RouteTable) -> BTreeSet<String> {
         let mut replicas = self.initial_replicas[&group].clone();
         for finished in
             table.history.iter().filter(|finished| finished.end == MigrationOutcome::Done)
         {
-            if let MigrationKind::Replica { group: migrated, node, replaces } = &finished.row.kind
+            if let MigrationKind::Replica { group: migrated, change } = &finished.row.kind
                 && *migrated == group
             {
-                replicas.remove(replaces);
-                replicas.extend((!node.is_empty()).then(|| node.clone()));
+                replicas.retain(|node| change.removed() != Some(node));
+                replicas.extend(change.added().map(str::to_owned));
             }
         }
         replicas
@@ -214,7 +218,7 @@ impl Checks {
 }
 
 impl Cluster {
-    fn shards_of(&self, group: u32) -> impl Iterator<Item = u32> {
+    fn shards_of(&self, group: GroupId) -> impl Iterator<Item = u32> {
         (0..SHARDS).filter(move |shard| self.table.owner(*shard) == Some(group))
     }
 
@@ -228,8 +232,7 @@ impl Cluster {
         for process in self.machines.iter().filter_map(|machine| machine.process.as_ref()) {
             let (table, machine) = (process.driver.table(), process.pid.machine);
             for name in process.leases.keys().filter(|g| process.is_open(g, self.now_us)) {
-                let (number, data) =
-                    (table.group(name).map(|g| g.number), self.data(machine, name));
+                let (number, data) = (table.group(name).map(|g| g.id), self.data(machine, name));
                 for shard in 0..SHARDS {
                     if table.owner(shard) != number || process.is_fenced(shard) {
                         continue;
@@ -240,10 +243,11 @@ impl Cluster {
                 }
             }
         }
-        for group in self.table.groups.values().filter(|g| g.mode == ReplicationMode::Sync) {
+        for group in self.table.groups.values().filter(|g| g.settings.mode == ReplicationMode::Sync)
+        {
             for replica in group.replicas.iter().filter(|r| r.in_sync && r.is_proven()) {
                 let data = self.data(self.machine_of(&replica.node), &group.name);
-                for shard in self.shards_of(group.number) {
+                for shard in self.shards_of(group.id) {
                     if !self.checks.writes[self.checks.required[shard as usize]].is_damaged {
                         self.assert_has_required(data, shard, &replica.node);
                     }
@@ -266,7 +270,7 @@ impl Cluster {
     pub fn check_overwrite(&self, machine: usize, group: &str, head: EntryId) {
         let (old, new) = (self.data(machine, group), self.records[head]);
         let Some(row) = self.table.group(group) else { return };
-        for shard in self.shards_of(row.number) {
+        for shard in self.shards_of(row.id) {
             let is_lost = self.checks.has_required(old, shard)
                 && !self.checks.has_required(new.shards, shard);
             assert!(!is_lost, "shard {shard}: overwrote a required write\n{}", self.describe());
@@ -293,15 +297,16 @@ impl Cluster {
             }
         }
         for old in before.groups.values() {
-            let Some(group) = self.table.groups.get(&old.number).cloned() else { continue };
-            let has_shrunk = group.in_sync() < old.in_sync().min(group.min_in_sync as usize);
+            let Some(group) = self.table.groups.get(&old.id).cloned() else { continue };
+            let has_shrunk =
+                group.in_sync() < old.in_sync().min(group.settings.min_in_sync as usize);
             assert!(
                 !has_shrunk || old.basis != ElectionBasis::Positions,
                 "the in-sync set shrank below min_in_sync: {group:?}"
             );
-            if group.epoch != old.epoch {
-                self.checks.promotions.insert(group.epoch);
-                if old.epoch.0 != 0 {
+            if group.epoch() != old.epoch() {
+                self.checks.promotions.insert(group.epoch().unwrap());
+                if old.last_promotion.is_some() {
                     self.check_promotion(old, &group);
                 }
             }
@@ -311,25 +316,26 @@ impl Cluster {
     /// Checks that a new primary lacks only writes that may be lost, and then stops requiring those
     /// writes.
     fn check_promotion(&mut self, old: &GroupRow, group: &GroupRow) {
-        let event = self.promotion_event(group.epoch);
+        let event = self.promotion_event(group.epoch().unwrap());
         self.checks.events.push(event);
         let bound_ms =
             if let HistoryKind::Failover { max_loss_ms } = event { max_loss_ms } else { Some(0) };
         let is_accepted = matches!(old.basis, ElectionBasis::AcceptedLoss(_));
         if bound_ms.is_none() {
-            assert!(is_accepted || self.checks.unsafe_groups.contains(&group.number), "{old:?}");
-            self.checks.unbounded_epochs.insert(group.name.clone(), group.epoch);
+            assert!(is_accepted || self.checks.unsafe_groups.contains(&group.id), "{old:?}");
+            self.checks.unbounded_epochs.insert(group.name.clone(), group.epoch().unwrap());
         } else {
             assert!(!is_accepted, "an accepted loss is reported as {event:?}");
         }
         let data_of = |node: &str| self.data(self.machine_of(node), &group.name);
-        let counts =
-            |replica: &&GroupReplica| replica.in_sync || old.mode == ReplicationMode::Async;
+        let counts = |replica: &&GroupReplica| {
+            replica.in_sync || old.settings.mode == ReplicationMode::Async
+        };
         let copies: Vec<_> = old.replicas.iter().filter(counts).map(|r| data_of(&r.node)).collect();
-        let data = self.checks.initial_data[&group.epoch];
+        let data = self.checks.initial_data[&group.epoch().unwrap()];
         // For each epoch, the acknowledgement times of the first and the last lost write.
         let mut spans: BTreeMap<Token, (u64, u64)> = BTreeMap::new();
-        for shard in self.shards_of(group.number).map(|s| s as usize).collect::<Vec<_>>() {
+        for shard in self.shards_of(group.id).map(|s| s as usize).collect::<Vec<_>>() {
             let required = self.checks.required[shard];
             for id in self.checks.writes.difference(required, data[shard]) {
                 let write = self.checks.writes[id];
@@ -370,7 +376,7 @@ impl Cluster {
             if self.primary_of(&group.name).is_none() {
                 return Some(format!("no primary: {group:?}"));
             }
-            if !group.successor.is_empty() || !group.previous_members.is_empty() {
+            if !group.successor.is_none() || !group.previous_members.is_none() {
                 return Some(format!("changing: {group:?}"));
             }
             if let Some(replica) = group.replicas.iter().find(|r| !r.in_sync || !r.is_proven()) {
@@ -378,7 +384,7 @@ impl Cluster {
             }
             let replicas: BTreeSet<String> =
                 group.replicas.iter().map(|replica| replica.node.clone()).collect();
-            let expected = self.checks.expected_replicas(group.number, &self.table);
+            let expected = self.checks.expected_replicas(group.id, &self.table);
             assert_eq!(
                 replicas, expected,
                 "replicas of {} after {:?}",
@@ -406,7 +412,7 @@ impl Cluster {
                     return Some(format!("{} has leftover data of {name}", machine.name));
                 };
                 for (shard, data) in (0..).zip(self.records[disk.head].shards) {
-                    if data != 0 && self.table.owner(shard) != Some(group.number) {
+                    if data != 0 && self.table.owner(shard) != Some(group.id) {
                         return Some(format!("{} still has shard {shard} in {name}", machine.name));
                     }
                 }

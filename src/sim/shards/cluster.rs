@@ -15,16 +15,15 @@ use super::faults::CrashPoints;
 use super::host::{HostParams, Record};
 use super::process::{Machine, Pid};
 use super::tree::Tree;
-use crate::base::{Rng, SeededRng, SessionId, Token};
-use crate::ledger::HistoryQuery;
+use crate::base::{LedgerTime, LocalTime, Rng, SeededRng, SessionId, Token};
 use crate::ledger::replication::{
-    GroupProgress, GroupRow, GroupSpec, ProgressPage, ReplicationMode, RouteCommand, RouteOp,
-    RouteOutcome, RoutePage, RouteQuery, RouteQueryResult, RouteRejection, RouteTable, ShardRange,
-    group_lock_key,
+    GroupConfig, GroupId, GroupProgress, GroupRow, GroupSpec, ProgressPage, ReplicationMode,
+    RouteCommand, RouteOp, RouteOutcome, RoutePage, RouteQuery, RouteQueryResult, RouteRejection,
+    RouteTable, ShardRange, group_lock_key,
 };
 use crate::ledger::{
-    ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, Event, HistoryKind, Ledger,
-    LogEntry, LogId, Op, Outcome, Params, Query, QueryResult, Request, Stamp,
+    ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, Event, HistoryKind,
+    HistoryQuery, Ledger, LogEntry, LogId, Op, Outcome, Params, Query, QueryResult, Request, Stamp,
 };
 use crate::replication::{GroupPrimary, MigrationNotice, ShardOptions};
 
@@ -62,6 +61,8 @@ pub struct Cluster {
     /// Set while clients are generating writes.
     pub is_writing: bool,
     pub options: ShardOptions,
+    /// The settings with which `create_group` creates a group.
+    pub group_config: GroupConfig,
     pub host_params: HostParams,
     /// If set, all responses to proposals are dropped.
     pub drops_responses: bool,
@@ -87,8 +88,8 @@ pub fn group_spec(
     GroupSpec {
         name: format!("g{number}"),
         replicas: replicas.iter().map(|n| format!("n{n}")).collect(),
-        mode,
-        ranges: vec![ShardRange { first: shards.0, last: shards.1 }],
+        config: GroupConfig::new().mode(mode),
+        shards: vec![ShardRange { first: shards.0, last: shards.1 }],
         ..GroupSpec::default()
     }
 }
@@ -113,7 +114,8 @@ impl Cluster {
             records: Tree::default(),
             route_ops: 0,
             is_writing: false,
-            options: ShardOptions { max_groups: 0, ..options },
+            options: ShardOptions { max_groups: None, ..options },
+            group_config: GroupConfig::new(),
             host_params: HostParams::default(),
             drops_responses: false,
             is_injecting_faults: false,
@@ -139,8 +141,9 @@ impl Cluster {
         shards: (u32, u32),
         mode: ReplicationMode,
     ) {
-        self.execute(RouteCommand::CreateGroup(group_spec(number, replicas, shards, mode)))
-            .unwrap();
+        let config = self.group_config.clone().mode(mode);
+        let spec = GroupSpec { config, ..group_spec(number, replicas, shards, mode) };
+        self.execute(RouteCommand::CreateGroup(spec)).unwrap();
     }
 
     /// Appends a line to the trace, if tracing is enabled.
@@ -315,7 +318,7 @@ impl Cluster {
     }
 
     /// Returns the reported positions of the groups with these IDs.
-    pub fn query_progress(&self, groups: Vec<u32>) -> ProgressPage {
+    pub fn query_progress(&self, groups: Vec<GroupId>) -> ProgressPage {
         let query = Query::Component(ComponentQuery::Routes(RouteQuery::Progress(groups)));
         match self.ledger.query(&query) {
             QueryResult::Component(ComponentResult::Routes(RouteQueryResult::Progress(page))) => {
@@ -326,7 +329,7 @@ impl Cluster {
     }
 
     pub fn progress(&self, group: &GroupRow) -> GroupProgress {
-        self.query_progress(vec![group.number]).groups.remove(0)
+        self.query_progress(vec![group.id]).groups.remove(0)
     }
 
     /// Returns the event that the ledger's history has for the promotion that started `epoch`.
@@ -404,8 +407,12 @@ impl Cluster {
             let now_us = c.local_us(pid);
             let Some(process) = c.process_mut(pid) else { return };
             match page {
-                Some(page) => process.driver.update(page, now_us),
-                None => process.driver.replace(table, clock_ms, now_us),
+                Some(page) => process.driver.update(page, LocalTime::from_micros(now_us)),
+                None => process.driver.replace(
+                    table,
+                    LedgerTime::from_millis(clock_ms),
+                    LocalTime::from_micros(now_us),
+                ),
             }
             process.driver.set_holders(primaries);
             c.table_changed(pid);

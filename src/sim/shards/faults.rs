@@ -6,14 +6,15 @@
 //! replica can no longer report its position.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::cluster::{Cluster, SHARDS};
 use super::host::{CallbackFault, Disk, OWN_DATA, Record};
 use super::process::Machine;
 use crate::base::{Rng, Token};
 use crate::ledger::replication::{
-    GroupChange, GroupPhase, GroupRow, Migration, MigrationKind, MigrationStep, NodeState,
-    Placement, RouteCommand, RouteTable, ShardRange,
+    GroupConfig, GroupPhase, GroupRow, Migration, MigrationKind, MigrationStep, NodeState,
+    Placement, Replacement, ReplicaChange, RouteCommand, RouteTable, ShardRange,
 };
 
 /// Time allowed for convergence after the last fault.
@@ -105,7 +106,7 @@ impl Cluster {
                 |node: &String| progress.replicas.get(node).is_some_and(|r| r.is_detached);
             if group.phase != GroupPhase::Electing
                 || !group.members().iter().all(has_reported)
-                || group.replicas.iter().any(|replica| replica.session.0 == 0)
+                || group.replicas.iter().any(|replica| replica.session.is_none())
                 || self.table.election_blocker(&group, &progress).is_none()
             {
                 continue;
@@ -267,14 +268,14 @@ impl Cluster {
             return;
         }
         let is_new = |group: &&GroupRow| {
-            before.groups.get(&group.number).is_some_and(|old| old.round != group.round)
+            before.groups.get(&group.id).is_some_and(|old| old.round != group.round)
         };
         for group in self.table.groups.values().filter(is_new).cloned().collect::<Vec<_>>() {
             let random = &group.replicas[self.rng.below(group.replicas.len() as u64) as usize].node;
             let machine = self.machine_of(match &group.phase {
                 GroupPhase::Electing => random,
                 GroupPhase::Elected(elect) => &elect.node,
-                GroupPhase::Serving => &group.primary,
+                GroupPhase::Serving => &group.serving().unwrap().node,
             });
             let max_us = 1 << self.random_between(9, 15);
             let wait_us = self.random_between(0, max_us);
@@ -315,9 +316,7 @@ impl Cluster {
         let groups = self.groups_of(row);
         let primaries = groups.iter().filter_map(|group| self.primaries.get(&group.name));
         let mut names: Vec<String> = primaries.map(|primary| primary.node.clone()).collect();
-        if let MigrationKind::Replica { node, .. } = &row.kind {
-            names.push(node.clone());
-        }
+        names.extend(row.replica_change().and_then(ReplicaChange::added).map(str::to_owned));
         names.extend(groups.iter().flat_map(|g| &g.replicas).map(|r| r.node.clone()).take(3));
         let name = &names[self.rng.below(names.len() as u64) as usize];
         if let Some(machine) = self.machines.iter().position(|machine| machine.name == *name) {
@@ -355,32 +354,40 @@ impl Cluster {
             0..40 => {
                 let first = self.rng.below(u64::from(SHARDS)) as u32;
                 let last = (first + self.rng.below(3) as u32).min(SHARDS - 1);
-                let budget_ms = [0, 20, 100, 500][self.rng.below(4) as usize];
+                let pause_ms = [None, Some(20), Some(100), Some(500)][self.rng.below(4) as usize];
                 RouteCommand::Migrate {
                     ranges: vec![ShardRange { first, last }],
                     to: group.name,
-                    budget_ms,
+                    max_pause: pause_ms.map(Duration::from_millis),
                 }
             }
             40..60 => {
                 let usable = self.machines.iter().filter(|m| !m.disks.contains_key(OWN_DATA));
                 let non_replica =
                     usable.map(|m| &m.name).rfind(|name| group.replica(name).is_none());
-                let node = non_replica.cloned().unwrap_or_default();
-                let replaces = if self.chance(70) { replica.node } else { String::new() };
-                let node = if self.chance(85) { node } else { String::new() };
-                RouteCommand::ChangeReplica { group: group.name, node, replaces }
+                let change = match (non_replica.cloned(), self.chance(70), self.chance(85)) {
+                    (Some(new), true, true) => ReplicaChange::Replace { old: replica.node, new },
+                    (Some(new), false, _) => ReplicaChange::Add(new),
+                    _ => ReplicaChange::Remove(replica.node),
+                };
+                RouteCommand::ChangeReplica { group: group.name, change }
             }
             60..70 => RouteCommand::Switchover { group: group.name, node: replica.node },
             70..75 if inactive == 0 => RouteCommand::Evacuate(node),
             75..78 if inactive == 0 => RouteCommand::Decommission(vec![node]),
             78..80 => RouteCommand::DropGroup(group.name),
-            80..82 => RouteCommand::AlterGroup(GroupChange {
-                unclean_election: Some(self.chance(50)),
-                trust_restarted_disks: Some(group.durable && self.chance(50)),
-                group: group.name,
-                ..GroupChange::default()
-            }),
+            80..82 => {
+                let mut config = GroupConfig::new()
+                    .unclean_election(self.chance(50))
+                    .trust_restarted_disks(group.settings.durable && self.chance(50));
+                if self.chance(50) {
+                    config = config.lease_ttl(Duration::from_millis(1_000 + self.rng.below(1_500)));
+                }
+                if self.chance(50) {
+                    config = config.lag_limit(Duration::from_millis(1_000 + self.rng.below(5_000)));
+                }
+                RouteCommand::AlterGroup { group: group.name, config }
+            }
             82..90 => {
                 let inactive =
                     self.table.nodes.values().find(|node| node.state != NodeState::Active);
@@ -402,11 +409,15 @@ impl Cluster {
         let names: Vec<String> = decommissioning.map(|node| node.name.clone()).collect();
         for change in Placement::new(&table, names.iter().map(String::as_str)).plan_replacements().0
         {
-            let (group, node, replaces) = (change.group, change.node, change.replaces);
-            let has_data =
-                !node.is_empty() && self.disk(self.machine_of(&node), OWN_DATA).head != 0;
-            assert!(!has_data, "{node} has unrelated data, so it must not be assigned to {group}");
-            _ = self.execute(RouteCommand::ChangeReplica { group, node, replaces });
+            let Replacement { group, change } = change;
+            if let Some(node) = change.added() {
+                let has_data = self.disk(self.machine_of(node), OWN_DATA).head != 0;
+                assert!(
+                    !has_data,
+                    "{node} has unrelated data, so it must not be assigned to {group}"
+                );
+            }
+            _ = self.execute(RouteCommand::ChangeReplica { group, change });
         }
     }
 }

@@ -183,7 +183,7 @@ impl Cluster {
         let wait_us = self.random_between(10, 500) + extra_us;
         self.schedule_on(pid, wait_us, move |c| {
             if let (None, HostCall::Position { group }) = (fault, &host_call) {
-                c.lose_records(pid, group);
+                c.lose_records(pid, group.as_deref().unwrap_or_default());
             }
             let result = match fault {
                 Some(CallbackFault::Fail) => failure(Status::ServiceFailed),
@@ -223,9 +223,11 @@ impl Cluster {
     fn run_callback(&mut self, pid: Pid, call: HostCall) -> CallResult {
         match call {
             HostCall::Position { group } => {
-                return CallResult::Position(self.read_position(pid, &group));
+                return CallResult::Position(self.read_position(pid, &group.unwrap_or_default()));
             }
-            HostCall::Follow { group, primary, epoch } => self.follow(pid, group, primary, epoch),
+            HostCall::Follow { group, primary, epoch } => {
+                self.follow(pid, group, primary, epoch.unwrap_or_default())
+            }
             HostCall::Promote { group, epoch } => {
                 if self.role(pid, &group) != HostRole::Primary(epoch) {
                     self.set_role(pid, &group, HostRole::Primary(epoch));
@@ -274,7 +276,8 @@ impl Cluster {
         let (process, role) = (self.process(pid).unwrap(), self.role(pid, group));
         let is_pending = process.hosts.get(group).is_some_and(|host| host.rolls_back);
         let is_member = |row: &&GroupRow| {
-            row.replica(&process.name).is_some_and(|replica| replica.session == process.session)
+            row.replica(&process.name)
+                .is_some_and(|replica| replica.session == Some(process.session))
         };
         // Skip the fault during a shard copy. The `position` call may then come from the migration,
         // in which case the replica's state machine would not see the loss.
@@ -402,7 +405,7 @@ impl Cluster {
         let HostRole::Primary(epoch) = host.role else { return };
         let offsets = row.replicas.iter().map(|replica| match replica.node == process.name {
             true => u64::MAX,
-            false => host.confirmed.get(&replica.session).copied().unwrap_or(0),
+            false => replica.session.and_then(|id| host.confirmed.get(&id)).copied().unwrap_or(0),
         });
         let mut offsets: Vec<u64> = offsets.collect();
         offsets.sort_unstable();

@@ -8,14 +8,17 @@ use super::cluster::Cluster;
 use super::copies::{CopyJob, ImportedBatch};
 use super::host::{CallbackFault, Disk, HostGroup, HostRole};
 use super::writers::PendingWrite;
-use crate::base::{Error, Key, Rng, SeededRng, SessionId, Status, Token};
-use crate::ledger::replication::{MigrationStep, ProcessIdentity, RouteOp, group_lock_key};
+use crate::base::time::micros;
+use crate::base::{Error, Key, LocalTime, Rng, SeededRng, SessionId, Status, Token};
+use crate::ledger::replication::{
+    MigrationStep, ProcessIdentity, ReplicationMode, RouteOp, group_lock_key,
+};
 use crate::ledger::{ComponentOutcome, Op, Outcome, Spec};
 use crate::replication::{
     AckTracker, CallId, CallResult, DriverCommand, ReplicationDriver, ShardOptions,
 };
 
-/// TTL of a group's lease.
+/// Default TTL of a group's lease.
 pub const LEASE_TTL_US: u64 = 2_000_000;
 /// Session TTL.
 const SESSION_TTL_US: u64 = 6_000_000;
@@ -81,6 +84,7 @@ impl Machine {
 /// A campaign for a group's lease, and the resulting grant.
 #[derive(Debug)]
 pub struct GroupLease {
+    ttl_us: u64,
     /// ID of the acquire request.
     req: u64,
     pub token: Option<Token>,
@@ -215,7 +219,9 @@ impl Cluster {
         host.start_count += 1;
         let pid = Pid { machine, start: host.start_count };
         let (id, namespace) = (u64::from(pid.start) << 8 | machine as u64, machine as u64 + 1);
-        let spec = options.node_spec("", ProcessIdentity { id, namespace, pid: pid.start });
+        let identity = ProcessIdentity { id, namespace: Some(namespace), pid: pid.start };
+        let session_ttl = Duration::from_micros(SESSION_TTL_US);
+        let spec = options.node_spec(identity, ReplicationMode::ALL.to_vec(), session_ttl);
         host.process = Some(Process {
             pid,
             name: host.name.clone(),
@@ -243,7 +249,7 @@ impl Cluster {
     pub fn kill(&mut self, machine: usize) {
         self.record(format_args!("machine {machine} is killed"));
         (self.machines[machine].process, self.needs_check) = (None, true);
-        let volatile = self.table.groups.values().filter(|group| !group.durable);
+        let volatile = self.table.groups.values().filter(|group| !group.settings.durable);
         for group in volatile.map(|group| group.name.clone()).collect::<Vec<_>>() {
             if self.is_injecting_faults && self.disk(machine, &group).head != 0 {
                 let synced_us = self.now_us - self.random_between(0, SYNC_INTERVAL_US);
@@ -260,7 +266,9 @@ impl Cluster {
             let local_us = c.local_us(pid);
             let process = c.process_mut(pid).unwrap();
             process.is_closing = true;
-            process.driver.close(local_us, CLOSE_TIMEOUT_US);
+            process
+                .driver
+                .close(LocalTime::from_micros(local_us), Duration::from_micros(CLOSE_TIMEOUT_US));
             c.exit_after(pid, CLOSE_TIMEOUT_US);
             c.poll(pid);
         });
@@ -312,7 +320,7 @@ impl Cluster {
             let Outcome::Session { id, .. } = outcome else { panic!("{outcome:?}") };
             let Some(process) = c.process_mut(pid) else { return };
             (process.session, process.renewed_us) = (id, sent_us);
-            process.driver.set_session(id);
+            process.driver.set_session(Some(id));
             let groups: Vec<String> = process.leases.keys().cloned().collect();
             groups.iter().for_each(|group| c.campaign(pid, group));
             c.poll(pid);
@@ -330,13 +338,13 @@ impl Cluster {
                 process.renewed_us = sent_us;
             } else {
                 process.session = SessionId(0);
-                process.driver.set_session(SessionId(0));
+                process.driver.set_session(None);
             }
             let mut lost = Vec::new();
             for lease in process.leases.values_mut() {
                 // A renewal cannot revive a lease that has already expired locally.
                 if is_renewed && now_us < lease.deadline_us {
-                    lease.deadline_us = sent_us + LEASE_TTL_US;
+                    lease.deadline_us = sent_us + lease.ttl_us;
                 } else {
                     lost.extend(lease.token);
                 }
@@ -361,11 +369,12 @@ impl Cluster {
         let Some(process) = self.process_mut(pid) else { return };
         let req = process.next_id();
         let Some(lease) = process.leases.get_mut(group) else { return };
-        *lease = GroupLease { req, token: None, deadline_us: 0 };
+        let ttl_us = lease.ttl_us;
+        *lease = GroupLease { req, ttl_us, token: None, deadline_us: 0 };
         if process.session.0 == 0 {
             return;
         }
-        let spec = Spec { ttl_ms: (LEASE_TTL_US / 1_000) as u32, ..Spec::default() };
+        let spec = Spec { ttl_ms: (ttl_us / 1_000) as u32, ..Spec::default() };
         let op = Op::Acquire { key, spec, wait_ms: Some(u64::MAX), req };
         self.request(pid, op, move |c, outcome| {
             if let Outcome::Granted { token, .. } = outcome {
@@ -392,7 +401,8 @@ impl Cluster {
     pub fn on_granted(&mut self, pid: Pid, req: u64, token: Token) {
         let (now_us, local_us) = (self.now_us, self.local_us(pid));
         let Some(process) = self.process_mut(pid) else { return };
-        let deadline_us = process.renewed_us + LEASE_TTL_US;
+        let campaign = process.leases.values().find(|lease| lease.req == req);
+        let deadline_us = process.renewed_us + campaign.map_or(0, |lease| lease.ttl_us);
         let won = process.leases.iter_mut().find(|(_, lease)| lease.req == req);
         let Some((group, lease)) = won.filter(|_| now_us < deadline_us) else {
             // The campaign was withdrawn, or the lease has already expired locally.
@@ -400,7 +410,7 @@ impl Cluster {
             return self.retry_campaign(pid, req);
         };
         (lease.token, lease.deadline_us) = (Some(token), deadline_us);
-        process.driver.on_elected(group, token, local_us);
+        process.driver.on_elected(group, token, LocalTime::from_micros(local_us));
         self.poll(pid);
     }
 
@@ -445,8 +455,8 @@ impl Cluster {
         });
         let fences: Vec<_> = fences.map(|row| (row.id, row.attempt)).collect();
         let registered = table.nodes.get(&process.name).map(|node| node.spec.process);
-        let predecessor =
-            registered.filter(|p| p.namespace == pid.machine as u64 + 1 && p.pid != pid.start);
+        let predecessor = registered
+            .filter(|p| p.namespace == Some(pid.machine as u64 + 1) && p.pid != pid.start);
         if let Some(predecessor) = predecessor.filter(|_| process.sees_predecessor) {
             process.driver.set_exited(predecessor.id);
         }
@@ -462,7 +472,8 @@ impl Cluster {
         let gates = &process.gates;
         let confirmations =
             |group: &str, replica: SessionId| gates.get(group)?.acks.confirmed(replica);
-        let (commands, wake_us) = process.driver.poll(local_us, &confirmations);
+        let (commands, wake) =
+            process.driver.poll(LocalTime::from_micros(local_us), &confirmations);
         let mut completed = Vec::new();
         for (group, gate) in &mut process.gates {
             let writes =
@@ -471,8 +482,8 @@ impl Cluster {
         }
         let has_closed = process.is_closing && process.driver.is_closed();
         process.is_closing &= !has_closed;
-        if wake_us != u64::MAX {
-            let delay_us = wake_us.saturating_sub(local_us).max(100);
+        if let Some(wake) = wake {
+            let delay_us = wake.as_micros().saturating_sub(local_us).max(100);
             let at_us = now_us + delay_us;
             if at_us < process.wake_us || process.wake_us <= now_us {
                 process.wake_us = at_us;
@@ -497,7 +508,7 @@ impl Cluster {
     pub fn complete_call(&mut self, pid: Pid, call: CallId, result: CallResult) {
         let local_us = self.local_us(pid);
         if let Some(process) = self.process_mut(pid) {
-            process.driver.on_result(call, result, local_us);
+            process.driver.on_result(call, result, LocalTime::from_micros(local_us));
             self.poll(pid);
         }
     }
@@ -538,11 +549,12 @@ impl Cluster {
     fn execute_driver_command(&mut self, pid: Pid, command: DriverCommand) {
         self.record(format_args!("machine {} {command:?}", pid.machine));
         match command {
-            DriverCommand::Campaign { group } => {
+            DriverCommand::Campaign { group, ttl } => {
                 let Some(process) = self.process_mut(pid) else { return };
-                process
-                    .leases
-                    .insert(group.clone(), GroupLease { req: 0, token: None, deadline_us: 0 });
+                process.leases.insert(
+                    group.clone(),
+                    GroupLease { req: 0, ttl_us: micros(ttl), token: None, deadline_us: 0 },
+                );
                 self.campaign(pid, &group);
             }
             DriverCommand::Withdraw { group } => self.withdraw(pid, &group),
@@ -582,9 +594,9 @@ impl Cluster {
                     c.complete_call(pid, call, result);
                 });
             }
-            DriverCommand::Drain { call, group, timeout_ms } => {
+            DriverCommand::Drain { call, group, timeout } => {
                 self.gate(pid, &group).is_drained = true;
-                self.wait_for_writes(pid, call, group, timeout_ms);
+                self.wait_for_writes(pid, call, group, micros(timeout).div_ceil(1_000));
             }
             DriverCommand::Resume { group } => {
                 (self.gate(pid, &group).is_drained, self.needs_check) = (false, true);
@@ -596,8 +608,8 @@ impl Cluster {
                     self.campaign_later(pid, &group, 0);
                 }
             }
-            DriverCommand::WaitGracePeriod { call, group, timeout_ms } => {
-                self.wait_for_writes(pid, call, group, timeout_ms);
+            DriverCommand::WaitGracePeriod { call, group, timeout } => {
+                self.wait_for_writes(pid, call, group, micros(timeout).div_ceil(1_000));
             }
             DriverCommand::Host(call, host_call) => self.call_host(pid, call, host_call),
             DriverCommand::Submit(call, op) => self.submit(pid, call, op),

@@ -3,13 +3,16 @@
 //! Node `n1` runs on machine 0 and is the first primary, `n2` runs on machine 1, and so on. A
 //! *report* sends a replica's log position to the ledger.
 
+use std::time::Duration;
+
 use super::cluster::{Cluster, SHARDS, group_spec};
 use super::host::{CallbackFault, Disk, HostRole, OWN_DATA, Record};
 use super::process::LEASE_TTL_US;
+use crate::base::time::{micros, millis};
 use crate::ledger::replication::ReplicationMode::{self, Async, Sync};
 use crate::ledger::replication::{
-    ElectionBlocker, GroupChange, GroupPhase, GroupRow, GroupSpec, PrimaryOp, RouteCommand,
-    RouteOp, RouteOutcome, RouteRejection, UNSAFE_WAIT_MS, group_lock_key,
+    ElectionBlocker, GroupConfig, GroupPhase, GroupRow, GroupSpec, PrimaryOp, ReplicaChange,
+    RouteCommand, RouteOp, RouteOutcome, RouteRejection, UNSAFE_WAIT, group_lock_key,
 };
 use crate::ledger::{ComponentOutcome, HistoryKind, Outcome, RequiredLock};
 use crate::replication::ShardOptions;
@@ -58,9 +61,9 @@ impl Cluster {
 
     /// Waits for a primary in a later epoch, and returns its machine.
     fn await_promotion(&mut self) -> usize {
-        let epoch = self.group().epoch;
+        let epoch = self.group().epoch();
         self.run_until("a new primary", 20 * SECOND, |c| {
-            c.group().epoch > epoch && c.primary_of("g1").is_some()
+            c.group().epoch() > epoch && c.primary_of("g1").is_some()
         });
         self.primary_of("g1").unwrap()
     }
@@ -70,7 +73,7 @@ impl Cluster {
     fn assert_blocked(&mut self) {
         self.run_until("an election", 5 * SECOND, |c| c.group().phase == GroupPhase::Electing);
         let round = self.group().round;
-        self.run_for(1_000 * UNSAFE_WAIT_MS + SECOND);
+        self.run_for(1_000 * millis(UNSAFE_WAIT) + SECOND);
         assert_eq!(self.group().round, round, "{}", self.describe());
     }
 
@@ -79,9 +82,8 @@ impl Cluster {
         self.execute(RouteCommand::Switchover { group: "g1".into(), node }).unwrap();
     }
 
-    fn alter(&mut self, change: GroupChange) {
-        let change = GroupChange { group: "g1".into(), ..change };
-        self.execute(RouteCommand::AlterGroup(change)).unwrap();
+    fn alter(&mut self, config: GroupConfig) {
+        self.execute(RouteCommand::AlterGroup { group: "g1".into(), config }).unwrap();
     }
 
     /// Heals all faults, and asserts that no acknowledged write was ever lost.
@@ -270,7 +272,7 @@ fn floor_blocks_old_disks_until_the_loss_is_accepted() {
         c.assert_blocked();
         assert!(matches!(c.blocker(), Some(ElectionBlocker::BehindFloor(_))));
         if is_unclean {
-            c.alter(GroupChange { unclean_election: Some(true), ..GroupChange::default() });
+            c.alter(GroupConfig::new().unclean_election(true));
         } else {
             c.execute(RouteCommand::AcceptLoss { group: "g1".into(), node: "n2".into() }).unwrap();
         }
@@ -294,7 +296,7 @@ fn accepted_loss_lapses_when_the_named_replica_restarts() {
 #[test]
 fn restarted_disk_is_trusted_only_if_it_has_its_last_reported_position() {
     let mut c = one_group(3, Sync);
-    c.alter(GroupChange { trust_restarted_disks: Some(true), ..GroupChange::default() });
+    c.alter(GroupConfig::new().trust_restarted_disks(true));
     // While n3 lags, n2 reports a position above the floor.
     let floor_us = c.now_us;
     c.cut_replication(2);
@@ -338,7 +340,7 @@ fn replica_that_never_connected_is_not_in_sync() {
         let mut c = Cluster::new(1, 2, ShardOptions::default());
         c.load_data(0, "g1", 1);
         c.cut_replication(1);
-        let spec = GroupSpec { primary: "n1".into(), ..spec(2, mode) };
+        let spec = GroupSpec { primary: Some("n1".into()), ..spec(2, mode) };
         c.execute(RouteCommand::CreateGroup(spec)).unwrap();
         c.run_until("a primary", SECOND, |c| c.primary_of("g1").is_some());
         for _ in 0..300 {
@@ -373,15 +375,16 @@ fn promotion_removes_the_replicas_that_did_not_report() {
 #[test]
 fn ledger_rejects_stale_changes_to_the_in_sync_set() {
     let mut c = one_group(3, Sync);
-    let (old_epoch, old_rev) = (c.group().epoch, c.group().rev);
+    let (old_epoch, old_rev) = (c.group().epoch().unwrap(), c.group().rev);
     c.switch_to(1);
     c.await_promotion();
-    let GroupRow { epoch, rev, .. } = *c.group();
+    let epoch = c.group().epoch().unwrap();
+    let rev = c.group().rev;
     for (token, step, rejection) in [
         (
             old_epoch,
             PrimaryOp::Exclude { node: "n3".into() },
-            RouteRejection::NotPrimary { current: epoch },
+            RouteRejection::NotPrimary { current: Some(epoch) },
         ),
         (
             epoch,
@@ -390,7 +393,7 @@ fn ledger_rejects_stale_changes_to_the_in_sync_set() {
         ),
     ] {
         let lock = RequiredLock { key: group_lock_key("g1").unwrap(), token };
-        let session = c.group().replicas[usize::from(token == epoch)].session;
+        let session = c.group().replicas[usize::from(token == epoch)].session.unwrap_or_default();
         let outcome = c.apply_route_op(session, RouteOp::Primary { lock, step });
         assert_eq!(
             outcome,
@@ -440,13 +443,13 @@ fn async_handover_raises_the_floor() {
 #[test]
 fn switchover_that_times_out_reopens_the_gate() {
     let mut c = one_group(2, Async);
-    let epoch = c.group().epoch;
+    let epoch = c.group().epoch();
     c.execute_write(c.pid(0).unwrap(), "g1".into(), Some(0), 6 * SECOND);
     c.switch_to(1);
     c.run_until("the drain", SECOND, |c| c.primary_of("g1").is_none());
     c.run_until("an open gate", 6 * SECOND, |c| c.primary_of("g1").is_some());
-    assert_eq!((c.primary_of("g1"), c.group().epoch), (Some(0), epoch));
-    assert!(c.group().switchover_error.contains("writes in flight"));
+    assert_eq!((c.primary_of("g1"), c.group().epoch()), (Some(0), epoch));
+    assert!(c.group().switchover_error.as_ref().unwrap().contains("writes in flight"));
 }
 
 #[test]
@@ -460,7 +463,7 @@ fn evacuation_with_a_stuck_successor_pauses_no_write() {
         assert_eq!(c.primary_of("g1"), Some(0));
         c.now_us >= end_us
     });
-    assert!(!c.group().switchover_error.is_empty());
+    assert!(c.group().switchover_error.is_some());
     c.assert_recovers_without_loss();
 }
 
@@ -536,7 +539,7 @@ fn adopted_server_keeps_its_data_of_shards_that_another_group_owns() {
     let mut c = Cluster::new(1, 2, ShardOptions::default());
     c.load_data(0, "g1", 1);
     c.create_group(2, &[2], (0, 3), Sync);
-    let spec = GroupSpec { primary: "n1".into(), ..group_spec(1, &[1], (4, 7), Sync) };
+    let spec = GroupSpec { primary: Some("n1".into()), ..group_spec(1, &[1], (4, 7), Sync) };
     c.execute(RouteCommand::CreateGroup(spec)).unwrap();
     c.await_promotion();
     c.run_for(SECOND);
@@ -586,14 +589,13 @@ fn election_during_a_membership_change_needs_the_old_members_too() {
     // Only n1 and n2 have these writes. They are a majority of the replicas before the change.
     c.cut_replication(2);
     c.write_to(0, 5);
-    let change = |node: &str, replaces: &str| RouteCommand::ChangeReplica {
-        group: "g1".into(),
-        node: node.into(),
-        replaces: replaces.into(),
-    };
-    c.execute(change("", "n2")).unwrap();
+    let change = |change| RouteCommand::ChangeReplica { group: "g1".into(), change };
+    c.execute(change(ReplicaChange::Remove("n2".into()))).unwrap();
     c.run_until("the removal", SECOND, |c| c.group().replicas.len() == 2);
-    assert_eq!(c.execute(change("n4", "")), Err(RouteRejection::MembershipChanging));
+    assert_eq!(
+        c.execute(change(ReplicaChange::Add("n4".into()))),
+        Err(RouteRejection::MembershipChanging)
+    );
     c.kill(0);
     c.assert_blocked();
     c.assert_recovers_without_loss();
@@ -623,5 +625,23 @@ fn idle_group_writes_neither_to_the_ledger_nor_to_its_log() {
         let before = (c.route_ops, c.records.entries());
         c.run_for(20 * SECOND);
         assert_eq!((c.route_ops, c.records.entries()), before);
+    }
+}
+
+#[test]
+fn altered_lease_ttl_applies_from_the_next_promotion() {
+    let mut c = one_group(3, Sync);
+    let epoch = c.group().epoch();
+    c.alter(GroupConfig::new().lease_ttl(Duration::from_secs(4)));
+    c.run_for(SECOND);
+    assert_eq!((c.primary_of("g1"), c.group().epoch()), (Some(0), epoch));
+    for ttl_us in [LEASE_TTL_US, 4 * SECOND] {
+        assert_eq!(micros(c.group().serving().unwrap().lease_ttl), ttl_us);
+        let epoch = c.group().epoch();
+        c.kill(c.primary_of("g1").unwrap());
+        let elapsed_us =
+            c.run_until("a failover", ttl_us + SECOND / 2, |c| c.group().epoch() > epoch);
+        assert!(elapsed_us >= ttl_us - SECOND, "{elapsed_us}");
+        c.run_for(SECOND);
     }
 }

@@ -109,10 +109,11 @@ impl Cluster {
     /// table of process `pid`.
     fn copying(&self, pid: Pid, group: &str) -> impl Iterator<Item = &Migration> {
         let table = self.process(pid).unwrap().driver.table();
-        let number = table.group(group).map_or(0, |row| row.number);
+        let number = table.group(group).map(|row| row.id);
         let shards = table.migrations.values().filter(|row| !row.ranges().is_empty());
-        shards
-            .filter(move |row| row.is_abortable() && [row.group(), row.target()].contains(&number))
+        shards.filter(move |row| {
+            row.is_abortable() && [row.group(), row.target()].map(Some).contains(&number)
+        })
     }
 
     /// Executes an admitted write to `shard`, or to all of the group's shards if `shard` is `None`.
@@ -121,9 +122,9 @@ impl Cluster {
         let (epoch, table) =
             (process.open_epoch(&group, self.now_us).unwrap(), process.driver.table());
         let Some(row) = table.group(&group) else { return };
-        let is_written =
-            |s: &u32| shard.map_or(table.owner(*s) == Some(row.number), |only| only == *s);
-        let (shards, mode): (Vec<u32>, _) = ((0..SHARDS).filter(is_written).collect(), row.mode);
+        let is_written = |s: &u32| shard.map_or(table.owner(*s) == Some(row.id), |only| only == *s);
+        let (shards, mode): (Vec<u32>, _) =
+            ((0..SHARDS).filter(is_written).collect(), row.settings.mode);
         let id = self.add_in_flight(pid, &group, epoch);
         self.schedule_on(pid, work_us, move |c| {
             let is_primary = c.role(pid, &group) == HostRole::Primary(epoch);

@@ -7,7 +7,7 @@ use super::lexer::tokenize;
 use super::*;
 use crate::base::{Config, Error};
 use crate::replication::{
-    GroupSpec, ReplicaHost, ReplicaPosition, RouteCommand, ShardOptions, Upstream,
+    GroupSpec, ReplicaHost, ReplicaOptions, ReplicaPosition, ReplicationMode, Upstream,
 };
 
 /// Examples of every statement kind and syntax variant.
@@ -293,8 +293,7 @@ fn show_routing_resolves_keys_and_shards() {
     for shards in [16_384, 16] {
         let node = Node::open(&Config::new()).unwrap();
         let without_host = node.shards(None, &Default::default()).unwrap();
-        let define = RouteCommand::DefineShards(shards as u32);
-        without_host.execute(define.into()).unwrap();
+        without_host.define(shards as u32).unwrap();
         let statements = Statements::new(&node);
         let run = |text: &str| statements.execute(text);
         let ranges = run("SHOW RANGES").unwrap().rows;
@@ -318,6 +317,10 @@ struct UnpromotableHost {
 }
 
 impl ReplicaHost for UnpromotableHost {
+    fn modes(&self) -> Vec<ReplicationMode> {
+        ReplicationMode::ALL.to_vec()
+    }
+
     fn position(&self, _: &str) -> Result<ReplicaPosition, Error> {
         Ok(ReplicaPosition::Empty)
     }
@@ -342,13 +345,13 @@ fn lock_holder_is_not_the_primary_before_its_promotion() {
         assert!((0..6_000).any(poll), "timed out waiting until {what}");
     };
     let node = Node::open(&Config::new()).unwrap();
-    let (host, options) = (Arc::new(UnpromotableHost::default()), ShardOptions::default());
+    let (host, options) = (Arc::new(UnpromotableHost::default()), ReplicaOptions::default());
     let replica = node.replica("g", host.clone(), &options).unwrap();
     replica.start().unwrap();
-    let admin = node.shards(None, &options).unwrap();
+
     let replicas = vec![node.id().as_str().to_owned()];
     let spec = GroupSpec { name: "g".to_owned(), replicas, ..GroupSpec::default() };
-    let create = || admin.execute(RouteCommand::CreateGroup(spec.clone()).into()).is_ok();
+    let create = || node.groups().create(spec.clone()).is_ok();
     wait_until("the node has registered", &create);
     let statements = Statements::new(&node);
     let rows = |text: &str| statements.execute(text).unwrap().rows;

@@ -1,8 +1,10 @@
 //! Tests of registration, commands and migrations, run through the ledger.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+use std::time::Duration;
+
 use super::fixture::{RoutesFixture, TTL_MS};
-use crate::base::{Rng, SeededRng, SessionId};
+use crate::base::{Rng, SeededRng};
 use crate::ledger::replication::*;
 use crate::ledger::{Op, Outcome, RequiredLock, Spec};
 
@@ -11,7 +13,11 @@ fn range(first: u32, last: u32) -> Vec<ShardRange> {
 }
 
 fn migrate(to: &str, first: u32, last: u32) -> RouteCommand {
-    RouteCommand::Migrate { ranges: range(first, last), to: to.into(), budget_ms: 200 }
+    RouteCommand::Migrate {
+        ranges: range(first, last),
+        to: to.into(),
+        max_pause: Some(Duration::from_millis(200)),
+    }
 }
 
 /// Creates two groups of two replicas each, with primaries n1 and n3.
@@ -24,7 +30,12 @@ fn two_groups() -> RoutesFixture {
 }
 
 fn change_replica(node: &str, replaces: &str) -> RouteCommand {
-    RouteCommand::ChangeReplica { group: "g1".into(), node: node.into(), replaces: replaces.into() }
+    let change = match (node, replaces) {
+        (new, "") => ReplicaChange::Add(new.into()),
+        ("", old) => ReplicaChange::Remove(old.into()),
+        (new, old) => ReplicaChange::Replace { old: old.into(), new: new.into() },
+    };
+    RouteCommand::ChangeReplica { group: "g1".into(), change }
 }
 
 #[test]
@@ -50,16 +61,23 @@ fn second_process_registers_only_after_the_first_has_ended() {
         c.submit("n2", RouteOp::Leave(spec.process.id)).unwrap();
         let report = |process| RouteOp::Report { process, seq: 1, seen_rev: 0, reports: vec![] };
         assert_eq!(c.submit("n2", report(first)), Err(RouteRejection::NoNode));
-        assert_eq!(c.row(1).replicas[1].session, first_session, "the registration must not change");
+        assert_eq!(
+            c.row(1).replicas[1].session,
+            Some(first_session),
+            "the registration must not change"
+        );
         match end {
             "session" => _ = c.apply(first_session, Op::CloseSession),
             "leave" => c.submit("n2", RouteOp::Leave(first)).unwrap(),
             _ => {}
         }
         let exited = if end == "exit" { first } else { 0 };
-        c.submit("n2", RouteOp::Join { spec, exited }).unwrap();
+        c.submit("n2", RouteOp::Join { spec, exited: Some(exited) }).unwrap();
         let replica = &c.row(1).replicas[1];
-        assert!(replica.session == c.sessions["n2"] && !replica.is_proven(), "{end}: {replica:?}");
+        assert!(
+            replica.session == Some(c.sessions["n2"]) && !replica.is_proven(),
+            "{end}: {replica:?}"
+        );
     }
 }
 
@@ -71,7 +89,7 @@ fn replica_stays_proven_when_its_process_opens_a_new_session() {
     c.open("n2");
     c.join_with("n2", spec).unwrap();
     let replica = &c.row(1).replicas[1];
-    assert!(replica.session == c.sessions["n2"] && replica.is_proven(), "{replica:?}");
+    assert!(replica.session == Some(c.sessions["n2"]) && replica.is_proven(), "{replica:?}");
 }
 
 #[test]
@@ -111,9 +129,9 @@ fn dropping_a_group_that_never_had_a_primary_deletes_no_data() {
 #[test]
 fn replica_host_joins_only_its_own_group_and_owns_no_shards() {
     let mut c = RoutesFixture::new(1);
-    c.join_with("n1", NodeSpec { only_group: "g1".into(), ..c.spec("n1") }).unwrap();
+    c.join_with("n1", NodeSpec { only_group: Some("g1".into()), ..c.spec("n1") }).unwrap();
     assert_eq!(c.create(2, &["n1"], GroupSpec::default()), Err(RouteRejection::WrongHost));
-    let with_shards = GroupSpec { ranges: range(0, 3), ..GroupSpec::default() };
+    let with_shards = GroupSpec { shards: range(0, 3), ..GroupSpec::default() };
     assert_eq!(c.create(1, &["n1"], with_shards), Err(RouteRejection::WrongHost));
     c.bootstrap(1, &["n1"], GroupSpec::default());
     assert_eq!(c.execute(migrate("g1", 0, 3)), Err(RouteRejection::WrongHost));
@@ -123,9 +141,9 @@ fn replica_host_joins_only_its_own_group_and_owns_no_shards() {
 fn migration_is_limited_to_the_ranges_that_every_node_supports() {
     for node in ["n2", "n4"] {
         let mut c = two_groups();
-        c.join_with(node, NodeSpec { max_ranges: 1, ..c.spec(node) }).unwrap();
+        c.join_with(node, NodeSpec { max_ranges: Some(1), ..c.spec(node) }).unwrap();
         let ranges = [range(0, 1), range(4, 5)].concat();
-        let command = RouteCommand::Migrate { ranges, to: "g2".into(), budget_ms: 0 };
+        let command = RouteCommand::Migrate { ranges, to: "g2".into(), max_pause: None };
         assert_eq!(c.execute(command), Err(RouteRejection::TooManyRanges { max: 1 }));
         c.execute(migrate("g2", 0, 5)).unwrap();
     }
@@ -134,16 +152,15 @@ fn migration_is_limited_to_the_ranges_that_every_node_supports() {
 #[test]
 fn altered_settings_are_consistent_and_keep_the_group_writable() {
     let mut c = two_groups();
-    let mut alter = |size, min_in_sync| {
-        let change =
-            GroupChange { group: "g1".into(), size, min_in_sync, ..GroupChange::default() };
-        c.execute(RouteCommand::AlterGroup(change)).map(|_| (c.row(1).size, c.row(1).min_in_sync))
+    let mut alter = |config| {
+        c.execute(RouteCommand::AlterGroup { group: "g1".into(), config })?;
+        Ok((c.row(1).settings.size, c.row(1).settings.min_in_sync))
     };
-    assert_eq!(alter(None, Some(3)), Err(RouteRejection::InvalidSettings));
-    assert_eq!(alter(Some(0), None), Err(RouteRejection::InvalidSettings));
-    assert_eq!(alter(Some(3), Some(3)), Err(RouteRejection::TooFewInSync));
-    assert_eq!(alter(Some(3), None), Ok((3, 1)));
-    assert_eq!(alter(None, Some(2)), Ok((3, 2)));
+    let above_size = RouteRejection::InvalidSettings(SettingsConflict::MinInSyncAboveSize);
+    assert_eq!(alter(GroupConfig::new().min_in_sync(3)), Err(above_size));
+    assert_eq!(alter(GroupConfig::new().size(3).min_in_sync(3)), Err(RouteRejection::TooFewInSync));
+    assert_eq!(alter(GroupConfig::new().size(3)), Ok((3, 1)));
+    assert_eq!(alter(GroupConfig::new().min_in_sync(2)), Ok((3, 2)));
     let exclude = PrimaryOp::Exclude { node: "n2".into() };
     assert_eq!(c.propose(1, exclude), Err(RouteRejection::TooFewInSync));
 }
@@ -156,26 +173,33 @@ fn cutover_requires_both_current_primaries() {
     assert_eq!(c.execute(migrate("g2", 3, 4)), Err(RouteRejection::Busy { id }));
     assert_eq!(c.execute(migrate("g2", 7, 8)), Err(RouteRejection::SeveralGroups));
     let epoch = c.primaries["g2"].1;
-    let cutover = |attempt, target_epoch| PrimaryOp::Cutover {
+    let cutover = |attempt, target_epoch| PrimaryOp::Migrate {
         id,
-        attempt,
-        target_epoch,
-        position: 9,
-        pause_us: 5,
+        step: MigrationOp::Cutover {
+            attempt,
+            target_epoch,
+            position: 9,
+            pause: Duration::from_micros(5),
+        },
     };
     assert_eq!(c.propose(1, cutover(0, epoch)), Err(RouteRejection::Stale), "not fenced");
-    c.propose(1, PrimaryOp::Fence { id, attempt: 0 }).unwrap();
-    c.propose(1, PrimaryOp::Unfence { id, attempt: 0, note: String::new() }).unwrap();
+    c.propose(1, PrimaryOp::Migrate { id, step: MigrationOp::Fence { attempt: 0 } }).unwrap();
+    c.propose(
+        1,
+        PrimaryOp::Migrate { id, step: MigrationOp::Unfence { attempt: 0, note: String::new() } },
+    )
+    .unwrap();
     assert_eq!(c.propose(1, cutover(0, epoch)), Err(RouteRejection::Stale), "reopened");
-    c.propose(1, PrimaryOp::Fence { id, attempt: 1 }).unwrap();
+    c.propose(1, PrimaryOp::Migrate { id, step: MigrationOp::Fence { attempt: 1 } }).unwrap();
     let old_epoch = c.primaries["g1"].1;
-    c.propose(2, PrimaryOp::AcknowledgeFence { id, attempt: 1 }).unwrap();
+    c.propose(2, PrimaryOp::Migrate { id, step: MigrationOp::AcknowledgeFence { attempt: 1 } })
+        .unwrap();
     c.stop("n1");
     c.fail_over(1);
     assert_eq!(c.primary(1), "n2");
     assert_eq!(
         c.propose_as("n2", 1, old_epoch, cutover(1, epoch)),
-        Err(RouteRejection::NotPrimary { current: c.primaries["g1"].1 }),
+        Err(RouteRejection::NotPrimary { current: Some(c.primaries["g1"].1) }),
         "a cutover with the epoch of a former primary must be rejected"
     );
     assert_eq!(
@@ -187,22 +211,23 @@ fn cutover_requires_both_current_primaries() {
     c.fail_over(2);
     assert_eq!(
         c.propose(1, cutover(1, epoch)),
-        Err(RouteRejection::NotPrimary { current: c.primaries["g2"].1 }),
+        Err(RouteRejection::NotPrimary { current: Some(c.primaries["g2"].1) }),
         "a copy that only the former target primary confirmed must be rejected"
     );
     let epoch = c.primaries["g2"].1;
     assert_eq!(c.propose(1, cutover(1, epoch)), Err(RouteRejection::Stale), "not acknowledged");
-    c.propose(2, PrimaryOp::AcknowledgeFence { id, attempt: 1 }).unwrap();
+    c.propose(2, PrimaryOp::Migrate { id, step: MigrationOp::AcknowledgeFence { attempt: 1 } })
+        .unwrap();
     c.propose(1, cutover(1, epoch)).unwrap();
     c.propose(1, cutover(1, epoch)).unwrap();
     assert_eq!(
-        c.table().ranges_of(2),
+        c.table().ranges_of(GroupId(2)),
         [ShardRange { first: 0, last: 3 }, ShardRange { first: 8, last: 15 }]
     );
     assert_eq!(c.execute(RouteCommand::Abort(id)), Err(RouteRejection::PastCutover));
     // The shards can migrate back before the source has deleted its copy.
     let back = c.execute(migrate("g1", 0, 3)).unwrap();
-    c.propose(1, PrimaryOp::CleanupDone(id)).unwrap();
+    c.propose(1, PrimaryOp::Migrate { id, step: MigrationOp::CleanupDone }).unwrap();
     c.propose(1, cutover(1, epoch)).unwrap();
     c.execute(RouteCommand::Abort(back)).unwrap();
     let table = c.table();
@@ -221,7 +246,7 @@ fn rebalance_requires_the_balancer_lock() {
         let lock = RequiredLock { key: key.clone(), token };
         RouteOp::Rebalance { lock, command, expected: u64::MAX }
     };
-    let rejected = RouteOutcome::Rejected(RouteRejection::NotPrimary { current: token });
+    let rejected = RouteOutcome::Rejected(RouteRejection::NotPrimary { current: Some(token) });
     assert_eq!(c.routes("n2", rebalance(migrate("g2", 0, 3))), rejected);
     assert!(matches!(
         c.routes("n1", rebalance(migrate("g2", 0, 3))),
@@ -235,12 +260,12 @@ fn rebalance_requires_the_balancer_lock() {
 #[test]
 fn aborted_replica_change_is_rolled_back() {
     let mut c = two_groups();
-    let before = c.table().groups[&1].clone();
+    let before = c.table().groups[&GroupId(1)].clone();
     let replace = || change_replica("n5", "n1");
     let id = c.execute(replace()).unwrap();
-    assert_eq!(c.table().groups[&1].replicas.len(), 3);
+    assert_eq!(c.table().groups[&GroupId(1)].replicas.len(), 3);
     c.execute(RouteCommand::Abort(id)).unwrap();
-    assert_eq!(c.table().groups[&1].replicas, before.replicas);
+    assert_eq!(c.table().groups[&GroupId(1)].replicas, before.replicas);
     // Once the new replica is in sync, an abort completes only when the primary removes that
     // replica.
     c.submit("n5", RouteOp::Dropped("g1".into())).unwrap();
@@ -253,7 +278,7 @@ fn aborted_replica_change_is_rolled_back() {
     );
     c.execute(RouteCommand::Abort(id)).unwrap();
     c.propose(1, PrimaryOp::RemoveReplica(id)).unwrap();
-    assert_eq!(c.table().groups[&1].replicas, before.replicas);
+    assert_eq!(c.table().groups[&GroupId(1)].replicas, before.replicas);
     assert!(c.table().migrations.is_empty());
 }
 
@@ -266,7 +291,7 @@ fn decommission_is_rejected_if_too_few_nodes_remain() {
     };
     assert_eq!(
         c.execute(decommission(&["n2", "n4"])),
-        Err(RouteRejection::TooFewNodes { group: 2, count: 1 }),
+        Err(RouteRejection::TooFewNodes),
         "n5 can take only one group"
     );
     assert_eq!(c.table().nodes["n2"].state, NodeState::Active, "a rejection must change nothing");
@@ -285,16 +310,18 @@ fn expired_node_is_removed_unless_it_has_replicas() {
     let mut c = two_groups();
     c.advance(2 * u64::from(TTL_MS));
     let nodes = c.table().nodes;
-    assert_eq!(nodes["n1"].session, SessionId(0));
+    assert_eq!(nodes["n1"].session, None);
     assert!(!nodes.contains_key("n5"));
 }
 
 #[test]
 fn largest_page_cursor_does_not_overflow() {
     let c = two_groups();
-    for cursor in
-        [PageCursor::Group(u32::MAX), PageCursor::Migration(u64::MAX), PageCursor::Shard(u32::MAX)]
-    {
+    for cursor in [
+        PageCursor::Group(GroupId(u32::MAX)),
+        PageCursor::Migration(u64::MAX),
+        PageCursor::Shard(u32::MAX),
+    ] {
         let RouteQueryResult::Rows(page) = c.query(RouteQuery::Page(Some(cursor))) else {
             panic!()
         };
@@ -321,8 +348,7 @@ fn incremental_copy_matches_the_table() {
             1 => {
                 _ = c.execute(RouteCommand::ChangeReplica {
                     group,
-                    node,
-                    replaces: format!("n{}", pick(5)),
+                    change: ReplicaChange::Replace { old: format!("n{}", pick(5)), new: node },
                 })
             }
             2 => _ = c.execute(RouteCommand::Abort(id)),
@@ -340,26 +366,40 @@ fn incremental_copy_matches_the_table() {
             8 => _ = c.propose(number, PrimaryOp::Exclude { node }),
             9 | 10 => {
                 let migrations: Vec<Migration> = c.table().migrations.into_values().collect();
-                for row in migrations.iter().filter(|row| row.group() == number) {
+                for row in migrations.iter().filter(|row| row.group() == GroupId(number)) {
                     let target_epoch = c.primaries[&format!("g{}", 3 - number)].1;
-                    let (id, position, pause_us) = (row.id, 0, 0);
+                    let (id, position, pause) = (row.id, 0, Duration::ZERO);
                     if !c.primary(3 - number).is_empty() {
-                        let step = PrimaryOp::AcknowledgeFence { id, attempt: row.attempt };
+                        let step = PrimaryOp::Migrate {
+                            id,
+                            step: MigrationOp::AcknowledgeFence { attempt: row.attempt },
+                        };
                         _ = c.propose(3 - number, step);
                     }
                     let step = match row.step {
-                        MigrationStep::Copy => PrimaryOp::Fence { id, attempt: row.attempt },
-                        MigrationStep::Fence if attempt == 0 => {
-                            PrimaryOp::Unfence { id, attempt: row.attempt, note: String::new() }
-                        }
-                        MigrationStep::Fence => PrimaryOp::Cutover {
+                        MigrationStep::Copy => PrimaryOp::Migrate {
                             id,
-                            attempt: row.attempt,
-                            target_epoch,
-                            position,
-                            pause_us,
+                            step: MigrationOp::Fence { attempt: row.attempt },
                         },
-                        MigrationStep::Cleanup => PrimaryOp::CleanupDone(id),
+                        MigrationStep::Fence if attempt == 0 => PrimaryOp::Migrate {
+                            id,
+                            step: MigrationOp::Unfence {
+                                attempt: row.attempt,
+                                note: String::new(),
+                            },
+                        },
+                        MigrationStep::Fence => PrimaryOp::Migrate {
+                            id,
+                            step: MigrationOp::Cutover {
+                                attempt: row.attempt,
+                                target_epoch,
+                                position,
+                                pause,
+                            },
+                        },
+                        MigrationStep::Cleanup => {
+                            PrimaryOp::Migrate { id, step: MigrationOp::CleanupDone }
+                        }
                         MigrationStep::CatchUp
                         | MigrationStep::Replace
                         | MigrationStep::Rollback => PrimaryOp::RemoveReplica(id),
@@ -382,7 +422,7 @@ fn incremental_copy_matches_the_table() {
             assert_eq!(table.inconsistency(row), None);
         }
         for group in table.groups.values() {
-            assert!(group.in_sync() >= group.min_in_sync as usize, "{group:?}");
+            assert!(group.in_sync() >= group.settings.min_in_sync as usize, "{group:?}");
         }
     }
     assert!(
@@ -402,10 +442,22 @@ fn recovered_table_is_frozen_until_confirmed() {
     // Set up a migration that has cut over, but whose source has not deleted its copy yet.
     let id = c.execute(migrate("g2", 4, 5)).unwrap();
     let (target_epoch, attempt) = (c.primaries["g2"].1, 0);
-    c.propose(1, PrimaryOp::Fence { id, attempt }).unwrap();
-    c.propose(2, PrimaryOp::AcknowledgeFence { id, attempt }).unwrap();
-    c.propose(1, PrimaryOp::Cutover { id, attempt, target_epoch, position: 0, pause_us: 0 })
+    c.propose(1, PrimaryOp::Migrate { id, step: MigrationOp::Fence { attempt } }).unwrap();
+    c.propose(2, PrimaryOp::Migrate { id, step: MigrationOp::AcknowledgeFence { attempt } })
         .unwrap();
+    c.propose(
+        1,
+        PrimaryOp::Migrate {
+            id,
+            step: MigrationOp::Cutover {
+                attempt,
+                target_epoch,
+                position: 0,
+                pause: Duration::from_micros(0),
+            },
+        },
+    )
+    .unwrap();
     ["n1", "n2"].iter().for_each(|node| c.stop(node));
     let before = c.table();
     c.ledger.recover(0, 1);
@@ -415,7 +467,8 @@ fn recovered_table_is_frozen_until_confirmed() {
     c.open("n1");
     assert_eq!(c.join_with("n1", c.spec("n1")), Err(RouteRejection::Frozen));
     let ranges = vec![ShardRange { first: 0, last: 3 }];
-    let command = RouteCommand::Migrate { ranges: ranges.clone(), to: "g2".into(), budget_ms: 0 };
+    let command =
+        RouteCommand::Migrate { ranges: ranges.clone(), to: "g2".into(), max_pause: None };
     assert_eq!(c.execute(command), Err(RouteRejection::Frozen));
     assert!(matches!(c.campaign(1, "n1"), Outcome::Queued { .. }), "no primary is elected");
 
@@ -425,10 +478,139 @@ fn recovered_table_is_frozen_until_confirmed() {
     c.execute(RouteCommand::Assign { ranges, to: "g1".into() }).unwrap();
     assert!(c.table().migrations.is_empty(), "cleanup must be cancelled: it deletes the only copy");
     c.execute(RouteCommand::Confirm).unwrap();
-    assert_eq!([0, 3, 4, 8].map(|shard| c.table().owner(shard)), [2, 2, 1, 2].map(Some));
+    assert_eq!(
+        [0, 3, 4, 8].map(|shard| c.table().owner(shard)),
+        [2, 2, 1, 2].map(|id| Some(GroupId(id)))
+    );
     c.join("n1");
     c.fail_over(1);
     assert_eq!(c.primary(1), "n1");
     let assign = RouteCommand::Assign { ranges: Vec::new(), to: "g2".into() };
     assert_eq!(c.execute(assign), Err(RouteRejection::NotFrozen));
+}
+
+#[test]
+fn only_an_identical_creation_is_a_retry() {
+    let original = GroupSpec {
+        primary: Some("n1".into()),
+        shards: range(0, 3),
+        config: GroupConfig::new().mode(ReplicationMode::Sync),
+        ..GroupSpec::new("g1", ["n1", "n2"])
+    };
+    let mut c = RoutesFixture::new(3);
+    let create = |spec: &GroupSpec| RouteCommand::CreateGroup(spec.clone());
+    c.execute(create(&original)).unwrap();
+    let mut variants = vec![
+        GroupSpec { replicas: vec!["n2".into(), "n1".into()], ..original.clone() },
+        GroupSpec { primary: Some("n2".into()), ..original.clone() },
+        GroupSpec { primary: None, ..original.clone() },
+        GroupSpec { shards: range(0, 4), ..original.clone() },
+        GroupSpec { shards: Vec::new(), ..original.clone() },
+        GroupSpec { config: GroupConfig::new(), ..original.clone() },
+    ];
+    for (row, value) in c.row(1).settings.values() {
+        let other = match value {
+            serde_json::Value::Bool(flag) => (!flag).to_string(),
+            serde_json::Value::Number(number) => (number.as_u64().unwrap() + 1).to_string(),
+            _ => "async".to_owned(),
+        };
+        let mut variant = original.clone();
+        variant.config.0.insert(row.setting.name.into(), other);
+        variants.push(variant);
+    }
+    let before = c.table();
+    for variant in variants {
+        assert_eq!(c.execute(create(&variant)), Err(RouteRejection::Exists), "{variant:?}");
+    }
+    c.execute(create(&original)).unwrap();
+    assert_eq!(c.table(), before);
+
+    c.execute(RouteCommand::Switchover { group: "g1".into(), node: "n2".into() }).unwrap();
+    assert_eq!(c.execute(create(&original)), Err(RouteRejection::Exists), "n1 is no longer first");
+}
+
+#[test]
+fn command_with_a_changed_field_takes_effect_or_is_rejected() {
+    use RouteCommand::*;
+    let switchover =
+        |group: &str, node: &str| Switchover { group: group.into(), node: node.into() };
+    let accept = |group: &str, node: &str| AcceptLoss { group: group.into(), node: node.into() };
+    let resize = |group: &str, size| AlterGroup {
+        group: group.into(),
+        config: GroupConfig::new().size(size),
+    };
+    let change = ReplicaChange::Replace { old: "n2".into(), new: "n5".into() };
+    let cases = [
+        (DefineShards(16), vec![DefineShards(17)]),
+        (resize("g1", 3), vec![resize("g1", 4), resize("g2", 3)]),
+        (
+            migrate("g2", 0, 1),
+            vec![
+                migrate("g2", 0, 2),
+                migrate("g1", 0, 1),
+                Migrate { ranges: range(0, 1), to: "g2".into(), max_pause: None },
+            ],
+        ),
+        (
+            change_replica("n5", "n2"),
+            vec![
+                change_replica("n5", "n1"),
+                change_replica("n5", ""),
+                change_replica("", "n2"),
+                change_replica("n4", "n2"),
+                ChangeReplica { group: "g2".into(), change },
+            ],
+        ),
+        (switchover("g1", "n2"), vec![switchover("g1", "n1"), switchover("g2", "n2")]),
+        (accept("g1", "n1"), vec![accept("g1", "n2"), accept("g2", "n1")]),
+        (Evacuate("n1".into()), vec![Evacuate("n2".into()), Restore("n1".into())]),
+        (Decommission(vec!["n2".into()]), vec![Decommission(vec!["n4".into()])]),
+        (Balance(true), vec![Balance(false)]),
+    ];
+    for (original, variants) in cases {
+        for variant in variants {
+            let mut c = two_groups();
+            let result = c.execute(original.clone()).unwrap();
+            let before = c.table();
+            assert_eq!(c.execute(original.clone()), Ok(result));
+            assert_eq!(c.table(), before, "a retry of {original:?}");
+            let is_rejected = c.execute(variant.clone()).is_err();
+            assert!(is_rejected || c.table() != before, "{variant:?} was taken for a retry");
+        }
+    }
+}
+
+#[test]
+fn finished_replacement_can_be_repeated_but_not_varied_or_aborted() {
+    let mut c = two_groups();
+    let id = c.execute(change_replica("n5", "n2")).unwrap();
+    c.admit(1, "n5").unwrap();
+    c.propose(1, PrimaryOp::RemoveReplica(id)).unwrap();
+    c.execute(change_replica("n5", "n2")).unwrap();
+    for variant in [change_replica("n5", "n9"), change_replica("n1", "n2")] {
+        assert_eq!(c.execute(variant), Err(RouteRejection::NoReplica));
+    }
+    assert_eq!(c.execute(RouteCommand::Abort(id)), Err(RouteRejection::PastCutover));
+}
+
+#[test]
+fn host_never_joins_a_group_that_it_cannot_serve() {
+    use ReplicationMode::{Async, Sync};
+    let mut c = two_groups();
+    let only_async = |c: &RoutesFixture, node| NodeSpec { modes: vec![Async], ..c.spec(node) };
+    let mismatch = RouteRejection::UnsupportedMode(Sync);
+    assert_eq!(c.join_with("n2", only_async(&c, "n2")), Err(mismatch));
+    c.join_with("n5", only_async(&c, "n5")).unwrap();
+    assert_eq!(c.execute(change_replica("n5", "")), Err(mismatch));
+    assert_eq!(Placement::new(&c.table(), []).choose(&c.row(1), &[]), None);
+
+    let spec = |config| GroupSpec { config, ..GroupSpec::default() };
+    assert_eq!(c.create(3, &["n5"], spec(GroupConfig::new().mode(Sync))), Err(mismatch));
+    let ttl = Duration::from_millis(u64::from(TTL_MS) + 1);
+    let config = GroupConfig::new().lease_ttl(ttl);
+    let too_long = Err(RouteRejection::LeaseOutlastsSession(ttl));
+    assert_eq!(c.create(3, &["n5"], spec(config.clone())), too_long);
+    assert_eq!(c.execute(RouteCommand::AlterGroup { group: "g1".into(), config }), too_long);
+    c.create(3, &["n5"], GroupSpec::default()).unwrap();
+    assert_eq!((c.row(1).settings.mode, c.row(3).settings.mode), (Sync, Async));
 }

@@ -2,7 +2,10 @@
 //! reported), run through the ledger. Each test has one group, `g1`.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+use std::time::Duration;
+
 use super::fixture::{MAX_LOSS_MS, PROMOTION_TIMEOUT_MS, RoutesFixture, TTL_MS};
+use crate::base::time::millis;
 use crate::ledger::HistoryQuery;
 use crate::ledger::replication::ReplicaPosition::{At, Empty, Resyncing, Unknown};
 use crate::ledger::replication::ReplicationMode::{Async, Sync};
@@ -17,14 +20,18 @@ const NODES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
 /// Bootstraps a group on the first `size` nodes. Its primary is `n1`.
 fn serving(mode: ReplicationMode, size: usize) -> RoutesFixture {
     let mut c = RoutesFixture::new(NODES.len());
-    c.bootstrap(1, &NODES[..size], GroupSpec { mode, ..GroupSpec::default() });
+    c.bootstrap(
+        1,
+        &NODES[..size],
+        GroupSpec { config: GroupConfig::new().mode(mode), ..GroupSpec::default() },
+    );
     c
 }
 
 impl RoutesFixture {
     /// Returns a position in the epoch of the last promoted primary.
     fn at(&self, offset: u64) -> LogPosition {
-        LogPosition { epoch: self.row(1).epoch.0, offset }
+        LogPosition { epoch: self.row(1).epoch().unwrap_or_default().0, offset }
     }
 
     fn report_offsets(&mut self, offsets: &[(&str, u64)]) {
@@ -39,13 +46,13 @@ impl RoutesFixture {
 
     /// Advances the clock past all election timers, and returns why there is still no winner.
     fn blocker(&mut self) -> ElectionBlocker {
-        self.advance(UNSAFE_WAIT_MS + REPORT_WAIT_MS);
+        self.advance(millis(UNSAFE_WAIT) + millis(REPORT_WAIT));
         assert_eq!(self.row(1).phase, GroupPhase::Electing);
         self.table().election_blocker(&self.row(1), &self.progress(1)).unwrap()
     }
 
-    fn alter(&mut self, change: GroupChange) -> Result<u64, RouteRejection> {
-        self.execute(RouteCommand::AlterGroup(GroupChange { group: "g1".into(), ..change }))
+    fn alter(&mut self, config: GroupConfig) -> Result<u64, RouteRejection> {
+        self.execute(RouteCommand::AlterGroup { group: "g1".into(), config })
     }
 
     /// Promotes the election's winner, which records a failover event. Returns that event's upper
@@ -93,7 +100,7 @@ fn new_group_with_data_needs_a_first_primary_that_has_it() {
     c.report(1, "n2", At(LogPosition::default()));
     assert_eq!(c.blocker(), ElectionBlocker::NeedsFirstPrimary(vec!["n2".into()]));
     let (group, node) = (String::from("g1"), String::from("n3"));
-    let add = RouteCommand::ChangeReplica { group, node, replaces: String::new() };
+    let add = RouteCommand::ChangeReplica { group, change: ReplicaChange::Add(node) };
     assert_eq!(c.execute(add), Err(RouteRejection::NoPrimary));
     let name = |node: &str| RouteCommand::Switchover { group: "g1".into(), node: node.into() };
     c.execute(name("n1")).unwrap();
@@ -117,7 +124,7 @@ fn election_waits_briefly_for_further_reports() {
     let mut c = serving(Sync, 3);
     c.lose_primary();
     c.report_offsets(&[("n3", 5)]);
-    c.advance(REPORT_WAIT_MS - 1);
+    c.advance(millis(REPORT_WAIT) - 1);
     assert_eq!(c.elected(1), "");
     assert_eq!(c.ledger.next_deadline(), Some(c.ledger.clock_ms() + 1));
     c.advance(1);
@@ -133,7 +140,10 @@ fn report_counts_only_if_the_replica_has_detached_in_this_election() {
     let (position, old_round) = (At(c.at(5)), c.row(1).round);
     c.lose_primary();
     for detached_in in [None, Some(old_round)] {
-        c.send("n2", PositionReport { group: 1, position, detached_in, has_regressed: false });
+        c.send(
+            "n2",
+            PositionReport { group: GroupId(1), position, detached_in, has_regressed: false },
+        );
         assert_eq!(c.blocker(), missing(&["n1", "n2"]));
     }
 }
@@ -159,7 +169,7 @@ fn unproven_replica_is_elected_only_after_all_in_sync_replicas_have_reported() {
         match has_regressed {
             true => c.send(
                 "n2",
-                PositionReport { group: 1, position, detached_in: None, has_regressed },
+                PositionReport { group: GroupId(1), position, detached_in: None, has_regressed },
             ),
             false => c.restart("n2"),
         }
@@ -230,9 +240,12 @@ fn closing_primary_protects_its_last_writes() {
 
 #[test]
 fn unsafe_options_take_effect_only_after_a_wait() {
-    let unclean = GroupChange { unclean_election: Some(true), ..GroupChange::default() };
-    let trusting = GroupChange { trust_restarted_disks: Some(true), ..GroupChange::default() };
-    assert_eq!(serving(Async, 2).alter(trusting.clone()), Err(RouteRejection::InvalidSettings));
+    let unclean = GroupConfig::new().unclean_election(true);
+    let trusting = GroupConfig::new().trust_restarted_disks(true);
+    assert_eq!(
+        serving(Async, 2).alter(trusting.clone()),
+        Err(RouteRejection::InvalidSettings(SettingsConflict::TrustWithoutDurability))
+    );
     for (change, offset, winner) in [(&unclean, 6, "n2"), (&trusting, 7, "n2"), (&trusting, 6, "")]
     {
         let mut c = serving(Sync, 2);
@@ -241,7 +254,7 @@ fn unsafe_options_take_effect_only_after_a_wait() {
         c.restart("n2");
         c.lose_primary();
         c.report_offsets(&[("n2", offset)]);
-        c.advance(UNSAFE_WAIT_MS - 1);
+        c.advance(millis(UNSAFE_WAIT) - 1);
         assert_eq!(c.elected(1), "");
         c.advance(1);
         assert_eq!(c.elected(1), winner, "{change:?} at {offset}");
@@ -256,7 +269,7 @@ fn async_election_needs_half_of_the_replicas_and_reports_its_loss_bound() {
     c.report_offsets(&[("n2", 5)]);
     assert_eq!(c.blocker(), missing(&["n1", "n3", "n4"]));
     c.report_offsets(&[("n3", 6)]);
-    c.advance(REPORT_WAIT_MS);
+    c.advance(millis(REPORT_WAIT));
     let position = c.at(6);
     assert_eq!((c.reported_loss_ms(), c.primary(1)), (Some(MAX_LOSS_MS), "n3"));
     assert_eq!((c.row(1).in_sync(), c.progress(1).floor), (2, Some(position)));
@@ -267,7 +280,10 @@ fn async_election_needs_the_old_members_until_a_change_is_confirmed() {
     for (is_confirmed, winner) in [(false, ""), (true, "n2")] {
         let mut c = serving(Async, 3);
         let (group, replaces) = (String::from("g1"), String::from("n3"));
-        let id = c.execute(RouteCommand::ChangeReplica { group, node: String::new(), replaces });
+        let id = c.execute(RouteCommand::ChangeReplica {
+            group,
+            change: ReplicaChange::Remove(replaces),
+        });
         c.propose(1, PrimaryOp::RemoveReplica(id.unwrap())).unwrap();
         if is_confirmed {
             let (holders, rev) = (c.row(1).members(), c.row(1).rev);
@@ -285,13 +301,13 @@ fn handover_is_rejected_after_the_switchover_was_cancelled() {
     let request = || PrimaryOp::RequestSwitchover("n2".into());
     let hand_over = |c: &RoutesFixture| PrimaryOp::HandOver {
         position: c.at(5),
-        pause_us: 0,
+        pause: Duration::from_micros(0),
         rev: c.row(1).rev,
     };
     c.propose(1, request()).unwrap();
     let late = hand_over(&c);
     c.propose(1, PrimaryOp::CancelSwitchover("too slow".into())).unwrap();
-    assert_eq!(c.row(1).switchover_error, "too slow");
+    assert_eq!(c.row(1).switchover_error.unwrap(), "too slow");
     c.propose(1, request()).unwrap();
     assert_eq!(c.propose(1, late), Err(RouteRejection::Changed { rev: c.row(1).rev }));
     c.propose(1, hand_over(&c)).unwrap();
@@ -302,16 +318,14 @@ fn handover_is_rejected_after_the_switchover_was_cancelled() {
 #[test]
 fn ledger_restored_at_any_step_of_an_election_behaves_identically() {
     let steps: [fn(&mut RoutesFixture); 10] = [
-        |c| {
-            _ = c.alter(GroupChange { trust_restarted_disks: Some(true), ..GroupChange::default() })
-        },
+        |c| _ = c.alter(GroupConfig::new().trust_restarted_disks(true)),
         |c| c.report_offsets(&[("n1", 9), ("n2", 7), ("n3", 8)]),
         |c| ["n2", "n3"].iter().for_each(|node| c.restart(node)),
         |c| _ = c.campaign(1, "n2"),
         RoutesFixture::lose_primary,
         |c| c.report_offsets(&[("n2", 7)]),
-        |c| c.advance(UNSAFE_WAIT_MS),
-        |c| c.advance(REPORT_WAIT_MS - 1),
+        |c| c.advance(millis(UNSAFE_WAIT)),
+        |c| c.advance(millis(REPORT_WAIT) - 1),
         |c| c.advance(1),
         |c| c.promote(1),
     ];
@@ -329,7 +343,7 @@ fn ledger_restored_at_any_step_of_an_election_behaves_identically() {
             assert_eq!(state(copy), state(&original), "after step {index}");
         }
     }
-    assert_eq!(original.row(1).serving(), Some("n2"));
+    assert!(original.row(1).is_served_by("n2"));
 }
 
 #[test]
@@ -363,12 +377,14 @@ fn winner_that_is_not_promoted_in_time_loses_the_lease() {
     c.advance(1);
     assert_eq!(c.primary(1), "");
     let (_, token) = c.primaries["g1"];
-    assert!(c.propose_as("n2", 1, token, PrimaryOp::Promoted { max_loss_ms: 0 }).is_err());
+    assert!(
+        c.propose_as("n2", 1, token, PrimaryOp::Promoted { lease_ttl: Duration::ZERO }).is_err()
+    );
     assert!(matches!(c.campaign(1, "n2"), Outcome::Queued { .. }));
 
     c.open_election(1).unwrap();
     c.report_offsets(&[("n3", 5)]);
-    c.advance(REPORT_WAIT_MS);
+    c.advance(millis(REPORT_WAIT));
     c.promote(1);
     c.advance(2 * PROMOTION_TIMEOUT_MS);
     assert_eq!(c.primary(1), "n3");
@@ -394,4 +410,19 @@ fn winner_that_keeps_renewing_and_ignores_the_revocation_is_replaced() {
     c.report_offsets(&[("n3", 5)]);
     c.promote(1);
     assert_eq!(c.primary(1), "n3");
+}
+
+#[test]
+fn loss_bound_covers_every_lag_limit_and_the_ttl_of_the_epoch() {
+    let mut c = serving(Async, 3);
+    c.alter(GroupConfig::new().lag_limit(Duration::from_secs(20))).unwrap();
+    let shorter = GroupConfig::new().lag_limit(Duration::from_secs(1));
+    c.alter(shorter.lease_ttl(Duration::from_secs(1))).unwrap();
+    c.stop("n1");
+    c.open_election(1).unwrap();
+    for node in ["n2", "n3"] {
+        c.report(1, node, ReplicaPosition::At(c.at(9)));
+    }
+    assert_eq!(c.reported_loss_ms(), Some(22_000));
+    assert_eq!(c.row(1).last_promotion.unwrap().max_loss, Duration::from_secs(2));
 }

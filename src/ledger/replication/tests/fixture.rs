@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use crate::base::{SessionId, Token};
 use crate::ledger::replication::*;
@@ -12,7 +13,7 @@ use crate::ledger::{
 
 /// TTL of sessions and leases. Nothing renews them.
 pub(super) const TTL_MS: u32 = 60_000;
-/// Every primary declares at promotion that its failure loses at most this many ms of writes.
+/// The default lag limit of an `async` group, plus the default lease TTL.
 pub(super) const MAX_LOSS_MS: u64 = 7_000;
 pub(super) const PROMOTION_TIMEOUT_MS: u64 = 14_000;
 
@@ -75,8 +76,10 @@ impl RoutesFixture {
             address: format!("{name}:1"),
             labels: BTreeMap::from([("zone".to_owned(), format!("z{name}"))]),
             weight: 1_000,
-            max_groups: 1,
-            promotion_timeout_ms: PROMOTION_TIMEOUT_MS,
+            max_groups: Some(1),
+            modes: ReplicationMode::ALL.to_vec(),
+            callback_timeout: Duration::from_secs(10),
+            session_ttl: Duration::from_millis(TTL_MS.into()),
             process: ProcessIdentity { id: self.sessions[name].0, ..ProcessIdentity::default() },
             ..NodeSpec::default()
         }
@@ -87,7 +90,7 @@ impl RoutesFixture {
     }
 
     pub(super) fn join_with(&mut self, name: &str, spec: NodeSpec) -> Result<(), RouteRejection> {
-        self.submit(name, RouteOp::Join { spec, exited: 0 })
+        self.submit(name, RouteOp::Join { spec, exited: None })
     }
 
     pub(super) fn restart(&mut self, name: &str) {
@@ -169,8 +172,8 @@ impl RoutesFixture {
 
     /// Bootstraps a `sync` group with the shards `first..=last`.
     pub(super) fn group(&mut self, number: u32, replicas: &[&str], first: u32, last: u32) {
-        let ranges = vec![ShardRange { first, last }];
-        self.bootstrap(number, replicas, GroupSpec { ranges, ..GroupSpec::default() });
+        let shards = vec![ShardRange { first, last }];
+        self.bootstrap(number, replicas, GroupSpec { shards, ..GroupSpec::default() });
     }
 
     /// Reports a replica's position. During an election, the report also states that the replica
@@ -178,7 +181,10 @@ impl RoutesFixture {
     pub(super) fn report(&mut self, group: u32, node: &str, position: ReplicaPosition) {
         let row = self.row(group);
         let detached_in = (row.phase == GroupPhase::Electing).then_some(row.round);
-        self.send(node, PositionReport { group, position, detached_in, has_regressed: false });
+        self.send(
+            node,
+            PositionReport { group: GroupId(group), position, detached_in, has_regressed: false },
+        );
     }
 
     pub(super) fn send(&mut self, node: &str, report: PositionReport) {
@@ -189,7 +195,10 @@ impl RoutesFixture {
     }
 
     pub(super) fn open_election(&mut self, group: u32) -> Result<(), RouteRejection> {
-        self.submit("", RouteOp::OpenElection { group, round: self.row(group).round })
+        self.submit(
+            "",
+            RouteOp::OpenElection { group: GroupId(group), round: self.row(group).round },
+        )
     }
 
     /// Returns the winner of the group's election; empty if there is none.
@@ -206,7 +215,8 @@ impl RoutesFixture {
         if self.primary(group) != node {
             self.campaign(group, &node);
         }
-        self.propose(group, PrimaryOp::Promoted { max_loss_ms: MAX_LOSS_MS }).unwrap();
+        self.propose(group, PrimaryOp::Promoted { lease_ttl: self.row(group).settings.lease_ttl })
+            .unwrap();
     }
 
     /// Holds an election in which all running replicas are at the same position, and promotes the
@@ -214,8 +224,11 @@ impl RoutesFixture {
     pub(super) fn fail_over(&mut self, group: u32) {
         self.open_election(group).unwrap();
         let row = self.row(group);
-        let position = ReplicaPosition::At(LogPosition { epoch: row.epoch.0, offset: 0 });
-        for replica in row.replicas.iter().filter(|replica| replica.session.0 != 0) {
+        let position = ReplicaPosition::At(LogPosition {
+            epoch: row.epoch().unwrap_or_default().0,
+            offset: 0,
+        });
+        for replica in row.replicas.iter().filter(|replica| replica.session.is_some()) {
             self.report(group, &replica.node, position);
         }
         if !self.elected(group).is_empty() {
@@ -224,11 +237,11 @@ impl RoutesFixture {
     }
 
     pub(super) fn row(&self, group: u32) -> GroupRow {
-        self.table().groups.remove(&group).unwrap()
+        self.table().groups.remove(&GroupId(group)).unwrap()
     }
 
     pub(super) fn progress(&self, group: u32) -> GroupProgress {
-        match self.query(RouteQuery::Progress(vec![group])) {
+        match self.query(RouteQuery::Progress(vec![GroupId(group)])) {
             RouteQueryResult::Progress(mut page) => page.groups.remove(0),
             other => panic!("{other:?}"),
         }

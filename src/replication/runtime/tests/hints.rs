@@ -8,18 +8,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::UdpSocket;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use crate::base::{Config, Result, SessionId, Status, Token};
 use crate::engine::LedgerReader;
 use crate::gossip::{PeerState, sample_update};
-use crate::ledger::replication::{NodeState, RouteQuery, RouteQueryResult, RouteRow};
+use crate::ledger::queries::RoutesAfter;
+use crate::ledger::replication::{NodeState, RouteRow};
 use crate::net::DatagramSealer;
 use crate::node::peers::HostList;
-use crate::node::table_feed::query_table;
 use crate::node::{LockOptions, Node};
 use crate::replication::{
-    CopyOutcome, CopyProgress, LogPosition, ReplicaHost, ReplicaPosition, ShardCommand, ShardCopy,
-    ShardHost, ShardOptions, ShardRange, Shards, Upstream,
+    CopyOutcome, CopyProgress, GroupConfig, GroupSpec, LogPosition, ReplicaHost, ReplicaPosition,
+    ReplicationMode, ShardCopy, ShardHost, ShardOptions, ShardRange, Shards, Upstream,
 };
 use crate::waiting::{LIMIT, scaled_ms, wait_until};
 
@@ -38,6 +39,10 @@ const FAST_GOSSIP: &[(&str, &str)] =
 struct IdleHost(Mutex<BTreeMap<String, LogPosition>>);
 
 impl ReplicaHost for IdleHost {
+    fn modes(&self) -> Vec<ReplicationMode> {
+        ReplicationMode::ALL.to_vec()
+    }
+
     fn position(&self, group: &str) -> Result<ReplicaPosition> {
         Ok(self
             .0
@@ -89,6 +94,11 @@ struct SmallCluster {
     _directory: tempfile::TempDir,
 }
 
+fn group(name: &str) -> GroupSpec {
+    let config = GroupConfig::new().lease_ttl(Duration::from_millis(scaled_ms(30_000)));
+    GroupSpec { config, ..GroupSpec::new(name, ["s"]) }
+}
+
 impl SmallCluster {
     /// Starts the nodes. Each test must use a different `port`.
     fn new(port: u16, gossip: &'static [(&'static str, &'static str)]) -> SmallCluster {
@@ -104,25 +114,13 @@ impl SmallCluster {
             .map(|(name, specific)| (name, open(name, specific, gossip)))
             .into();
         // A busy machine may stall a server for longer than the default lease TTL.
-        let options = ShardOptions {
-            lease_ttl_ms: scaled_ms(30_000),
-            max_groups: 2,
-            ..ShardOptions::default()
-        };
+        let options = ShardOptions { max_groups: Some(2), ..ShardOptions::default() };
         let server = nodes["s"].shards(Some(Arc::new(IdleHost::default())), &options).unwrap();
         server.start().unwrap();
         let router = nodes["r"].shards(None, &options).unwrap();
-        wait_until("the shards", || {
-            router.execute(ShardCommand::from_json(r#"{"define":16}"#).unwrap()).ok()
-        });
-        wait_until("the group", || {
-            router
-                .execute(
-                    ShardCommand::from_json(r#"{"group":"g","replicas":["s"],"shards":"0-15"}"#)
-                        .unwrap(),
-                )
-                .ok()
-        });
+        wait_until("the shards", || router.define(16).ok());
+        let spec = GroupSpec { shards: vec![ShardRange { first: 0, last: 15 }], ..group("g") };
+        wait_until("the group", || nodes["r"].groups().create(spec.clone()).ok());
         wait_until("the group's primary", || router.locate(0).ok());
         let cluster = SmallCluster { nodes, server, router, address, gossip, _directory: temp_dir };
         wait_until("gossip", || cluster.nodes.values().all(|n| n.peers().unwrap().len() == 2));
@@ -166,10 +164,7 @@ fn open(name: &str, specific: &[(&str, &str)], gossip: &[(&str, &str)]) -> Node 
 }
 
 fn rows(node: &Node) -> Vec<RouteRow> {
-    match query_table(&node.0.context.engine, RouteQuery::Page(None)).unwrap() {
-        RouteQueryResult::Rows(page) => page.rows,
-        other => panic!("{other:?}"),
-    }
+    node.0.context.engine.read(RoutesAfter(None)).unwrap().rows
 }
 
 /// A registered peer with valid gossip keys that sends arbitrary claims.
@@ -242,17 +237,14 @@ fn unreachable_primary_is_masked_until_reelected() {
     cluster.nodes["s"].0.core.peers.get().unwrap().close();
     wait_until("the primary to be masked", || cluster.router.locate(0).err());
     assert_eq!(cluster.router.locate(0).unwrap_err().status(), Status::Unavailable);
-    assert!(cluster.router.query("route", "", 0).unwrap().contains(r#""primary":null"#));
+    assert!(cluster.router.routing().unwrap().groups[0].primary.is_none());
+    let status = cluster.nodes["r"].groups().status("g").unwrap();
+    assert!(status.primary.is_some() && status.replicas[0].unreachable, "{status:?}");
     let routes = cluster.server.routes().unwrap();
     drop(wait_until("the primary's gate, which masking does not close", || routes.enter(0).ok()));
 
     // Winning the election of another group proves that the node can reach the ledger.
-    wait_until("the command", || {
-        cluster
-            .router
-            .execute(ShardCommand::from_json(r#"{"group":"h","replicas":["s"]}"#).unwrap())
-            .ok()
-    });
+    wait_until("the command", || cluster.nodes["r"].groups().create(group("h")).ok());
     let after = wait_until("the primary to be unmasked", || cluster.router.locate(0).ok());
     assert_eq!(after, before);
 }
@@ -294,9 +286,7 @@ fn table_changes_arrive_despite_lost_notifications() {
     cluster.server.0.core.drop_notifications().unwrap();
     peers.drop_notifications().unwrap();
     let local_rev = || cluster.server.0.core.with_state(|state| state.view().table.rev).unwrap();
-    wait_until("the command", || {
-        cluster.router.execute(ShardCommand::from_json(r#"{"evacuate":"s"}"#).unwrap()).ok()
-    });
+    wait_until("the command", || cluster.nodes["r"].servers().evacuate("s").ok());
     let rev = cluster.router.0.core.with_state(|state| state.view().table.rev).unwrap();
     wait_until("the peers' revision", || peers.routes_rev() >= rev);
     wait_until("the rows", || local_rev() >= rev);
