@@ -28,14 +28,14 @@ impl<T> WatchChannel<T> {
     }
 }
 
-pub(super) struct OrderedWatch;
+pub struct OrderedWatch;
 
 #[derive(Debug)]
-pub(super) struct OrderedWatchSender<T>(Arc<WatchChannel<T>>);
+pub struct OrderedWatchSender<T>(Arc<WatchChannel<T>>);
 
 /// A receiver and the last version that it has seen.
 #[derive(Debug)]
-pub(super) struct OrderedWatchReceiver<T>(Arc<WatchChannel<T>>, u64);
+pub struct OrderedWatchReceiver<T>(Arc<WatchChannel<T>>, u64);
 
 impl<T> Clone for OrderedWatchSender<T> {
     fn clone(&self) -> Self {

@@ -35,10 +35,9 @@ use crate::base::escape::escape;
 use crate::base::sync::lock;
 use crate::base::{Config, Error, Result, Status};
 use crate::gate::GatePhase;
-use crate::net::SecurityMode;
 use crate::node::report::MemberReportResult;
 use crate::node::reported::{ReportedMember, ReportedNode};
-use crate::node::{EngineKind, LedgerLease, LockMode, MemberHealth, Node};
+use crate::node::{EngineKind, LedgerLease, LockMode, MemberHealth, Node, SecurityMode};
 use crate::orchestrator::{RunScope, RunState};
 use crate::replication::{MigrationStatus, MigrationSubject};
 

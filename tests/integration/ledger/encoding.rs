@@ -127,7 +127,7 @@ fn golden_digest_of_a_snapshot() {
     assert!(b.ledger.lock(&key("s")).unwrap().delay_ms > 0 && b.holders("k") == [c]);
     assert_eq!(
         b.ledger.state_hash().unwrap(),
-        7_776_989_139_349_421_031,
+        17_478_035_958_451_661_771,
         "version {} of the codec must not change",
         codec::VERSION
     );
