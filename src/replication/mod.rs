@@ -27,16 +27,19 @@ pub use crate::ledger::replication::{
     GroupSettings, GroupSpec, LogPosition, MigrationOutcome, MigrationStep, NodeState,
     ReplicaPosition, ReplicationMode, ShardRange, format_ranges, parse_ranges,
 };
-pub use command::{
-    CallId, CallResult, CopyOutcome, CopyProgress, DriverCommand, HostCall, MigrationEvent,
-    MigrationNotice, ShardCopy, Upstream,
-};
+#[doc(hidden)]
+pub use command::{CallId, CallResult, DriverCommand, HostCall, MigrationEvent, MigrationNotice};
+pub use command::{CopyOutcome, CopyProgress, ShardCopy, Upstream};
+#[doc(hidden)]
 pub use context::GroupPrimary;
+#[doc(hidden)]
 pub use driver::{ImportTicket, ReplicationDriver};
 pub use explain::ExplainSubject;
+#[doc(hidden)]
 pub use group::acks::{AckRule, AckTracker, WriteKind};
 pub use options::{ReplicaOptions, ShardOptions};
 pub use runtime::*;
+#[doc(hidden)]
 pub use shard::balance::{BalancePlan, Balancer};
 pub use shard::load::{LoadReport, LoadWeights, NodeLoad, ShardLoad};
 pub use shard::reads::{ReadDecision, ReadIndexCache, ReadLevel, ReadTicket};

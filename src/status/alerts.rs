@@ -135,7 +135,8 @@ pub const RULES: [AlertRule; 28] = [
 /// Evaluates all rules and returns the active alerts, in the order of [`RULES`].
 pub fn active_alerts(status: &StatusView) -> Vec<Alert> {
     let evaluate_rule = |rule: &AlertRule| {
-        let (id, level) = (rule.id, rule.level);
+        let id = rule.id;
+        let level = rule.level;
         (rule.evaluate)(status).into_iter().map(move |finding| Alert {
             id,
             level,
@@ -883,8 +884,10 @@ mod tests {
         (
             |s| {
                 let replicas = &mut group(s).replicas;
-                (replicas[1].in_sync, replicas[1].state) = (false, ReplicaState::OutOfSync);
-                (replicas[2].alive, replicas[2].state) = (false, ReplicaState::Down);
+                replicas[1].in_sync = false;
+                replicas[1].state = ReplicaState::OutOfSync;
+                replicas[2].alive = false;
+                replicas[2].state = ReplicaState::Down;
             },
             &["group_below_min_in_sync", "group_under_replicated"],
         ),

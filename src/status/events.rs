@@ -287,10 +287,8 @@ mod tests {
             |at_ms: u64| json!({"at_ms": at_ms, "text": "c leads.", "scope": "cluster"});
         let lost = json!({"at_ms": 9, "text": "The lock k was lost.", "scope": "ledger"});
         let own = json!({"at_ms": 7, "text": "The gate g opened.", "scope": "node"});
-        let (a, b) = (
-            report(json!([leader_event(5), own, leader_event(900_000)])),
-            report(json!([lost, leader_event(6)])),
-        );
+        let a = report(json!([leader_event(5), own, leader_event(900_000)]));
+        let b = report(json!([lost, leader_event(6)]));
         let events = member_events([("a", &a), ("b", &b)].into_iter());
         let lines: Vec<_> = events.into_iter().map(|event| event.line(false)).collect();
         let shown: Vec<_> = lines.iter().map(|(at_ms, _, text)| (*at_ms, text.as_str())).collect();

@@ -537,7 +537,8 @@ fn tick_summary(ticks: Vec<i64>, now_ms: i64) -> (NextTicks, Option<Duration>) {
 }
 
 fn migration_row(row: &MigrationStatus) -> MigrationRow {
-    let (done, total) = (row.copied, row.total);
+    let done = row.copied;
+    let total = row.total;
     let is_stuck = row.idle >= STALL_THRESHOLD;
     let shown = if total == 0 { String::new() } else { format!("{done} of {total} copied") };
     let text = row.note.clone().unwrap_or(shown);

@@ -99,7 +99,8 @@ fn describe_members(status: &StatusView) -> String {
                 0 => "the next failure loses the quorum".to_owned(),
                 n => format!("the cluster can tolerate {}", count(n as u64, "more failure")),
             };
-            let (healthy, total) = (voters.healthy, voters.total);
+            let healthy = voters.healthy;
+            let total = voters.total;
             format!("{leader} is the leader. {healthy} of {total} members healthy; {tolerance}.")
         }
     }

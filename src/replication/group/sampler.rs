@@ -105,7 +105,7 @@ impl PositionSampler {
 
     /// Returns the current position.
     pub(crate) fn position(&self) -> Option<ReplicaPosition> {
-        self.last.filter(|_| self.is_current)
+        if self.is_current { self.last } else { None }
     }
 
     /// Returns whether a read is due. If not, requests a wake-up for the time of the next read.

@@ -216,8 +216,8 @@ impl BalanceRunner {
             let is_primary = |group: &str| {
                 view.primaries.get(group).is_some_and(|primary| primary.node == session.name())
             };
-            let (mut primary_shards, mut replica_shards): (Vec<ShardRange>, Vec<ShardRange>) =
-                Default::default();
+            let mut primary_shards: Vec<ShardRange> = Vec::new();
+            let mut replica_shards: Vec<ShardRange> = Vec::new();
             for (range, owner) in view.table.ranges(0) {
                 match owner.and_then(|owner| view.table.groups.get(&owner)) {
                     Some(group) if is_primary(&group.name) => primary_shards.push(range),
@@ -320,7 +320,8 @@ impl ElectedPlanner for ElectedBalancer {
         let balancer = self.balancer.get_or_insert_with(|| Balancer::new(core.options.clone()));
         let plan = balancer.plan(&state.table, &state.primaries, &loads, state.clock);
         if !plan.commands.is_empty() || !plan.notes.is_empty() {
-            let (commands, notes) = (plan.commands.len(), plan.notes.join("; "));
+            let commands = plan.commands.len();
+            let notes = plan.notes.join("; ");
             tracing::info!(node = core.session.name(), commands, notes, "rebalancing plan");
         }
         let mut schedule = lock(&core.balance.schedule);

@@ -90,14 +90,17 @@ impl LoadBins<'_> {
         let capacity: f64 = active.clone().map(|bin| bin.capacity).sum();
         let load: f64 = active.map(|bin| bin.load).sum();
         let mean = if capacity > 0.0 { load / capacity } else { 0.0 };
-        let (sources, targets) = (BTreeSet::new(), BTreeSet::new());
+        let sources = BTreeSet::new();
+        let targets = BTreeSet::new();
         let mut this = LoadBins { bins, mean, sources, targets, limiter };
         let ranks = |predicate: fn(&LoadBin) -> bool| {
             let matches =
                 |index: &usize| this.bins[*index].capacity > 0.0 && predicate(&this.bins[*index]);
             (0..this.bins.len()).filter(matches).map(|index| this.rank(index)).collect()
         };
-        (this.sources, this.targets) = (ranks(|bin| bin.is_source), ranks(|bin| bin.is_target));
+        let sources = ranks(|bin| bin.is_source);
+        this.targets = ranks(|bin| bin.is_target);
+        this.sources = sources;
         this
     }
 
@@ -156,7 +159,8 @@ impl LoadBins<'_> {
 
     fn add_load(&mut self, index: usize, load: f64, variance: f64) {
         let before = self.rank(index);
-        let (is_source, is_target) = (self.sources.remove(&before), self.targets.remove(&before));
+        let is_source = self.sources.remove(&before);
+        let is_target = self.targets.remove(&before);
         self.bins[index].add(load, variance);
         let after = self.rank(index);
         if is_source {

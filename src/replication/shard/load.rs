@@ -250,7 +250,8 @@ impl ShardLoads {
             let Some(report) = reports.get(*node) else { continue };
             let hottest = report.hottest.iter().filter(|load| contains(ranges, load.shard));
             let others = count(ranges).saturating_sub(hottest.clone().count() as u64).max(1) as f32;
-            let (bytes, requests) = (report.other_bytes as f32, report.other_requests as f32);
+            let bytes = report.other_bytes as f32;
+            let requests = report.other_requests as f32;
             let cpu = report.cpu.map_or(0.0, f32::from);
             let hot_requests: u64 = hottest.clone().map(|load| load.requests).sum();
             let cpu_per_request = cpu / (hot_requests as f32 + requests).max(1.0);

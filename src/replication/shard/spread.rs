@@ -365,7 +365,8 @@ impl LoadSpreader {
     ) {
         let mut bins = self.node_bins(round);
         // `hosted` lists the groups on each node, and `replicas` the nodes of each group.
-        let (mut hosted, mut replicas) = (vec![Vec::new(); bins.len()], Vec::new());
+        let mut hosted = vec![Vec::new(); bins.len()];
+        let mut replicas = Vec::new();
         for (index, group) in groups.iter().enumerate() {
             let change = round.replica_migrations.get(&group.row.id);
             let removed =
