@@ -80,8 +80,53 @@ fn layer_table_lists_the_folders_of_src() {
 
 #[test]
 fn ledger_table_lists_the_folders_of_the_ledger() {
-    let folders = folders("src/ledger").into_iter().map(|name| format!("ledger/{name}"));
+    let mut folders = folders("src/ledger");
+    folders.remove("tests");
+    let folders = folders.into_iter().map(|name| format!("ledger/{name}"));
     assert_eq!(first_column("| directory | state |"), folders.collect());
+}
+
+#[test]
+fn module_tables_list_the_modules_of_their_layers() {
+    for layer in ["consensus", "node", "replication"] {
+        let entries = fs::read_dir(crate::root().join("src").join(layer)).unwrap();
+        let mut modules = BTreeSet::new();
+        for path in entries.map(|entry| entry.unwrap().path()) {
+            let name = path.file_stem().unwrap().to_str().unwrap();
+            if !matches!(name, "mod" | "tests") {
+                modules.insert(if path.is_dir() { format!("{name}/") } else { name.to_owned() });
+            }
+        }
+        assert_eq!(first_column(&format!("| module of `{layer}` |")), modules);
+    }
+}
+
+#[test]
+fn groups_do_not_depend_on_shards_and_state_machines_do_no_io() {
+    for (folder, forbidden) in [
+        ("src/ledger/replication/group", &["shard::"][..]),
+        ("src/replication/group", &["shard::", "runtime::", "crate::node", "crate::engine"]),
+        ("src/replication/shard", &["runtime::", "crate::node", "crate::engine"]),
+        ("src/orchestrator/planner", &["runtime::", "crate::node", "crate::engine"]),
+    ] {
+        for (path, text) in rust_files(folder) {
+            for line in text.lines().filter(|line| !line.trim_start().starts_with("//")) {
+                assert!(
+                    !forbidden.iter().any(|name| line.contains(name)),
+                    "{}: {line}",
+                    path.display()
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn unit_tests_are_inline_or_in_a_tests_folder() {
+    for (path, _) in rust_files("src") {
+        let name = path.file_name().unwrap().to_str().unwrap();
+        assert!(!name.ends_with("_test.rs") && name != "tests.rs", "{}", path.display());
+    }
 }
 
 #[test]
@@ -141,15 +186,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
         "NodePeers",
         &["src/node/core.rs", "src/node/mod.rs", "src/node/peers/", "src/replication/runtime/"],
     ),
-    (
-        ".masks(",
-        &[
-            "src/replication/runtime/core.rs",
-            "src/replication/runtime/groups.rs",
-            "src/replication/runtime/routing.rs",
-            "src/replication/runtime/views.rs",
-        ],
-    ),
+    (".masks(", &["src/replication/runtime/core.rs", "src/replication/runtime/routing.rs"]),
 ];
 
 #[test]
