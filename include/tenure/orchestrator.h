@@ -960,7 +960,7 @@ int32_t tenure_orchestrator_pause(struct tenure_orchestrator orchestrator,
  *   error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
-int32_t tenure_orchestrator_unpause(struct tenure_orchestrator orchestrator,
+int32_t tenure_orchestrator_resume(struct tenure_orchestrator orchestrator,
                                     tenure_bytes schedule,
                                     tenure_error *err);
 

@@ -180,8 +180,8 @@ class Orchestrator {
                      int64_t until_ms = TENURE_NEVER) {
     return detail::call(tenure_orchestrator_pause, get(), id, note, until_ms);
   }
-  Result<void> unpause(std::string_view id) {
-    return detail::call(tenure_orchestrator_unpause, get(), id);
+  Result<void> resume(std::string_view id) {
+    return detail::call(tenure_orchestrator_resume, get(), id);
   }
   /// Restarts a schedule from the current time. Call it after correcting a clock that ran ahead.
   /// Otherwise the schedule stays idle until the time that the wrong clock showed.

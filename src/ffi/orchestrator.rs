@@ -278,7 +278,7 @@ pub unsafe extern "C" fn tenure_orchestrator_pause(
 ///   error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_orchestrator_unpause(
+pub unsafe extern "C" fn tenure_orchestrator_resume(
     orchestrator: tenure_orchestrator,
     schedule: tenure_bytes,
     err: *mut tenure_error,
@@ -286,7 +286,7 @@ pub unsafe extern "C" fn tenure_orchestrator_unpause(
     guard_blocking(orchestrator.id, err, |o: OrchestratorObject| {
         // SAFETY: guaranteed by the caller.
         let schedule = unsafe { schedule_id(schedule)? };
-        o.0.unpause((!schedule.is_empty()).then_some(schedule))
+        o.0.resume((!schedule.is_empty()).then_some(schedule))
     })
 }
 

@@ -109,7 +109,7 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, REMOVE(g, text("s")));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_enable(g, text("s"), true, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_pause(g, text("s"), empty, 0, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_unpause(g, text("s"), err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_resume(g, text("s"), err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_reset(g, text("s"), err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_orchestrator_set_budget(g, text("b"), 1, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, RUN_NOW(g, text("s"), NULL));
@@ -158,7 +158,7 @@ int main(void) {
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_enable(x, bad[i], true, err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_pause(x, bad[i], empty, 0, err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_pause(x, text("s"), bad[i], 0, err));
-    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_unpause(x, bad[i], err));
+    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_resume(x, bad[i], err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_reset(x, bad[i], err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_orchestrator_set_budget(x, bad[i], 1, err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, RUN_NOW(x, bad[i], NULL));

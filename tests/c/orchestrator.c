@@ -173,10 +173,10 @@ int main(int argc, char **argv) {
   OK(tenure_orchestrator_pause(orchestrator, text("c"), text("repair"), TENURE_NEVER, err));
   OK(tenure_orchestrator_get(orchestrator, text("c"), fresh(&json), &needed, err));
   CHECK(strstr(json, "\"repair\"") != NULL);
-  OK(tenure_orchestrator_unpause(orchestrator, text("c"), err));
+  OK(tenure_orchestrator_resume(orchestrator, text("c"), err));
   OK(tenure_orchestrator_reset(orchestrator, text("c"), err));
   OK(tenure_orchestrator_pause(orchestrator, text(""), text("all"), TENURE_NEVER, err));
-  OK(tenure_orchestrator_unpause(orchestrator, text(""), err));
+  OK(tenure_orchestrator_resume(orchestrator, text(""), err));
   OK(tenure_orchestrator_enable(orchestrator, text("c"), false, err));
   OK(tenure_orchestrator_set_budget(orchestrator, text("io"), 4, err));
   OK(tenure_orchestrator_status(orchestrator, fresh(&json), &needed,

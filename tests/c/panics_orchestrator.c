@@ -150,7 +150,7 @@ int main(void) {
   POISONS(tenure_orchestrator_remove(x, s, 0, err));
   POISONS(tenure_orchestrator_enable(x, s, true, err));
   POISONS(tenure_orchestrator_pause(x, s, empty, 0, err));
-  POISONS(tenure_orchestrator_unpause(x, s, err));
+  POISONS(tenure_orchestrator_resume(x, s, err));
   POISONS(tenure_orchestrator_reset(x, s, err));
   POISONS(tenure_orchestrator_set_budget(x, s, 1, err));
   POISONS(tenure_orchestrator_run_now(x, s, NULL, &number, err));

@@ -164,7 +164,7 @@ int main() {
 
   // The remaining methods.
   CHECK(orchestrator.pause("nightly", "repair") &&
-        contains(orchestrator.get("nightly"), "repair") && orchestrator.unpause("nightly"));
+        contains(orchestrator.get("nightly"), "repair") && orchestrator.resume("nightly"));
   CHECK(orchestrator.reset("nightly") && !orchestrator.reset("none"));
   CHECK(orchestrator.set_budget("io", 2) && contains(orchestrator.status(), "\"io\"") &&
         orchestrator.enable("nightly", false));

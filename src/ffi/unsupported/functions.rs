@@ -29,7 +29,7 @@ unsupported!(tenure_orchestrator_schedule(Handle, Address, u64, Address));
 unsupported!(tenure_orchestrator_remove(Handle, Bytes, u64));
 unsupported!(tenure_orchestrator_enable(Handle, Bytes, bool));
 unsupported!(tenure_orchestrator_pause(Handle, Bytes, Bytes, i64));
-unsupported!(tenure_orchestrator_unpause(Handle, Bytes));
+unsupported!(tenure_orchestrator_resume(Handle, Bytes));
 unsupported!(tenure_orchestrator_reset(Handle, Bytes));
 unsupported!(tenure_orchestrator_set_budget(Handle, Bytes, u32));
 unsupported!(tenure_orchestrator_run_now(Handle, Bytes, Address, Address));
