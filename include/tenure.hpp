@@ -2,7 +2,7 @@
 /// The complete C++17 API. tenure/base.hpp describes its conventions. To compile faster, include
 /// only the headers that you need.
 ///
-/// The orchestrator, schedule, ThemisDB, replica, route, shards and catalog headers are
+/// The orchestrator, schedule, ThemisDB, groups, replica, route, shards and catalog headers are
 /// experimental. All others are stable.
 #ifndef TENURE_HPP
 #define TENURE_HPP
@@ -16,6 +16,7 @@
 #include "tenure/gate.hpp"
 #include "tenure/granter.hpp"
 #include "tenure/group_permit.hpp"
+#include "tenure/groups.hpp"
 #include "tenure/lock.hpp"
 #include "tenure/lock_service.hpp"
 #include "tenure/node.hpp"

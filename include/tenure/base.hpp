@@ -233,6 +233,11 @@ struct Owned {
 // Converts an argument to its C form.
 inline tenure_bytes to_c(std::string_view s) noexcept { return bytes(s); }
 inline tenure_bytes to_c(const std::string& s) noexcept { return bytes(s); }
+// A null pointer means "omitted", so an empty view that is given must not have one.
+inline tenure_bytes to_c(std::optional<std::string_view> s) noexcept {
+  if (!s) return {nullptr, 0};
+  return bytes(s->empty() ? "" : *s);
+}
 inline uint64_t to_c(milliseconds d) noexcept { return ms(d); }
 template <class T>
 T to_c(T value) noexcept {

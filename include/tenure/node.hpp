@@ -139,6 +139,9 @@ class Subscription {
   std::shared_ptr<void> listener_;
 };
 
+class Groups;
+class Servers;
+
 /// An instance of Tenure. The destructor closes the node, and waits at most a second for that.
 class Node {
  public:
@@ -189,6 +192,10 @@ class Node {
     if (!done) return done.error();
     return Gate::adopt(handle);
   }
+  /// Administers replica groups. Experimental; include tenure/groups.hpp.
+  inline Groups groups() const noexcept;
+  /// Administers the servers of replica groups. Experimental; include tenure/groups.hpp.
+  inline Servers servers() const noexcept;
 
   Result<std::string> node_id() const { return detail::get_text(tenure_node_id, get()); }
   /// Returns the value of a setting, or its default.

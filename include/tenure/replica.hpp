@@ -16,7 +16,7 @@
 #define TENURE_REPLICA_HPP
 
 #include "group_permit.hpp"
-#include "node.hpp"
+#include "groups.hpp"
 #include "replica.h"
 
 namespace tenure {
@@ -62,6 +62,12 @@ struct Location {
   uint64_t epoch;
 };
 
+/// See #tenure_route_replica.
+struct RouteReplica {
+  std::string node, address;
+  bool in_sync, is_reachable;
+};
+
 /// A database that replicates its own log. #tenure_replica_host describes each callback, its thread
 /// rules and its statuses. Return `Error(Status::Again)` if the operation is not complete yet; the
 /// library then repeats the call. If a callback throws, the call counts as failed.
@@ -71,6 +77,9 @@ struct Location {
 class ReplicaHost {
  public:
   virtual ~ReplicaHost() = default;
+  /// Returns the modes that the host supports. Only a host that calls Replica::confirmed() supports
+  /// ReplicationMode::Sync. Called once, by open().
+  virtual std::vector<ReplicationMode> modes() const = 0;
   /// Returns the end of the local log.
   virtual Result<Position> position(std::string_view group) = 0;
   /// Starts replicating from `primary`. If `primary` is std::nullopt, stops receiving and sending
@@ -88,30 +97,16 @@ struct ReplicaOptions : tenure_replica_opts {
   Settings labels;
 };
 
-/// See #tenure_group_opts.
-struct GroupOptions {
-  std::vector<std::string> replicas;
-  ReplicationMode mode = ReplicationMode::Sync;
-  std::string first_primary{};
-  uint32_t size = 0, min_in_sync = 0;
-  std::optional<bool> durable{};
-};
-
 namespace detail {
-
-// The result borrows from `strings`.
-inline std::vector<tenure_bytes> strings_to_c(const std::vector<std::string>& strings) {
-  return convert_all<std::vector<tenure_bytes>>(strings.data(), strings.size(), bytes);
-}
-
-inline int32_t toggle_to_c(std::optional<bool> value) noexcept {
-  return static_cast<int32_t>(!value ? Toggle::Default : *value ? Toggle::On : Toggle::Off);
-}
 
 inline tenure_log_position position_to_c(LogPosition p) noexcept { return {p.epoch, p.offset}; }
 
 inline Location location_from_c(const tenure_location& l) {
   return {copy(l.group), copy(l.node), copy(l.address), l.epoch};
+}
+
+inline RouteReplica route_replica_from_c(const tenure_route_replica& r) {
+  return {copy(r.node), copy(r.address), r.in_sync, r.is_reachable};
 }
 
 // The C callbacks of a host. `user` points to a std::shared_ptr<Host>.
@@ -146,6 +141,12 @@ struct ReplicaHostCalls {
   // reference to the host.
   template <class Table, class Open>
   static Result<void> install(std::shared_ptr<Host> host, Table table, Open open) {
+    tenure_error err{};
+    err.status = run_callback(&err, [&] {
+      for (const ReplicationMode mode : host->modes()) table.modes |= static_cast<uint32_t>(mode);
+      return Result<void>();
+    });
+    if (err.status != TENURE_OK) return Error(err);
     auto user = std::make_unique<std::shared_ptr<Host>>(std::move(host));
     table.user = user.get();
     table.position = &position;
@@ -194,19 +195,6 @@ class Replica {
 
   /// Registers the node and starts calling the host.
   Result<void> start() { return detail::call(tenure_replica_start, get()); }
-  /// Creates the group. See tenure_replica_create_group().
-  Result<void> create_group(const GroupOptions& options) {
-    const auto replicas = detail::strings_to_c(options.replicas);
-    tenure_group_opts opts = TENURE_GROUP_OPTS_INIT;
-    opts.mode = static_cast<int32_t>(options.mode);
-    opts.replicas = replicas.data();
-    opts.replica_count = replicas.size();
-    opts.first_primary = detail::bytes(options.first_primary);
-    opts.size = options.size;
-    opts.min_in_sync = options.min_in_sync;
-    opts.durable = detail::toggle_to_c(options.durable);
-    return detail::call(tenure_replica_create_group, get(), &opts);
-  }
   /// Returns the group's gate, which admits writes only while this node is the primary.
   GroupGate gate() const noexcept { return GroupGate(gate_); }
 
@@ -220,10 +208,19 @@ class Replica {
   Result<std::optional<Location>> primary() const {
     return detail::get_optional(&detail::location_from_c, tenure_replica_primary, get());
   }
+  /// Returns this node's role, for display. Never blocks.
+  Result<ReplicaRole> role() const {
+    return detail::get<ReplicaRole, int32_t>(tenure_replica_role_of, get());
+  }
+  /// Returns the group's other replicas. Never blocks, and the result may be stale.
+  Result<std::vector<RouteReplica>> peers() const {
+    return detail::get_list<std::vector<RouteReplica>, tenure_route_replica>(
+        detail::route_replica_from_c, tenure_replica_peers, get());
+  }
   /// Reports the group's status as JSON, with each replica's position and lag.
   Result<std::string> status() const { return detail::get_text(tenure_replica_status, get()); }
-  /// Switches over to `to`, or to any in-sync replica if `to` is empty. Returns the new primary.
-  Result<std::string> resign(std::string_view to, milliseconds timeout) {
+  /// Switches over to `to`, or to any in-sync replica. Returns the new primary.
+  Result<std::string> resign(std::optional<std::string_view> to, milliseconds timeout) {
     return detail::get_text(tenure_replica_resign, get(), to, timeout);
   }
   /// Shuts this replica down gracefully. A primary switches over first, and its successor must

@@ -71,27 +71,16 @@ struct ShardOptions : tenure_shards_opts {
   Settings labels;
 };
 
-/// See #tenure_shard_command, from which the scalar fields are inherited.
-struct ShardCommand : tenure_shard_command {
-  explicit ShardCommand(ShardAction kind) : tenure_shard_command TENURE_SHARD_COMMAND_INIT {
-    action = static_cast<int32_t>(kind);
-  }
-  std::string group, node, replaces, first_primary, shards;
-  std::vector<std::string> nodes;
-  ReplicationMode mode = ReplicationMode::Sync;
-  std::optional<bool> durable, unclean_election, trust_restarted_disks;
-};
-
-/// See #tenure_route_replica.
-struct RouteReplica {
-  std::string node, address;
-  bool in_sync, is_reachable;
+/// What Shards::plan() assumes to have happened. The default is the current state.
+struct PlanScenario {
+  bool balance = false;                     ///< Automatic balancing is on.
+  std::vector<std::string> decommission{};  ///< These servers are being decommissioned.
 };
 
 /// See #tenure_route_group.
 struct RouteGroup {
   std::string name;
-  uint64_t epoch;
+  std::optional<uint64_t> epoch;  ///< Epoch of the last promoted primary.
   std::optional<size_t> primary;  ///< Index in `replicas`.
   std::vector<RouteReplica> replicas;
 };
@@ -218,14 +207,10 @@ struct ShardHostCalls : ReplicaHostCalls<ShardHost> {
   }
 };
 
-inline RouteReplica route_replica_from_c(const tenure_route_replica& r) {
-  return {copy(r.node), copy(r.address), r.in_sync, r.is_reachable};
-}
-
 inline RouteGroup route_group_from_c(const tenure_route_group& g) {
   const auto primary = g.primary != SIZE_MAX ? std::optional<size_t>(g.primary) : std::nullopt;
   using Replicas = std::vector<RouteReplica>;
-  return {copy(g.name), g.epoch, primary,
+  return {copy(g.name), nonzero(g.epoch), primary,
           convert_all<Replicas>(g.replicas, g.replica_count, route_replica_from_c)};
 }
 
@@ -238,7 +223,7 @@ inline RouteGroup route_group_from_c(const tenure_route_group& g) {
 class Shards {
  public:
   /// @param node The node.
-  /// @param host Null for a node that only executes commands and queries.
+  /// @param host Null for a node that only administers shards and reads the routing table.
   /// @param options Options.
   static Result<Shards> open(const Node& node, std::shared_ptr<ShardHost> host,
                              const ShardOptions& options = {}) {
@@ -361,48 +346,80 @@ class Shards {
   Result<uint64_t> wait_routing(uint64_t version, milliseconds timeout) const {
     return detail::get<uint64_t>(tenure_shards_wait_routing, get(), version, timeout);
   }
+  /// See Replica::role().
+  Result<ReplicaRole> role(std::string_view group) const {
+    return detail::get<ReplicaRole, int32_t>(tenure_shards_role_of, get(), group);
+  }
+  /// See Replica::peers().
+  Result<std::vector<RouteReplica>> peers(std::string_view group) const {
+    return detail::get_list<std::vector<RouteReplica>, tenure_route_replica>(
+        detail::route_replica_from_c, tenure_shards_peers, get(), group);
+  }
   /// @}
 
-  /// Executes a command. Returns the ID of the migration that started, or 0.
-  Result<uint64_t> execute(const ShardCommand& command) {
-    const auto nodes = detail::strings_to_c(command.nodes);
-    const tenure_shard_command raw = to_c(command, nodes);
-    return detail::get<uint64_t>(tenure_shards_execute, get(), &raw);
-  }
-  /// Waits until a migration has ended. Fails with Status::Cancelled if it was aborted.
-  Result<void> wait(uint64_t migration, milliseconds timeout) const {
-    return detail::call(tenure_shards_wait, get(), migration, timeout);
-  }
-  /// Waits until an evacuated node has no primaries, or until a node's decommission is complete.
-  Result<void> wait_node(std::string_view node, milliseconds timeout) const {
-    return detail::call(tenure_shards_wait_node, get(), node, timeout);
-  }
-  /// Switches a group over to `to`, or to any in-sync replica if `to` is empty. Returns the new
-  /// primary.
-  Result<std::string> switchover(std::string_view group, std::string_view to,
-                                 milliseconds timeout) {
-    return detail::get_text(tenure_shards_switchover, get(), group, to, timeout);
-  }
-  /// Like switchover(), but only the group's primary can call it. It needs no `admin` permission.
-  Result<std::string> resign(std::string_view group, std::string_view to, milliseconds timeout) {
+  /// Like Groups::switchover(), but only the group's primary can call it. It needs no `admin`
+  /// permission.
+  Result<std::string> resign(std::string_view group, std::optional<std::string_view> to,
+                             milliseconds timeout) {
     return detail::get_text(tenure_shards_resign, get(), group, to, timeout);
   }
 
+  /// @name Administration
+  /// The operations of `tenure shard`. `ranges` are shard ranges, such as `0-4095,5000`.
+  /// @{
+
+  /// Sets the number of shards, which cannot be changed later.
+  Result<void> define(uint32_t count) { return detail::call(tenure_shards_define, get(), count); }
+  /// Starts migrating shards to `group`. `max_pause` limits the write pause of the first cutover
+  /// attempt. Returns the ID of the migration for wait(), or std::nullopt if no data has to move.
+  Result<std::optional<uint64_t>> migrate(std::string_view ranges, std::string_view group,
+                                          std::optional<milliseconds> max_pause = {}) {
+    const uint64_t ms = max_pause ? detail::ms(*max_pause) : 0;
+    return detail::get_nonzero(tenure_shards_migrate, get(), ranges, group,
+                               max_pause ? &ms : nullptr);
+  }
+  /// Rolls back a migration that has not cut over.
+  Result<void> abort(uint64_t migration) {
+    return detail::call(tenure_shards_abort, get(), migration);
+  }
+  /// Like Groups::wait(). Afterwards, this object's routing includes the result.
+  Result<void> wait(std::optional<uint64_t> migration, milliseconds timeout) const {
+    return detail::call(tenure_shards_wait, get(), migration.value_or(0), timeout);
+  }
+  /// Turns automatic load balancing on or off, or balances once.
+  Result<void> balance(BalanceMode mode) {
+    return detail::call(tenure_shards_balance, get(), static_cast<int32_t>(mode));
+  }
+  /// After a forced recovery, assigns shards to the group that has their data.
+  Result<void> assign(std::string_view ranges, std::string_view group) {
+    return detail::call(tenure_shards_assign, get(), ranges, group);
+  }
+  /// After a forced recovery, confirms and unfreezes the routing table.
+  Result<void> confirm() { return detail::call(tenure_shards_confirm, get()); }
+  /// @}
+
   /// @name Status reports, as JSON
   /// @{
-  Result<std::string> plan() const { return detail::get_text(tenure_shards_plan, get(), nullptr); }
-  Result<std::string> plan(const ShardCommand& command) const {
-    const auto nodes = detail::strings_to_c(command.nodes);
-    const tenure_shard_command raw = to_c(command, nodes);
-    return detail::get_text(tenure_shards_plan, get(), &raw);
+
+  /// Reports what the rebalancer would do. Changes nothing.
+  Result<std::string> plan(const PlanScenario& scenario = {}) const {
+    const auto servers = detail::strings_to_c(scenario.decommission);
+    return detail::get_text(tenure_shards_plan, get(), scenario.balance, servers.data(),
+                            servers.size());
   }
-  Result<std::string> groups() const { return detail::get_text(tenure_shards_groups, get()); }
-  Result<std::string> nodes() const { return detail::get_text(tenure_shards_nodes, get()); }
+  /// Reports what a group or a server is waiting for; by default, everything that is waiting.
+  Result<std::string> explain(std::optional<std::string_view> name = {}) const {
+    return detail::get_text(tenure_shards_explain, get(), name);
+  }
+  /// Reports what a migration is waiting for.
+  Result<std::string> explain(uint64_t migration) const {
+    return detail::get_text(tenure_shards_explain_migration, get(), migration);
+  }
+  /// Reports all shards with their owners.
+  Result<std::string> ranges() const { return detail::get_text(tenure_shards_ranges, get()); }
+  /// Reports the active and recently ended migrations.
   Result<std::string> migrations() const {
     return detail::get_text(tenure_shards_migrations, get());
-  }
-  Result<std::string> explain(std::string_view name = {}, uint64_t migration = 0) const {
-    return detail::get_text(tenure_shards_explain, get(), name, migration);
   }
   /// @}
 
@@ -435,9 +452,9 @@ class Shards {
     return detail::call(tenure_shards_read_index_receive, get(), response);
   }
   /// Returns a group's closed timestamp in Unix ms: all writes that started before that time have
-  /// finished. Returns 0 if the timestamp is unknown.
-  Result<uint64_t> closed_time(std::string_view group) const {
-    return detail::get<uint64_t>(tenure_shards_closed_time, get(), group);
+  /// finished. Returns std::nullopt if the timestamp is unknown.
+  Result<std::optional<uint64_t>> closed_time(std::string_view group) const {
+    return detail::get_nonzero(tenure_shards_closed_time, get(), group);
   }
 
   /// Shuts this node's replicas down gracefully. Primaries switch over first, and their successors
@@ -449,23 +466,6 @@ class Shards {
 
  private:
   explicit Shards(tenure_shards handle) noexcept : handle_(handle) {}
-  // The result borrows from both arguments.
-  static tenure_shard_command to_c(const ShardCommand& command,
-                                   const std::vector<tenure_bytes>& nodes) noexcept {
-    tenure_shard_command raw = command;
-    raw.group = detail::bytes(command.group);
-    raw.node = detail::bytes(command.node);
-    raw.replaces = detail::bytes(command.replaces);
-    raw.shards = detail::bytes(command.shards);
-    raw.first_primary = detail::bytes(command.first_primary);
-    raw.mode = static_cast<int32_t>(command.mode);
-    raw.durable = detail::toggle_to_c(command.durable);
-    raw.unclean_election = detail::toggle_to_c(command.unclean_election);
-    raw.trust_restarted_disks = detail::toggle_to_c(command.trust_restarted_disks);
-    raw.nodes = nodes.data();
-    raw.node_count = nodes.size();
-    return raw;
-  }
   detail::Handle<tenure_shards,
                  detail::close_and_free<tenure_shards, tenure_shards_close, tenure_shards_free>>
       handle_;

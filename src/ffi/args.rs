@@ -17,6 +17,11 @@ impl tenure_bytes {
     pub(super) fn of(bytes: &[u8]) -> tenure_bytes {
         tenure_bytes { ptr: bytes.as_ptr().cast(), len: bytes.len() }
     }
+
+    /// Returns whether an optional argument is omitted. An empty string that is not NULL is given.
+    pub(super) fn is_omitted(self) -> bool {
+        self.ptr.is_null() && self.len == 0
+    }
 }
 
 /// Borrows a byte string of at most `max` bytes.
@@ -47,6 +52,34 @@ pub(super) unsafe fn text<'a>(input: tenure_bytes, name: &str, max: usize) -> Re
     // SAFETY: guaranteed by the caller.
     let bytes = unsafe { bytes(input, name, max)? };
     std::str::from_utf8(bytes).map_err(|e| Error::invalid(name, e))
+}
+
+/// Like [`text`], for an argument that may be [omitted](tenure_bytes::is_omitted).
+///
+/// # Safety
+/// As [`bytes`].
+pub(super) unsafe fn optional_text<'a>(
+    input: tenure_bytes,
+    name: &str,
+    max: usize,
+) -> Result<Option<&'a str>> {
+    if input.is_omitted() {
+        return Ok(None);
+    }
+    // SAFETY: guaranteed by the caller.
+    unsafe { text(input, name, max) }.map(Some)
+}
+
+/// Reads a value, or returns `None` for NULL.
+///
+/// # Safety
+/// `input` must be NULL or readable.
+pub(super) unsafe fn optional_value<T: Copy>(input: *const T, name: &str) -> Result<Option<T>> {
+    if !input.is_aligned() {
+        return Err(invalid(name, "is misaligned"));
+    }
+    // SAFETY: guaranteed by the caller.
+    Ok(unsafe { input.as_ref() }.copied())
 }
 
 /// Borrows an array argument. `{NULL, 0}` is empty.

@@ -28,6 +28,8 @@ mod gate;
 mod gate_slow_path;
 mod granter;
 mod group_slow_path;
+#[cfg(feature = "cluster")]
+mod groups;
 mod guard;
 mod handover;
 mod hazard;
@@ -56,6 +58,8 @@ mod replica_host;
 mod replica_writes;
 #[cfg(feature = "cluster")]
 mod schedule;
+#[cfg(feature = "cluster")]
+mod servers;
 mod session;
 #[cfg(feature = "cluster")]
 mod shard_commands;

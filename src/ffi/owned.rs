@@ -92,6 +92,17 @@ impl TextOut {
         Ok(TextOut(out_text, OutParameter::optional(out_len, "out_len")?))
     }
 
+    /// Returns `None` if the caller does not want the result.
+    pub(super) fn optional(
+        out_text: *mut *mut c_char,
+        out_len: *mut usize,
+    ) -> Result<Option<TextOut>> {
+        if out_text.is_null() {
+            return Ok(None);
+        }
+        TextOut::new(out_text, out_len).map(Some)
+    }
+
     /// # Safety
     /// The out parameters must be writable.
     pub(super) unsafe fn put(self, value: &[u8]) -> Result<()> {

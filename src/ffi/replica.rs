@@ -8,7 +8,7 @@
 //!   tenure_replica_open(node, group, &host, &opts, &replica, &err);
 //!   tenure_replica_gate(replica, &gate, &err);
 //!   tenure_replica_start(replica, &err);
-//!   // Once per group: tenure_replica_create_group(), or the command `tenure group create`.
+//!   // Once per group: tenure_groups_create(), or the command `tenure group create`.
 //!
 //!   if (tenure_group_enter(gate, &permit) != TENURE_REASON_NONE) return redirect(client);
 //!   uint64_t offset = write(batch, permit.epoch);
@@ -17,8 +17,7 @@
 //!   else report_unknown_outcome(client);
 //! @endcode
 //!
-//! For other commands, such as adding a replica, use the API in tenure/shards.h, and open that
-//! API's handle without host callbacks.
+//! tenure/groups.h creates and administers groups.
 //!
 //! @warning Experimental: this API may change in any release.
 
@@ -26,28 +25,23 @@ use std::ffi::c_char;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::args::{OutParameter, options, out_of_range, reserved, text};
+use super::args::{OutParameter, optional_text, options, reserved, text};
 use super::base::{check_abi, tenure_bytes, tenure_error, tenure_pair};
 use super::gate::GATE_LAYOUT_ID;
+use super::groups::NAME_MAX;
 use super::guard::{guard_blocking, guard_on};
-use super::host_slot::{check_may_close, guard_free_with};
+use super::host_slot::{check_may_close, guard_free_with, in_host_callback};
 use super::node::{NodeObject, tenure_node};
 use super::owned::{Arena, OwnedOut, TextOut, json};
 use super::replica_host::{HostCallbacks, REPLICA_HOST_MIN_SIZE, tenure_replica_host};
-use super::schedule::{map_from_c, string_from_c, strings_from_c};
-use super::shards::{NAME_MAX, close_and_release};
+use super::schedule::{map_from_c, string_from_c};
 use super::table::{self, HandleObject};
 use crate::base::{Error, Result};
 use crate::gate::RawGroupGate;
-use crate::replication::{
-    GroupSpec, Replica, ReplicationMode, RouteCommand, ShardLocation, ShardOptions,
-};
+use crate::replication::{Replica, ReplicaOptions, ReplicaRole, RouteReplica, ShardLocation};
 
 /// Size of `tenure_replica_opts` in its first release.
-const REPLICA_OPTS_MIN_SIZE: usize = 88;
-
-/// Size of `tenure_group_opts` in its first release.
-const GROUP_OPTS_MIN_SIZE: usize = 56;
+const REPLICA_OPTS_MIN_SIZE: usize = 56;
 
 #[derive(Clone)]
 pub(super) struct ReplicaObject {
@@ -59,7 +53,7 @@ impl HandleObject for ReplicaObject {
     const TYPE: u8 = 26;
     const NAME: &'static str = "replica";
     fn poison(&self, reason: &str) {
-        self.replica.shards().poison_node(reason);
+        self.replica.poison_node(reason);
     }
 }
 
@@ -71,7 +65,8 @@ pub struct tenure_replica {
     pub id: u64,
 }
 
-/// Options of a replica. Durations are in ms.
+/// Options of a replica. Durations are in ms. What all servers must agree on is a setting of the
+/// group; see #tenure_group_spec.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_replica_opts {
@@ -85,74 +80,40 @@ pub struct tenure_replica_opts {
     pub labels: *const tenure_pair,
     /// Number of labels.
     pub label_count: usize,
-    /// TTL of a primary's lease, at most `session_ttl_ms`. Default: 2000.
-    pub lease_ttl_ms: u64,
-    /// The lag limit: how long a replica may be behind the primary before it is removed from the
-    /// in-sync set. 0 selects 1000 in `sync` mode and 5000 in `async` mode. In `sync` mode, a
-    /// lagging replica can delay writes for this long.
-    pub lag_ms: u64,
     /// Time within which a callback must succeed, including its retries after #TENURE_ERR_AGAIN.
     /// Default: 10000.
     pub callback_timeout_ms: u64,
-    /// A switchover is cancelled if the successor has not caught up within this time. Default:
-    /// 5000.
-    pub switchover_timeout_ms: u64,
     /// The addition of a replica is aborted if the new replica has been unreachable for this long.
     /// Default: 30000.
     pub unreachable_ms: u64,
-    /// A replica is replaced once its node has been without a session for this long.
-    /// Default: 300000.
-    pub replace_after_ms: u64,
 }
 
-/// When a group acknowledges a write.
+/// The role that this node's host currently has in a group.
 #[repr(i32)]
-pub enum tenure_replication_mode {
-    /// A write is acknowledged once all in-sync replicas have it. A failover loses no acknowledged
-    /// write.
-    Sync = 0,
-    /// A write is acknowledged immediately. A switchover loses nothing. A failover can lose the
-    /// latest writes, over a period of at most the lag limit plus one lease TTL.
-    Async = 1,
+pub enum tenure_replica_role {
+    /// The group does not exist, or has no replica on this node.
+    Unassigned = 0,
+    /// The host neither follows a primary nor is one.
+    Detached = 1,
+    /// The host follows a primary.
+    Replica = 2,
+    /// The host is the primary. Only a permit shows that it may write.
+    Primary = 3,
 }
 
-/// An optional boolean.
-#[repr(i32)]
-pub enum tenure_toggle {
-    /// Use the default, or keep the current value.
-    Default = 0,
-    /// True.
-    On = 1,
-    /// False.
-    Off = 2,
-}
-
-/// Definition of a new group.
+/// A replica of a group, and how to reach it.
 #[repr(C)]
 #[derive(Clone, Copy)]
-pub struct tenure_group_opts {
-    /// Size of this struct in bytes.
-    pub struct_size: u32,
-    /// A #tenure_replication_mode.
-    pub mode: i32,
-    /// Node IDs of the replicas, including the primary, in order of preference.
-    pub replicas: *const tenure_bytes,
-    /// Number of replicas.
-    pub replica_count: usize,
-    /// The replica that has the existing data. The other replicas replace their data with a copy of
-    /// this replica's data. If this field is empty, the group starts only once all replicas have
-    /// reported that they have no data.
-    pub first_primary: tenure_bytes,
-    /// Target number of replicas; 0 for `replica_count`.
-    pub size: u32,
-    /// Minimum number of in-sync replicas for writes in `sync` mode; 0 for half of `size`, rounded
-    /// up.
-    pub min_in_sync: u32,
-    /// A #tenure_toggle: whether replicas confirm and report only what they have persisted. The
-    /// default is on in `sync` mode and off in `async` mode.
-    pub durable: i32,
-    /// Must be 0.
-    pub reserved: u32,
+pub struct tenure_route_replica {
+    /// Node ID.
+    pub node: tenure_bytes,
+    /// Address at which clients reach the replica.
+    pub address: tenure_bytes,
+    /// Whether the replica is in the in-sync set, and has caught up since its last restart,
+    /// resynchronization or rollback. Such a replica may serve reads.
+    pub in_sync: bool,
+    /// Whether the replica's node has a session and gossip does not report the node as unreachable.
+    pub is_reachable: bool,
 }
 
 /// The primary of a group.
@@ -226,29 +187,6 @@ pub unsafe extern "C" fn tenure_replica_start(
     guard_on(replica.id, err, |r: &ReplicaObject| r.replica.start())
 }
 
-/// Creates the replica's group. This needs the `admin` permission. Repeating the call with the same
-/// options succeeds, unless the group's replicas or settings have changed since.
-///
-/// @param replica Replica handle.
-/// @param opts Definition of the group.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_INVALID_ARGUMENT if one of the replicas has not yet registered (see
-///   tenure_replica_start()); the errors of tenure_shards_execute(). Otherwise #TENURE_OK or a
-///   common error.
-/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_replica_create_group(
-    replica: tenure_replica,
-    opts: *const tenure_group_opts,
-    err: *mut tenure_error,
-) -> i32 {
-    guard_blocking(replica.id, err, |r: ReplicaObject| {
-        // SAFETY: guaranteed by the caller.
-        let group = unsafe { group_from_c(r.replica.group(), opts)? };
-        r.replica.shards().execute(RouteCommand::CreateGroup(group).into()).map(drop)
-    })
-}
-
 /// Returns the group's gate, for the inline functions of tenure/group_permit.h. The gate admits
 /// writes only while this node is the primary.
 ///
@@ -297,6 +235,52 @@ pub unsafe extern "C" fn tenure_replica_primary(
     })
 }
 
+/// Returns this node's role in the group, for display. To decide whether a write may proceed,
+/// request a permit instead.
+///
+/// @param replica Replica handle.
+/// @param out_role Receives a #tenure_replica_role.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_replica_role_of(
+    replica: tenure_replica,
+    out_role: *mut i32,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(replica.id, err, |r: &ReplicaObject| {
+        let out = OutParameter::required(out_role, "out_role")?;
+        let role = role_to_c(r.replica.role()?);
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.set(role as i32) };
+        Ok(())
+    })
+}
+
+/// Returns the group's other replicas. The result comes from a local copy of the group's state that
+/// may be stale.
+///
+/// @param replica Replica handle.
+/// @param out_peers Receives the array, or NULL if it is empty. Free it with tenure_free().
+/// @param out_count Receives the number of elements.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_replica_peers(
+    replica: tenure_replica,
+    out_peers: *mut *mut tenure_route_replica,
+    out_count: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(replica.id, err, |r: &ReplicaObject| {
+        let out = OwnedOut::list(out_peers, "out_peers", out_count)?;
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.put(r.replica.peers()?, replica_to_c) }
+    })
+}
+
 /// Reports the group's status as a JSON object, with each replica's position, lag and errors.
 ///
 /// @param replica Replica handle.
@@ -324,7 +308,7 @@ pub unsafe extern "C" fn tenure_replica_status(
 /// lost.
 ///
 /// @param replica Replica handle.
-/// @param to Node ID of the successor, or empty for any in-sync replica.
+/// @param to Node ID of the successor, or `{NULL, 0}` for any in-sync replica.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param out_text Receives the new primary's node ID. Free it with tenure_free(). May be NULL.
 /// @param out_len Receives its length in bytes, without the NUL. May be NULL.
@@ -344,9 +328,12 @@ pub unsafe extern "C" fn tenure_replica_resign(
     err: *mut tenure_error,
 ) -> i32 {
     guard_blocking(replica.id, err, |r: ReplicaObject| {
-        let resign = |to: Option<&str>| r.replica.resign(to, Duration::from_millis(timeout_ms));
+        let out = TextOut::optional(out_text, out_len)?;
         // SAFETY: guaranteed by the caller.
-        unsafe { switch_over(to, out_text, out_len, resign) }
+        let to = unsafe { optional_text(to, "to", NAME_MAX)? };
+        let primary = r.replica.resign(to, Duration::from_millis(timeout_ms))?;
+        // SAFETY: guaranteed by the caller.
+        out.map_or(Ok(()), |out| unsafe { out.put(primary.as_bytes()) })
     })
 }
 
@@ -388,8 +375,32 @@ pub unsafe extern "C" fn tenure_replica_close(
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_replica_free(replica: tenure_replica) {
     guard_free_with(replica.id, |r: ReplicaObject| {
-        close_and_release(r.replica.shards(), Some(&r.callbacks));
+        if in_host_callback() {
+            // `join` would wait for this thread itself.
+            drop(r.replica.close(Duration::ZERO));
+        } else {
+            r.replica.join();
+        }
+        r.callbacks.host.release();
     });
+}
+
+pub(super) fn role_to_c(role: ReplicaRole) -> tenure_replica_role {
+    match role {
+        ReplicaRole::Unassigned => tenure_replica_role::Unassigned,
+        ReplicaRole::Detached => tenure_replica_role::Detached,
+        ReplicaRole::Replica => tenure_replica_role::Replica,
+        ReplicaRole::Primary => tenure_replica_role::Primary,
+    }
+}
+
+pub(super) fn replica_to_c(arena: &mut Arena, replica: RouteReplica) -> tenure_route_replica {
+    tenure_route_replica {
+        node: arena.bytes(replica.node),
+        address: arena.bytes(replica.address),
+        in_sync: replica.in_sync,
+        is_reachable: replica.is_reachable,
+    }
 }
 
 pub(super) fn location_to_c(arena: &mut Arena, location: ShardLocation) -> tenure_location {
@@ -401,82 +412,20 @@ pub(super) fn location_to_c(arena: &mut Arena, location: ShardLocation) -> tenur
     }
 }
 
-/// Runs a switchover to `to`, and writes the new primary's node ID to `out_text` unless that is
-/// NULL.
-///
-/// # Safety
-/// `to` must satisfy [`text`], and the out parameters must be NULL or writable.
-pub(super) unsafe fn switch_over(
-    to: tenure_bytes,
-    out_text: *mut *mut c_char,
-    out_len: *mut usize,
-    run: impl FnOnce(Option<&str>) -> Result<String>,
-) -> Result<()> {
-    let out = (!out_text.is_null()).then(|| TextOut::new(out_text, out_len)).transpose()?;
-    // SAFETY: guaranteed by the caller.
-    let to = unsafe { text(to, "to", NAME_MAX)? };
-    let primary = run(Some(to).filter(|to| !to.is_empty()))?;
-    // SAFETY: guaranteed by the caller.
-    out.map_or(Ok(()), |out| unsafe { out.put(primary.as_bytes()) })
-}
-
-pub(super) fn mode_from_c(mode: i32) -> Result<ReplicationMode> {
-    match mode {
-        _ if mode == tenure_replication_mode::Sync as i32 => Ok(ReplicationMode::Sync),
-        _ if mode == tenure_replication_mode::Async as i32 => Ok(ReplicationMode::Async),
-        _ => Err(out_of_range("mode", mode.into())),
-    }
-}
-
-pub(super) fn toggle_from_c(toggle: i32, name: &str) -> Result<Option<bool>> {
-    match toggle {
-        _ if toggle == tenure_toggle::Default as i32 => Ok(None),
-        _ if toggle == tenure_toggle::On as i32 => Ok(Some(true)),
-        _ if toggle == tenure_toggle::Off as i32 => Ok(Some(false)),
-        _ => Err(out_of_range(name, toggle.into())),
-    }
-}
-
 /// # Safety
 /// As [`options`].
-unsafe fn group_from_c(name: &str, opts: *const tenure_group_opts) -> Result<GroupSpec> {
-    // SAFETY: guaranteed by the caller.
-    unsafe {
-        let o = options(opts, "opts", GROUP_OPTS_MIN_SIZE)?;
-        let o = o.ok_or_else(|| Error::invalid("opts", "is NULL"))?;
-        reserved("opts", &[u64::from(o.reserved)])?;
-        Ok(GroupSpec {
-            name: name.to_owned(),
-            replicas: strings_from_c(o.replicas, o.replica_count, "opts.replicas")?,
-            size: o.size,
-            min_in_sync: o.min_in_sync,
-            mode: mode_from_c(o.mode)?,
-            durable: toggle_from_c(o.durable, "opts.durable")?,
-            primary: string_from_c(o.first_primary, "opts.first_primary")?,
-            ranges: Vec::new(),
-        })
-    }
-}
-
-/// # Safety
-/// As [`options`].
-unsafe fn options_from_c(opts: *const tenure_replica_opts) -> Result<ShardOptions> {
+unsafe fn options_from_c(opts: *const tenure_replica_opts) -> Result<ReplicaOptions> {
     // SAFETY: guaranteed by the caller.
     unsafe {
         let Some(o) = options(opts, "opts", REPLICA_OPTS_MIN_SIZE)? else {
-            return Ok(ShardOptions::default());
+            return Ok(ReplicaOptions::default());
         };
         reserved("opts", &[u64::from(o.reserved0)])?;
-        Ok(ShardOptions {
+        Ok(ReplicaOptions {
             address: string_from_c(o.address, "opts.address")?,
             labels: map_from_c(o.labels, o.label_count, "opts.labels")?,
-            lease_ttl_ms: o.lease_ttl_ms,
-            lag_ms: o.lag_ms,
-            callback_timeout_ms: o.callback_timeout_ms,
-            switchover_timeout_ms: o.switchover_timeout_ms,
-            unreachable_ms: o.unreachable_ms,
-            replace_after_ms: o.replace_after_ms,
-            ..ShardOptions::default()
+            callback_timeout: Duration::from_millis(o.callback_timeout_ms),
+            unreachable: Duration::from_millis(o.unreachable_ms),
         })
     }
 }

@@ -3,13 +3,13 @@
 use std::ffi::c_void;
 use std::sync::Arc;
 
-use super::args::{borrow, reserved};
+use super::args::{borrow, out_of_range, reserved};
 use super::base::{tenure_bytes, tenure_error};
 use super::callback::{HostCallback, host_call, require_functions};
 use super::host_slot::HostSlot;
 use super::shard_host::tenure_shard_host;
 use crate::base::{Error, Result, Status};
-use crate::replication::{LogPosition, ReplicaHost, ReplicaPosition, Upstream};
+use crate::replication::{LogPosition, ReplicaHost, ReplicaPosition, ReplicationMode, Upstream};
 
 pub(super) const REPLICA_HOST_MIN_SIZE: usize = size_of::<tenure_replica_host>();
 
@@ -17,6 +17,7 @@ pub(super) const REPLICA_HOST_MIN_SIZE: usize = size_of::<tenure_replica_host>()
 /// a `tenure_shard_host` whose shard callbacks are NULL.
 pub(super) struct HostCallbacks {
     pub(super) host: Arc<HostSlot<tenure_shard_host>>,
+    modes: Vec<ReplicationMode>,
 }
 
 /// A position in the host's log. Positions are ordered by epoch, then by offset.
@@ -39,6 +40,17 @@ impl From<LogPosition> for tenure_log_position {
     fn from(position: LogPosition) -> tenure_log_position {
         tenure_log_position { epoch: position.epoch, offset: position.offset }
     }
+}
+
+/// When a group acknowledges a write. Each mode is one bit.
+#[repr(i32)]
+pub enum tenure_replication_mode {
+    /// A write is acknowledged once all in-sync replicas have it. A failover loses no acknowledged
+    /// write.
+    Sync = 1,
+    /// A write is acknowledged immediately. A switchover loses nothing. A failover can lose the
+    /// latest writes, over a period of at most the lag limit plus one lease TTL.
+    Async = 2,
 }
 
 /// What a replica knows about its log.
@@ -151,8 +163,9 @@ pub type tenure_promote_fn = Option<
 pub struct tenure_replica_host {
     /// Size of this struct in bytes.
     pub struct_size: u32,
-    /// Must be 0.
-    pub reserved0: u32,
+    /// Required: the #tenure_replication_mode values that the host supports, combined with `|`.
+    /// Only a host that calls tenure_replica_confirmed() supports #TENURE_REPLICATION_MODE_SYNC.
+    pub modes: u32,
     /// Passed to every callback.
     pub user: *mut c_void,
     /// Required.
@@ -172,7 +185,7 @@ impl From<tenure_replica_host> for tenure_shard_host {
     fn from(host: tenure_replica_host) -> tenure_shard_host {
         tenure_shard_host {
             struct_size: size_of::<tenure_shard_host>() as u32,
-            reserved0: host.reserved0,
+            modes: host.modes,
             user: host.user,
             position: host.position,
             follow: host.follow,
@@ -199,7 +212,7 @@ impl HostCallbacks {
         open: impl FnOnce(Arc<HostCallbacks>) -> Result<()>,
     ) -> Result<()> {
         reserved("host", &input.reserved)?;
-        reserved("host", &[u64::from(input.reserved0)])?;
+        let modes = modes_from_c(input.modes)?;
         let functions = [
             ("position", input.position.is_some()),
             ("follow", input.follow.is_some()),
@@ -207,11 +220,27 @@ impl HostCallbacks {
         ];
         require_functions("host", &functions)?;
         let host = HostCallback::new(input, input.user, input.free);
-        HostSlot::register(host, |slot| open(Arc::new(HostCallbacks { host: slot.clone() })))
+        HostSlot::register(host, |slot| open(Arc::new(HostCallbacks { host: slot.clone(), modes })))
     }
 }
 
+fn modes_from_c(bits: u32) -> Result<Vec<ReplicationMode>> {
+    let bit = |mode: &ReplicationMode| match mode {
+        ReplicationMode::Sync => tenure_replication_mode::Sync as u32,
+        ReplicationMode::Async => tenure_replication_mode::Async as u32,
+    };
+    let known: u32 = ReplicationMode::ALL.iter().map(bit).sum();
+    if bits & !known != 0 {
+        return Err(out_of_range("host.modes", bits.into()));
+    }
+    Ok(ReplicationMode::ALL.iter().copied().filter(|mode| bits & bit(mode) != 0).collect())
+}
+
 impl ReplicaHost for HostCallbacks {
+    fn modes(&self) -> Vec<ReplicationMode> {
+        self.modes.clone()
+    }
+
     fn position(&self, group: &str) -> Result<ReplicaPosition> {
         use tenure_position_kind as Kind;
         let struct_size = size_of::<tenure_position>() as u32;

@@ -138,8 +138,8 @@ pub type tenure_shard_load_fn =
 pub struct tenure_shard_host {
     /// Size of this struct in bytes.
     pub struct_size: u32,
-    /// Must be 0.
-    pub reserved0: u32,
+    /// As in #tenure_replica_host.
+    pub modes: u32,
     /// Passed to every callback.
     pub user: *mut c_void,
     /// See #tenure_position_fn. While the node belongs to no group, `group` is empty. In that case,

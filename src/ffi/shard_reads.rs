@@ -9,11 +9,13 @@ use std::time::Duration;
 
 use super::args::{OutParameter, bytes, text};
 use super::base::{tenure_bytes, tenure_error};
+use super::groups::NAME_MAX;
 use super::guard::guard_clone;
 use super::log::check_may_block;
 use super::owned::TextOut;
 use super::replica_host::tenure_log_position;
-use super::shards::{NAME_MAX, ShardsObject, tenure_shards};
+use super::shards::{ShardsObject, tenure_shards};
+use crate::base::LocalTime;
 use crate::replication::{LogPosition, ReadDecision, ReadLevel, ReadTicket};
 
 const MESSAGE_MAX: usize = 4 << 20;
@@ -218,7 +220,7 @@ pub unsafe extern "C" fn tenure_shards_closed_time(
         // SAFETY: guaranteed by the caller.
         let closed = s.0.closed_time(unsafe { text(group, "group", NAME_MAX)? })?;
         // SAFETY: guaranteed by the caller.
-        unsafe { out.set(closed) };
+        unsafe { out.set(closed.unwrap_or(0)) };
         Ok(())
     })
 }
@@ -230,7 +232,7 @@ impl From<ReadTicket> for tenure_read {
             ReadLevel::Bounded(bound) => bound.as_micros().max(1) as u64,
             ReadLevel::Eventual => EVENTUAL,
         };
-        tenure_read { started_us: read.started_us, bound_us }
+        tenure_read { started_us: read.started.as_micros(), bound_us }
     }
 }
 
@@ -241,6 +243,6 @@ impl From<tenure_read> for ReadTicket {
             EVENTUAL => ReadLevel::Eventual,
             us => ReadLevel::Bounded(Duration::from_micros(us)),
         };
-        ReadTicket { started_us: read.started_us, level }
+        ReadTicket { started: LocalTime::from_micros(read.started_us), level }
     }
 }

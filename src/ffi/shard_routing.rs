@@ -2,28 +2,16 @@
 
 use std::time::Duration;
 
-use super::args::OutParameter;
+use super::args::{OutParameter, text};
 use super::base::{tenure_bytes, tenure_error};
+use super::groups::NAME_MAX;
 use super::guard::{guard_blocking, guard_clone, guard_on};
 use super::owned::{Arena, OwnedOut};
-use super::replica::{location_to_c, tenure_location};
+use super::replica::{
+    location_to_c, replica_to_c, role_to_c, tenure_location, tenure_route_replica,
+};
 use super::shards::{ShardsObject, tenure_shards};
-use crate::replication::{Redirect, RouteGroup, RouteRange, RouteReplica, Routing};
-
-/// A replica, in a #tenure_routing.
-#[repr(C)]
-#[derive(Clone, Copy)]
-pub struct tenure_route_replica {
-    /// Node ID.
-    pub node: tenure_bytes,
-    /// Address at which clients reach the replica.
-    pub address: tenure_bytes,
-    /// Whether the replica is in the in-sync set, and has caught up since its last restart,
-    /// resynchronization or rollback. Such a replica may serve reads.
-    pub in_sync: bool,
-    /// Whether the replica's node has a session and gossip does not report the node as unreachable.
-    pub is_reachable: bool,
-}
+use crate::replication::{Redirect, RouteGroup, RouteRange, Routing};
 
 /// A group, in a #tenure_routing.
 #[repr(C)]
@@ -198,6 +186,58 @@ pub unsafe extern "C" fn tenure_shards_wait_routing(
     })
 }
 
+/// Like tenure_replica_role_of(), for one of this node's groups.
+///
+/// @param shards Shards handle.
+/// @param group Group name.
+/// @param out_role Receives a #tenure_replica_role.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_role_of(
+    shards: tenure_shards,
+    group: tenure_bytes,
+    out_role: *mut i32,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(shards.id, err, |s: &ShardsObject| {
+        let out = OutParameter::required(out_role, "out_role")?;
+        // SAFETY: guaranteed by the caller.
+        let group = unsafe { text(group, "group", NAME_MAX)? };
+        let role = role_to_c(s.0.role(group)?);
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.set(role as i32) };
+        Ok(())
+    })
+}
+
+/// Like tenure_replica_peers(), for one of this node's groups.
+///
+/// @param shards Shards handle.
+/// @param group Group name.
+/// @param out_peers Receives the array, or NULL if it is empty. Free it with tenure_free().
+/// @param out_count Receives the number of elements.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_peers(
+    shards: tenure_shards,
+    group: tenure_bytes,
+    out_peers: *mut *mut tenure_route_replica,
+    out_count: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(shards.id, err, |s: &ShardsObject| {
+        let out = OwnedOut::list(out_peers, "out_peers", out_count)?;
+        // SAFETY: guaranteed by the caller.
+        let group = unsafe { text(group, "group", NAME_MAX)? };
+        // SAFETY: guaranteed by the caller.
+        unsafe { out.put(s.0.peers(group)?, replica_to_c) }
+    })
+}
+
 fn routing_to_c(arena: &mut Arena, routing: Routing) -> tenure_routing {
     let (ranges, range_count) = arena.list(routing.ranges, |_, RouteRange { shards, group }| {
         tenure_route_range { first: shards.first, last: shards.last, group }
@@ -210,18 +250,9 @@ fn group_to_c(arena: &mut Arena, group: RouteGroup) -> tenure_route_group {
     let (replicas, replica_count) = arena.list(group.replicas, replica_to_c);
     tenure_route_group {
         name: arena.bytes(group.name),
-        epoch: group.epoch,
+        epoch: group.epoch.unwrap_or(0),
         primary: group.primary.unwrap_or(usize::MAX),
         replicas,
         replica_count,
-    }
-}
-
-fn replica_to_c(arena: &mut Arena, replica: RouteReplica) -> tenure_route_replica {
-    tenure_route_replica {
-        node: arena.bytes(replica.node),
-        address: arena.bytes(replica.address),
-        in_sync: replica.in_sync,
-        is_reachable: replica.is_reachable,
     }
 }

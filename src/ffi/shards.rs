@@ -1,6 +1,7 @@
 //! Shards that migrate between replica groups: host callbacks, commands, routing and replica reads.
 //! See docs/guides/shards.md. The write path is in tenure/route.h, and failover without shards in
-//! tenure/replica.h.
+//! tenure/replica.h. tenure/groups.h administers the groups, and its rules also apply to the
+//! functions that administer shards.
 //!
 //! A shard is a subset of the keys. A group is a primary and its replicas. A migration copies
 //! shards to another group, and ends with a cutover, which makes that group the owner. Writes to
@@ -13,9 +14,10 @@ use std::mem::offset_of;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::args::{OutParameter, options, sized, text};
+use super::args::{OutParameter, optional_text, options, sized, text};
 use super::base::{check_abi, tenure_bytes, tenure_error, tenure_pair};
 use super::gate::GATE_LAYOUT_ID;
+use super::groups::NAME_MAX;
 use super::guard::{guard_blocking, guard_on};
 use super::host_slot::{check_may_close, guard_free_with, in_host_callback};
 use super::node::{NodeObject, tenure_node};
@@ -30,9 +32,7 @@ use crate::gate::{ROUTE_GATE_BITS, RawGroupGate, RouteCells, RouteState};
 use crate::replication::{LoadWeights, ShardHost, ShardOptions, Shards};
 
 /// Size of `tenure_shards_opts` in its first release.
-const SHARDS_OPTS_MIN_SIZE: usize = 176;
-
-pub(super) const NAME_MAX: usize = 1024;
+const SHARDS_OPTS_MIN_SIZE: usize = 144;
 
 #[derive(Clone)]
 pub(super) struct ShardsObject(pub(super) Shards, Option<Arc<HostCallbacks>>);
@@ -67,8 +67,6 @@ pub struct tenure_shards_opts {
     pub labels: *const tenure_pair,
     /// Number of labels.
     pub label_count: usize,
-    /// TTL of a primary's lease, at most `session_ttl_ms`. Default: 2000.
-    pub lease_ttl_ms: u64,
     /// Maximum write pause of the first cutover attempt. Default: 200.
     pub pause_ms: u64,
     /// Maximum write pause of later cutover attempts. If this value is lower than `pause_ms`, then
@@ -78,15 +76,8 @@ pub struct tenure_shards_opts {
     pub abort_after_ms: u64,
     /// A migration is aborted after its target is unreachable for this long. Default: 30000.
     pub unreachable_ms: u64,
-    /// See #tenure_replica_opts.
-    pub lag_ms: u64,
     /// See #tenure_replica_opts. Default: 10000.
     pub callback_timeout_ms: u64,
-    /// See #tenure_replica_opts. Default: 5000.
-    pub switchover_timeout_ms: u64,
-    /// A node's replicas are replaced once the node has been without a session for this long.
-    /// Default: 300000.
-    pub replace_after_ms: u64,
     /// Interval of load reports and rebalancing. Default: 30000.
     pub balance_ms: u64,
     /// Imbalance above which rebalancing starts, as a fraction of the mean load. Default: 0.2.
@@ -118,7 +109,7 @@ pub struct tenure_shards_opts {
 
 /// Opens the node's shards. If `host` is given, the node can store replicas after you call
 /// tenure_shards_start(). No callback runs before tenure_shards_start(). If `host` is NULL, the
-/// handle can only execute commands and queries.
+/// handle can only administer shards and read the routing table.
 ///
 /// @param node Node handle.
 /// @param host The callbacks, or NULL. On success the library owns `host->user` until it calls
@@ -201,20 +192,17 @@ pub unsafe extern "C" fn tenure_shards_close(
 ///   nothing in a forked child.
 #[unsafe(no_mangle)]
 pub extern "C" fn tenure_shards_free(shards: tenure_shards) {
-    guard_free_with(shards.id, |s: ShardsObject| close_and_release(&s.0, s.1.as_deref()));
-}
-
-/// Closes the shards without a switchover, and stops calling the host's callbacks.
-pub(super) fn close_and_release(shards: &Shards, callbacks: Option<&HostCallbacks>) {
-    if in_host_callback() {
-        // This thread is running a callback, so `join` would wait for the thread itself.
-        drop(shards.close(Duration::ZERO));
-    } else {
-        shards.join();
-    }
-    if let Some(callbacks) = callbacks {
-        callbacks.host.release();
-    }
+    guard_free_with(shards.id, |s: ShardsObject| {
+        if in_host_callback() {
+            // `join` would wait for this thread itself.
+            drop(s.0.close(Duration::ZERO));
+        } else {
+            s.0.join();
+        }
+        if let Some(callbacks) = &s.1 {
+            callbacks.host.release();
+        }
+    });
 }
 
 /// Returns the routing table for the inline functions of tenure/route.h, after checking that those
@@ -273,152 +261,45 @@ pub unsafe extern "C" fn tenure_shards_gate_abi(
         check_abi("gate layout", gate_layout, GATE_LAYOUT_ID)?;
         let out = OutParameter::required(out_gate, "out_gate")?;
         // SAFETY: guaranteed by the caller.
-        let gate = s.0.gate(unsafe { name(group, "group")? })?;
+        let gate = s.0.gate(unsafe { text(group, "group", NAME_MAX)? })?;
         // SAFETY: guaranteed by the caller.
         unsafe { out.set(gate.into()) };
         Ok(())
     })
 }
 
-/// Waits until this node sees that a migration has ended.
+/// Like tenure_groups_switchover(), but must be called on the primary. The primary only gives up
+/// its own lease, so the call needs no `admin` permission.
 ///
 /// @param shards Shards handle.
-/// @param id Migration ID from tenure_shards_execute(). If the ID is 0, the call succeeds
-///   immediately.
+/// @param group Group name.
+/// @param to Node ID of the successor, or `{NULL, 0}` for any in-sync replica.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+/// @param out_text Receives the new primary's node ID. Free it with tenure_free(). May be NULL.
+/// @param out_len Receives the length of the node ID in bytes, without the NUL. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_CANCELLED if the migration was aborted; #TENURE_ERR_TIMEOUT, with the
-///   migration's current step in the message. Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_NOT_HOLDER if this node is not the group's primary; the errors of
+///   tenure_groups_switchover(). Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_wait(
+pub unsafe extern "C" fn tenure_shards_resign(
     shards: tenure_shards,
-    id: u64,
+    group: tenure_bytes,
+    to: tenure_bytes,
     timeout_ms: u64,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
     err: *mut tenure_error,
 ) -> i32 {
     guard_blocking(shards.id, err, |s: ShardsObject| {
-        s.0.wait(id, Duration::from_millis(timeout_ms))
-    })
-}
-
-/// Waits until an evacuated node has no primaries, or until a node's decommission is complete.
-///
-/// @param shards Shards handle.
-/// @param node Node ID.
-/// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_TIMEOUT, with the remaining groups in the message. Otherwise #TENURE_OK or a
-///   common error.
-/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_wait_node(
-    shards: tenure_shards,
-    node: tenure_bytes,
-    timeout_ms: u64,
-    err: *mut tenure_error,
-) -> i32 {
-    guard_blocking(shards.id, err, |s: ShardsObject| {
+        let out = TextOut::optional(out_text, out_len)?;
         // SAFETY: guaranteed by the caller.
-        s.0.wait_node(unsafe { name(node, "node")? }, Duration::from_millis(timeout_ms))
-    })
-}
-
-/// Reports the groups as a JSON array, with each replica's position, lag and errors.
-///
-/// @param shards Shards handle.
-/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
-/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
-/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_groups(
-    shards: tenure_shards,
-    out_text: *mut *mut c_char,
-    out_len: *mut usize,
-    err: *mut tenure_error,
-) -> i32 {
-    // SAFETY: guaranteed by the caller.
-    unsafe { report_json(shards, ("groups", tenure_bytes::EMPTY, 0), out_text, out_len, err) }
-}
-
-/// Reports the nodes as a JSON array.
-///
-/// @param shards Shards handle.
-/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
-/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
-/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_nodes(
-    shards: tenure_shards,
-    out_text: *mut *mut c_char,
-    out_len: *mut usize,
-    err: *mut tenure_error,
-) -> i32 {
-    // SAFETY: guaranteed by the caller.
-    unsafe { report_json(shards, ("nodes", tenure_bytes::EMPTY, 0), out_text, out_len, err) }
-}
-
-/// Reports the active and recently ended migrations as a JSON object.
-///
-/// @param shards Shards handle.
-/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
-/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
-/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_migrations(
-    shards: tenure_shards,
-    out_text: *mut *mut c_char,
-    out_len: *mut usize,
-    err: *mut tenure_error,
-) -> i32 {
-    // SAFETY: guaranteed by the caller.
-    unsafe { report_json(shards, ("migrations", tenure_bytes::EMPTY, 0), out_text, out_len, err) }
-}
-
-/// Reports why groups, nodes or migrations are not making progress, as a JSON array.
-///
-/// @param shards Shards handle.
-/// @param name A group or node, or empty for all.
-/// @param migration A migration ID, or 0 for all.
-/// @param out_text Receives the NUL-terminated result. Free it with tenure_free().
-/// @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
-/// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
-/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_shards_explain(
-    shards: tenure_shards,
-    name: tenure_bytes,
-    migration: u64,
-    out_text: *mut *mut c_char,
-    out_len: *mut usize,
-    err: *mut tenure_error,
-) -> i32 {
-    // SAFETY: guaranteed by the caller.
-    unsafe { report_json(shards, ("explain", name, migration), out_text, out_len, err) }
-}
-
-/// Runs `Shards::query`, and returns the JSON result to the C caller.
-///
-/// # Safety
-/// `subject` must satisfy [`text`], and the out parameters must be writable.
-unsafe fn report_json(
-    shards: tenure_shards,
-    (query, subject, number): (&str, tenure_bytes, u64),
-    out_text: *mut *mut c_char,
-    out_len: *mut usize,
-    err: *mut tenure_error,
-) -> i32 {
-    guard_blocking(shards.id, err, |s: ShardsObject| {
-        let out = TextOut::new(out_text, out_len)?;
+        let group = unsafe { text(group, "group", NAME_MAX)? };
         // SAFETY: guaranteed by the caller.
-        unsafe { out.put(s.0.query(query, name(subject, "name")?, number)?.as_bytes()) }
+        let to = unsafe { optional_text(to, "to", NAME_MAX)? };
+        let primary = s.0.resign(group, to, Duration::from_millis(timeout_ms))?;
+        // SAFETY: guaranteed by the caller.
+        out.map_or(Ok(()), |out| unsafe { out.put(primary.as_bytes()) })
     })
 }
 
@@ -447,25 +328,21 @@ unsafe fn options_from_c(opts: *const tenure_shards_opts) -> Result<ShardOptions
             address: string_from_c(o.address, "opts.address")?,
             labels: map_from_c(o.labels, o.label_count, "opts.labels")?,
             weight: o.weight,
-            max_groups: o.max_groups,
-            max_ranges: o.max_ranges,
-            lease_ttl_ms: o.lease_ttl_ms,
+            max_groups: (o.max_groups != 0).then_some(o.max_groups),
+            max_ranges: (o.max_ranges != 0).then_some(o.max_ranges),
             copies: o.copies as usize,
-            pause_ms: o.pause_ms,
-            pause_max_ms: o.pause_max_ms,
-            abort_after_ms: o.abort_after_ms,
-            unreachable_ms: o.unreachable_ms,
-            lag_ms: o.lag_ms,
-            callback_timeout_ms: o.callback_timeout_ms,
-            switchover_timeout_ms: o.switchover_timeout_ms,
-            replace_after_ms: o.replace_after_ms,
+            pause: Duration::from_millis(o.pause_ms),
+            pause_max: Duration::from_millis(o.pause_max_ms),
+            abort_after: Duration::from_millis(o.abort_after_ms),
+            unreachable: Duration::from_millis(o.unreachable_ms),
+            callback_timeout: Duration::from_millis(o.callback_timeout_ms),
             balance_weights: LoadWeights {
                 bytes: o.balance_weight_bytes,
                 requests: o.balance_weight_requests,
                 cpu: o.balance_weight_cpu,
                 count: o.balance_weight_count,
             },
-            balance_ms: o.balance_ms,
+            balance_interval: Duration::from_millis(o.balance_ms),
             balance_start: o.balance_start,
             balance_stop: o.balance_stop,
             balance_max_migrations: o.balance_max_migrations,
@@ -473,11 +350,4 @@ unsafe fn options_from_c(opts: *const tenure_shards_opts) -> Result<ShardOptions
             balance_cpu: o.balance_cpu,
         })
     }
-}
-
-/// # Safety
-/// As [`text`].
-unsafe fn name<'a>(input: tenure_bytes, argument: &str) -> Result<&'a str> {
-    // SAFETY: guaranteed by the caller.
-    unsafe { text(input, argument, NAME_MAX) }
 }

@@ -7,7 +7,7 @@ use crate::root;
 
 /// Each generated header, the headers it includes, and its modules in `src/ffi`. The first module's
 /// comment becomes the header's introduction.
-const HEADERS: [(&str, &str, &str); 17] = [
+const HEADERS: [(&str, &str, &str); 18] = [
     ("base", "", "base status error owned log inject"),
     ("reason", "", "reason"),
     ("node", "base reason", "node event"),
@@ -22,7 +22,8 @@ const HEADERS: [(&str, &str, &str); 17] = [
     ("cluster", "node", "cluster peers ops statements"),
     ("orchestrator", "lock_service", "orchestrator schedule orchestrator_host task"),
     ("themis", "orchestrator", "themis"),
-    ("replica", "group_permit node", "replica replica_host replica_writes"),
+    ("groups", "node", "groups servers"),
+    ("replica", "group_permit groups", "replica replica_host replica_writes"),
     (
         "shards",
         "replica route",
@@ -33,7 +34,7 @@ const HEADERS: [(&str, &str, &str); 17] = [
 
 /// Structs that the caller initializes, besides those named `*_opts`.
 const INITIALIZED: &str = "heartbeat heartbeat_reply gate_state lock_service schedule task_spec \
-    task_info replica_host shard_host shard_command catalog_step catalog_committed catalog_object";
+    task_info replica_host shard_host group_spec catalog_step catalog_committed catalog_object";
 
 const GENERATED: &str = "Generated from src/ffi by `make fix`. Do not edit.";
 
@@ -164,7 +165,8 @@ fn umbrella() -> String {
     format!(
         "/* {GENERATED} */\n/**\n * @file\n * The complete C API. \
          tenure/base.h describes its conventions.\n *\n \
-         * The orchestrator, ThemisDB, replica, shards and catalog headers are experimental.\n \
+         * The orchestrator, ThemisDB, groups, replica, shards and catalog headers are \
+         experimental.\n \
          * All others are stable.\n \
          */\n#ifndef TENURE_H\n#define TENURE_H\n\n{includes}\n#endif /* TENURE_H */\n"
     )
@@ -320,20 +322,17 @@ fn initializers_have_the_defaults_of_the_core() {
     let w = o.balance_weights;
     let times = (
         o.weight,
-        o.lease_ttl_ms,
-        o.pause_ms,
-        o.pause_max_ms,
-        o.abort_after_ms,
-        o.unreachable_ms,
-        o.callback_timeout_ms,
-        o.switchover_timeout_ms,
-        o.replace_after_ms,
+        o.pause.as_millis(),
+        o.pause_max.as_millis(),
+        o.abort_after.as_millis(),
+        o.unreachable.as_millis(),
+        o.callback_timeout.as_millis(),
     );
     let balance = (
-        o.balance_ms,
+        o.balance_interval.as_millis(),
         o.balance_start,
         o.balance_stop,
-        o.max_groups,
+        o.max_groups.unwrap(),
         o.copies,
         o.balance_max_migrations,
         o.balance_cooldown,
@@ -344,8 +343,8 @@ fn initializers_have_the_defaults_of_the_core() {
         w.count,
     );
     expect("SHARDS_OPTS", format!("{times:?}{balance:?}").replace(")(", ", "));
-    let timeouts = (o.callback_timeout_ms, o.switchover_timeout_ms);
-    let replica = (o.lease_ttl_ms, timeouts.0, timeouts.1, o.unreachable_ms, o.replace_after_ms);
+    let o = tenure::replication::ReplicaOptions::default();
+    let replica = (o.callback_timeout.as_millis(), o.unreachable.as_millis());
     expect("REPLICA_OPTS", format!("{replica:?}"));
     let s = tenure::ledger::schedules::Schedule::default();
     expect(

@@ -1,0 +1,150 @@
+/// @file
+/// Administration of replica groups and of their servers. tenure/groups.h describes the rules.
+///
+///     tenure::GroupOptions options;
+///     options.primary = "a";
+///     options.settings = {{"mode", "async"}};
+///     node.groups().create("db", {"a", "b"}, options).value();
+///     node.groups().wait(node.groups().add("db", "c").value(), 60s).value();
+///
+/// @warning Experimental: this API may change in any release.
+#ifndef TENURE_GROUPS_HPP
+#define TENURE_GROUPS_HPP
+
+#include "groups.h"
+#include "node.hpp"
+
+namespace tenure {
+
+/// The optional fields of a #tenure_group_spec.
+struct GroupOptions {
+  std::optional<std::string> primary{};  ///< The replica whose data is kept.
+  std::optional<std::string> shards{};   ///< Unassigned shards, such as `0-4095,5000`.
+  Settings settings{};                   ///< Group settings.
+};
+
+namespace detail {
+
+// The result borrows from `strings`.
+inline std::vector<tenure_bytes> strings_to_c(const std::vector<std::string>& strings) {
+  return convert_all<std::vector<tenure_bytes>>(strings.data(), strings.size(), bytes);
+}
+
+inline std::optional<uint64_t> nonzero(uint64_t number) noexcept {
+  if (number == 0) return std::nullopt;
+  return number;
+}
+
+// Calls a C function whose last output is a number, or 0 for none.
+template <class F, class... Args>
+Result<std::optional<uint64_t>> get_nonzero(F function, const Args&... args) {
+  const Result<uint64_t> number = get<uint64_t>(function, args...);
+  if (!number) return number.error();
+  return nonzero(*number);
+}
+
+}  // namespace detail
+
+/// The operations of `tenure group`, from Node::groups(). All of them block. This object does not
+/// own the node.
+class Groups {
+ public:
+  /// Creates a group from servers that are running. Does not wait for its first primary.
+  Result<void> create(std::string_view name, const std::vector<std::string>& replicas,
+                      const GroupOptions& options = {}) const {
+    const auto nodes = detail::strings_to_c(replicas);
+    const auto pairs = detail::pairs_to_c(options.settings);
+    tenure_group_spec spec = TENURE_GROUP_SPEC_INIT;
+    spec.name = detail::bytes(name);
+    spec.replicas = nodes.data();
+    spec.replica_count = nodes.size();
+    if (options.primary) spec.primary = detail::bytes(*options.primary);
+    if (options.shards) spec.shards = detail::bytes(*options.shards);
+    spec.settings = pairs.data();
+    spec.setting_count = pairs.size();
+    return detail::call(tenure_groups_create, node_, &spec);
+  }
+  /// Changes the given settings of a group.
+  Result<void> alter(std::string_view group, const Settings& settings) const {
+    const auto pairs = detail::pairs_to_c(settings);
+    return detail::call(tenure_groups_alter, node_, group, pairs.data(), pairs.size());
+  }
+  /// Deletes a group. Shard hosts delete its data; replica hosts keep theirs.
+  Result<void> drop(std::string_view group) const {
+    return detail::call(tenure_groups_drop, node_, group);
+  }
+  /// Starts adding a replica on `server`, whose data is replaced with the primary's. `replaces` is
+  /// removed once the new replica is in sync. Returns the ID of the migration for wait(), or
+  /// std::nullopt if the change has already been made.
+  Result<std::optional<uint64_t>> add(std::string_view group, std::string_view server,
+                                      std::optional<std::string_view> replaces = {}) const {
+    return detail::get_nonzero(tenure_groups_add, node_, group, server, replaces);
+  }
+  /// Starts removing the replica on `server`. The result is that of add().
+  Result<std::optional<uint64_t>> remove(std::string_view group, std::string_view server) const {
+    return detail::get_nonzero(tenure_groups_remove, node_, group, server);
+  }
+  /// Waits until the migration, if any, has finished. Fails with Status::Cancelled if it was
+  /// aborted.
+  Result<void> wait(std::optional<uint64_t> migration, milliseconds timeout) const {
+    return detail::call(tenure_groups_wait, node_, migration.value_or(0), timeout);
+  }
+  /// Switches a group over to `to`, or to any in-sync replica. Returns the new primary.
+  Result<std::string> switchover(std::string_view group, std::optional<std::string_view> to,
+                                 milliseconds timeout) const {
+    return detail::get_text(tenure_groups_switchover, node_, group, to, timeout);
+  }
+  /// Ends a blocked election, and loses the writes that `server` lacks. Returns the new primary.
+  Result<std::string> accept_loss(std::string_view group, std::string_view server,
+                                  milliseconds timeout) const {
+    return detail::get_text(tenure_groups_accept_loss, node_, group, server, timeout);
+  }
+  /// Reports a group's status as JSON.
+  Result<std::string> status(std::string_view group) const {
+    return detail::get_text(tenure_groups_status, node_, group);
+  }
+  /// Reports the status of all groups as JSON.
+  Result<std::string> list() const { return detail::get_text(tenure_groups_list, node_); }
+
+ private:
+  friend class Node;
+  explicit Groups(tenure_node node) noexcept : node_(node) {}
+  tenure_node node_;
+};
+
+/// The operations of `tenure server`, from Node::servers(). All of them block. This object does not
+/// own the node.
+class Servers {
+ public:
+  /// Starts moving all primary roles off a server, which keeps its replicas.
+  Result<void> evacuate(std::string_view server) const {
+    return detail::call(tenure_servers_evacuate, node_, server);
+  }
+  /// Returns an evacuated or decommissioned server to service.
+  Result<void> restore(std::string_view server) const {
+    return detail::call(tenure_servers_restore, node_, server);
+  }
+  /// Starts moving all replicas off servers, so that they can be shut down permanently.
+  Result<void> decommission(const std::vector<std::string>& servers) const {
+    const auto names = detail::strings_to_c(servers);
+    return detail::call(tenure_servers_decommission, node_, names.data(), names.size());
+  }
+  /// Waits until a server's evacuation or decommission is complete.
+  Result<void> wait(std::string_view server, milliseconds timeout) const {
+    return detail::call(tenure_servers_wait, node_, server, timeout);
+  }
+  /// Reports the registered servers as JSON.
+  Result<std::string> list() const { return detail::get_text(tenure_servers_list, node_); }
+
+ private:
+  friend class Node;
+  explicit Servers(tenure_node node) noexcept : node_(node) {}
+  tenure_node node_;
+};
+
+inline Groups Node::groups() const noexcept { return Groups(get()); }
+inline Servers Node::servers() const noexcept { return Servers(get()); }
+
+}  // namespace tenure
+
+#endif  // TENURE_GROUPS_HPP
