@@ -6,6 +6,8 @@ static struct {
   tenure_replica replica;
   tenure_group_gate gate;
   tenure_location *primary;
+  tenure_route_replica *peers;
+  int32_t role;
   char *text;
   size_t length;
 } o, canary;
@@ -48,7 +50,6 @@ static void check_invalid_permits(void) {
 int main(void) {
   const tenure_bytes db = text("db"), bad[] = {{NULL, 5}, {"x", SIZE_MAX}, {"\xff\xfe", 2}};
   const tenure_log_position start = {0, 0};
-  const tenure_group_opts group = TENURE_GROUP_OPTS_INIT;
   tenure_replica_host host = idle_host();
   tenure_node node = open_node("session_ttl_ms", "60000", NULL);
   tenure_replica r;
@@ -57,21 +58,22 @@ int main(void) {
   memset(&canary, 0x5a, sizeof canary);
   memset(&o, 0x5a, sizeof o);
 
-  for (int i = 0; i < 6; i++) {
+  for (int i = 0; i < 7; i++) {
     tenure_replica_host wrong = host;
     if (i == 0) wrong.struct_size = 8;
-    if (i == 1) wrong.reserved0 = 1;
+    if (i == 1) wrong.modes = 0;
     if (i == 2) wrong.reserved[3] = 1;
     if (i == 3) wrong.position = NULL;
     if (i == 4) wrong.follow = NULL;
     if (i == 5) wrong.promote = NULL;
+    if (i == 6) wrong.modes |= 4;
     INVALID(OPEN(node, db, &wrong, NULL));
   }
   for (int i = 0; i < 4; i++) {
     tenure_replica_opts opts = TENURE_REPLICA_OPTS_INIT;
     if (i == 0) opts.struct_size = 8;
     if (i == 1) opts.reserved0 = 1;
-    if (i == 2) opts.lease_ttl_ms = 0;
+    if (i == 2) opts.unreachable_ms = UINT64_MAX;
     if (i == 3) opts.callback_timeout_ms = 0;
     INVALID(OPEN(node, db, &host, &opts));
   }
@@ -87,7 +89,8 @@ int main(void) {
     const tenure_node n = {ids[i] == node.id ? r.id : ids[i]};
     REJECTED(TENURE_ERR_BAD_HANDLE, OPEN(n, db, &host, NULL));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_start(g, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_create_group(g, &group, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_role_of(g, &o.role, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_peers(g, &o.peers, &o.length, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_gate(g, &o.gate, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_primary(g, &o.primary, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_status(g, &o.text, &o.length, err));
@@ -98,23 +101,12 @@ int main(void) {
   }
   check_invalid_permits();
   for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
-    tenure_group_opts wrong = group;
-    wrong.replicas = &bad[i], wrong.replica_count = 1;
     INVALID(OPEN(node, bad[i], &host, NULL));
-    INVALID(tenure_replica_create_group(r, &wrong, err));
     INVALID(tenure_replica_resign(r, bad[i], 0, &o.text, NULL, err));
   }
-  for (int i = 0; i < 5; i++) {
-    tenure_group_opts wrong = group;
-    wrong.replicas = &db, wrong.replica_count = 1;
-    if (i == 0) wrong.struct_size = 8;
-    if (i == 1) wrong.mode = 2;
-    if (i == 2) wrong.durable = 3;
-    if (i == 3) wrong.reserved = 1;
-    /* The last definition is well-formed, but its replica has not registered. */
-    INVALID(tenure_replica_create_group(r, &wrong, err));
-  }
-  INVALID(tenure_replica_create_group(r, NULL, err));
+  INVALID(tenure_replica_role_of(r, NULL, err));
+  INVALID(tenure_replica_peers(r, NULL, &o.length, err));
+  INVALID(tenure_replica_peers(r, &o.peers, NULL, err));
   REJECTED(TENURE_ERR_ABI_MISMATCH, tenure_replica_gate_abi(0, r, &o.gate, err));
   INVALID(tenure_replica_gate(r, NULL, err));
   INVALID(tenure_replica_primary(r, NULL, err));

@@ -11,6 +11,7 @@ static struct {
   size_t needed;
   int32_t decision;
   char *text;
+  tenure_route_replica *peers;
   tenure_location *location;
   tenure_routing *routing;
   tenure_group_permit permit;
@@ -23,9 +24,9 @@ static struct {
     CHECK(memcmp(&o, &canary, sizeof o) == 0); \
   } while (0)
 
+#define INVALID(call) REJECTED(TENURE_ERR_INVALID_ARGUMENT, call)
 #define OPEN(n, host, options) tenure_shards_open(n, host, options, &o.shards, err)
-#define EXECUTE(s, command) tenure_shards_execute(s, command, &o.id, err)
-#define PLAN(s, command) tenure_shards_plan(s, command, &o.text, &o.needed, err)
+#define MIGRATE(ranges, group, pause) tenure_shards_migrate(s, ranges, group, pause, &o.id, err)
 #define LOCATE(s, shard) tenure_shards_locate(s, shard, &o.location, err)
 #define ENTER_ALL(s, group) tenure_shards_enter_all(s, group, &o.permit, &o.decision, err)
 #define MAY_READ(s, out) tenure_shards_may_read(s, read, 0, start, out, NULL, err)
@@ -65,14 +66,12 @@ int main(void) {
   const tenure_bytes empty = {NULL, 0}, null_with_length = {NULL, 5}, huge = {long_text, SIZE_MAX},
                      not_utf8 = {"\xff\xfe", 2};
   const tenure_bytes bad[] = {null_with_length, huge, not_utf8};
-  tenure_shard_command define = TENURE_SHARD_COMMAND_INIT;
-  define.action = TENURE_SHARD_ACTION_DEFINE, define.count = 16;
   tenure_node node = open_node(NULL);
   tenure_shards s;
   tenure_read read;
   memset(long_text, 'x', sizeof long_text);
   OK(tenure_shards_open(node, NULL, NULL, &s, err));
-  OK(tenure_shards_execute(s, &define, NULL, err));
+  OK(tenure_shards_define(s, 16, err));
   OK(tenure_shards_begin_read(s, text("eventual"), &read, err));
   memset(&canary, 0x5a, sizeof canary);
   memset(&o, 0x5a, sizeof o);
@@ -87,18 +86,23 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_close(g, 0, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_routes(g, &o.routes, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_gate(g, text("g1"), &o.gate, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, EXECUTE(g, &define));
-    REJECTED(TENURE_ERR_BAD_HANDLE, PLAN(g, NULL));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_define(g, 16, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_migrate(g, text("0"), g1, NULL, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_abort(g, 1, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_wait(g, 1, 0, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_wait_node(g, text("a"), 0, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_groups(g, &o.text, NULL, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_nodes(g, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_balance(g, TENURE_BALANCE_MODE_ON, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_assign(g, text("0"), g1, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_confirm(g, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_plan(g, false, NULL, 0, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_explain(g, empty, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_explain_migration(g, 1, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_ranges(g, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_migrations(g, &o.text, NULL, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_explain(g, empty, 0, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_role_of(g, g1, &o.decision, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_peers(g, g1, &o.peers, &o.needed, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, LOCATE(g, 0));
     REJECTED(TENURE_ERR_BAD_HANDLE, ENTER_ALL(g, g1));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_start(g, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_switchover(g, g1, empty, 0, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_resign(g, g1, empty, 0, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_redirect(g, 0, &o.location, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_routing(g, &o.routing, err));
@@ -121,19 +125,20 @@ int main(void) {
   }
   for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
     tenure_shards_opts opts = TENURE_SHARDS_OPTS_INIT;
-    tenure_shard_command command = TENURE_SHARD_COMMAND_INIT;
-    command.action = TENURE_SHARD_ACTION_EVACUATE;
-    opts.address = command.node = bad[i];
+    opts.address = bad[i];
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, NULL, &opts));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, bad[i], &o.gate, err));
-    REJECTED(TENURE_ERR_INVALID_ARGUMENT, EXECUTE(s, &command));
-    REJECTED(TENURE_ERR_INVALID_ARGUMENT, PLAN(s, &command));
-    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_wait_node(s, bad[i], 0, err));
-    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_explain(s, bad[i], 0, &o.text, NULL, err));
+    INVALID(MIGRATE(bad[i], g1, NULL));
+    INVALID(MIGRATE(text("0"), bad[i], NULL));
+    INVALID(tenure_shards_assign(s, bad[i], g1, err));
+    INVALID(tenure_shards_assign(s, text("0"), bad[i], err));
+    INVALID(tenure_shards_plan(s, false, &bad[i], 1, &o.text, NULL, err));
+    INVALID(tenure_shards_explain(s, bad[i], &o.text, NULL, err));
+    INVALID(tenure_shards_role_of(s, bad[i], &o.decision, err));
+    INVALID(tenure_shards_peers(s, bad[i], &o.peers, &o.needed, err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_begin_read(s, bad[i], &o.read, err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, ENTER_ALL(s, bad[i]));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_confirmed(s, bad[i], 1, start, err));
-    REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_switchover(s, g1, bad[i], 0, 0, 0, err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_resign(s, bad[i], empty, 0, 0, 0, err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, READ_REQUEST(s, bad[i]));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, READ_RESPOND(s, bad[i]));
@@ -143,27 +148,19 @@ int main(void) {
   for (int i = 0; i < 3; i++) {
     tenure_shards_opts opts = TENURE_SHARDS_OPTS_INIT;
     if (i == 0) opts.struct_size = 8;
-    if (i == 1) opts.lease_ttl_ms = 0;
+    if (i == 1) opts.callback_timeout_ms = 0;
     if (i == 2) opts.copies = 0;
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, NULL, &opts));
   }
-  /* Invalid fields, and fields that the action would ignore. */
-  for (int i = 0; i < 9; i++) {
-    tenure_shard_command c = TENURE_SHARD_COMMAND_INIT;
-    if (i == 1) c.action = TENURE_SHARD_ACTION_MIGRATE;
-    if (i == 2) c.action = TENURE_SHARD_ACTION_MIGRATE, c.shards = text("4-3");
-    if (i == 3) c = define, c.node = text("a");
-    if (i == 4) c.action = TENURE_SHARD_ACTION_BALANCE_NOW, c.revision = 1;
-    if (i == 5) c = define, c.mode = TENURE_REPLICATION_MODE_ASYNC;
-    if (i == 6) c = define, c.first_primary = text("a");
-    if (i == 7) c = define, c.unclean_election = TENURE_TOGGLE_OFF;
-    if (i == 8) c.action = TENURE_SHARD_ACTION_ALTER_GROUP, c.group = g1, c.unclean_election = 3;
-    REJECTED(TENURE_ERR_INVALID_ARGUMENT, EXECUTE(s, &c));
-  }
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, EXECUTE(s, NULL));
-  tenure_shard_command redefine = define;
-  redefine.count = 17;
-  REJECTED(TENURE_ERR_MISUSE, EXECUTE(s, &redefine));
+  INVALID(MIGRATE(empty, g1, NULL));
+  INVALID(MIGRATE(text("4-3"), g1, NULL));
+  INVALID(MIGRATE(text("0"), g1, (uint64_t *)((char *)&o.id + 1)));
+  INVALID(tenure_shards_balance(s, 0, err));
+  INVALID(tenure_shards_plan(s, false, NULL, 1, &o.text, NULL, err));
+  INVALID(tenure_shards_explain(s, text(""), &o.text, NULL, err));
+  INVALID(tenure_shards_role_of(s, g1, NULL, err));
+  INVALID(tenure_shards_peers(s, g1, NULL, &o.needed, err));
+  REJECTED(TENURE_ERR_MISUSE, tenure_shards_define(s, 17, err));
   REJECTED(TENURE_ERR_ABI_MISMATCH, tenure_shards_routes_abi(0, s, &o.routes, err));
   REJECTED(TENURE_ERR_ABI_MISMATCH, tenure_shards_gate_abi(0, s, text("g1"), &o.gate, err));
   tenure_shard_host host = TENURE_SHARD_HOST_INIT;
@@ -179,11 +176,11 @@ int main(void) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, text("g1"), &o.gate, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_gate(s, text("g1"), NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_shards_execute(s, &define, (uint64_t *)((char *)&o.id + 1), err));
+          tenure_shards_migrate(s, text("0"), g1, NULL, (uint64_t *)((char *)&o.id + 1), err));
   REJECTED(TENURE_ERR_TIMEOUT, tenure_shards_wait(s, 99, 0, err));
   OK(tenure_shards_wait(s, 0, 0, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT,
-          tenure_shards_groups(s, NULL, &o.needed, err));
+          tenure_shards_ranges(s, NULL, &o.needed, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, LOCATE(s, 16));
   REJECTED(TENURE_ERR_UNAVAILABLE, LOCATE(s, 0));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_locate(s, 0, NULL, err));
@@ -192,7 +189,6 @@ int main(void) {
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_redirect(s, 16, &o.location, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_routing(s, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_routing_version(s, NULL, err));
-  REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_switchover(s, g1, empty, 0, NULL, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_enter_all(s, g1, NULL, &o.decision, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_enter_all(s, g1, &o.permit, NULL, err));
   REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_enter_copy(s, 99, 1, 0, NULL, &o.id, err));
@@ -206,7 +202,7 @@ int main(void) {
   OK(tenure_shards_close(s, 60000, err));
   OK(tenure_shards_close(s, 60000, err));
   tenure_shards_free(s);
-  REJECTED(TENURE_ERR_BAD_HANDLE, EXECUTE(s, &define));
+  REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_define(s, 16, err));
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   tenure_node_free(node);
   check_copy_permit();

@@ -43,7 +43,7 @@ if "$out/freed" 2> "$out/freed.log" || ! grep -q "^WRITE of size 4 " "$out/freed
 fi
 with_directory="fence arguments_fence panics_fence"
 for name in arguments verbs gates panics granter arguments_granter panics_granter orchestrator \
-  arguments_replica panics_replica arguments_shards panics_shards \
+  arguments_groups panics_groups arguments_replica panics_replica arguments_shards panics_shards \
   orchestrator_host arguments_orchestrator panics_orchestrator process fuzz $with_directory; do
   cc -std=c11 $flags "$root/tests/c/$name.c" $library -o "$out/$name" $system
 done
@@ -52,7 +52,7 @@ for name in wrapper lock maintenance orchestrator; do
   c++ -std=c++17 $flags "$root/tests/cpp/$name.cpp" $library -o "$out/$as" $system
 done
 for name in arguments verbs gates panics granter arguments_granter panics_granter orchestrator \
-  arguments_replica panics_replica arguments_shards panics_shards \
+  arguments_groups panics_groups arguments_replica panics_replica arguments_shards panics_shards \
   orchestrator_host arguments_orchestrator panics_orchestrator orchestrator_cpp maintenance lock; \
   do
   check $name

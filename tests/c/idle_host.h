@@ -22,6 +22,7 @@ static int32_t promote(void *user, tenure_bytes group, uint64_t epoch, tenure_er
 
 static tenure_replica_host idle_host(void) {
   tenure_replica_host host = TENURE_REPLICA_HOST_INIT;
+  host.modes = TENURE_REPLICATION_MODE_ASYNC;
   host.position = position, host.follow = follow, host.promote = promote;
   return host;
 }

@@ -24,7 +24,8 @@ int main(void) {
   char *json;
   POISONS(tenure_replica_open(node, text("db"), &host, NULL, &other, err));
   POISONS(tenure_replica_start(r, err));
-  POISONS(tenure_replica_create_group(r, NULL, err));
+  POISONS(tenure_replica_role_of(r, NULL, err));
+  POISONS(tenure_replica_peers(r, NULL, NULL, err));
   POISONS(tenure_replica_gate(r, &gate, err));
   POISONS(tenure_replica_primary(r, &primary, err));
   POISONS(tenure_replica_status(r, &json, NULL, err));

@@ -17,9 +17,7 @@
 static void store_verdict(void *user, int32_t verdict) { *(int32_t *)user = verdict; }
 
 int main(void) {
-  const tenure_bytes empty = {NULL, 0};
-  tenure_shard_command define = TENURE_SHARD_COMMAND_INIT;
-  define.action = TENURE_SHARD_ACTION_DEFINE, define.count = 16;
+  const tenure_bytes empty = {NULL, 0}, g1 = text("g1");
   tenure_node node;
   tenure_shards s, other;
   const struct tenure_routes *routes;
@@ -38,16 +36,21 @@ int main(void) {
   POISONS(tenure_shards_close(s, 0, err));
   POISONS(tenure_shards_routes(s, &routes, err));
   POISONS(tenure_shards_gate(s, text("g1"), &gate, err));
-  POISONS(tenure_shards_execute(s, &define, &id, err));
-  POISONS(tenure_shards_plan(s, NULL, fresh(&buf), &needed, err));
+  POISONS(tenure_shards_define(s, 16, err));
+  POISONS(tenure_shards_migrate(s, text("0"), g1, NULL, NULL, err));
+  POISONS(tenure_shards_abort(s, 1, err));
   POISONS(tenure_shards_wait(s, 1, 0, err));
-  POISONS(tenure_shards_wait_node(s, text("a"), 0, err));
-  POISONS(tenure_shards_groups(s, fresh(&buf), &needed, err));
-  POISONS(tenure_shards_nodes(s, fresh(&buf), &needed, err));
+  POISONS(tenure_shards_balance(s, TENURE_BALANCE_MODE_ON, err));
+  POISONS(tenure_shards_assign(s, text("0"), g1, err));
+  POISONS(tenure_shards_confirm(s, err));
+  POISONS(tenure_shards_plan(s, false, NULL, 0, fresh(&buf), &needed, err));
+  POISONS(tenure_shards_explain(s, empty, fresh(&buf), &needed, err));
+  POISONS(tenure_shards_explain_migration(s, 1, fresh(&buf), &needed, err));
+  POISONS(tenure_shards_ranges(s, fresh(&buf), &needed, err));
   POISONS(tenure_shards_migrations(s, fresh(&buf), &needed, err));
-  POISONS(tenure_shards_explain(s, empty, 0, fresh(&buf), &needed, err));
+  POISONS(tenure_shards_role_of(s, g1, &decision, err));
+  POISONS(tenure_shards_peers(s, g1, NULL, &needed, err));
   POISONS(tenure_shards_start(s, err));
-  POISONS(tenure_shards_switchover(s, text("g1"), empty, 0, NULL, NULL, err));
   POISONS(tenure_shards_resign(s, text("g1"), empty, 0, NULL, NULL, err));
   POISONS(tenure_shards_locate(s, 0, &location, err));
   POISONS(tenure_shards_redirect(s, 0, &location, err));
@@ -107,7 +110,7 @@ int main(void) {
   tenure_test_inject(1, 0);
   tenure_shards_free(s);
   tenure_test_inject(0, 0);
-  OK(tenure_shards_execute(s, &define, &id, err));
+  OK(tenure_shards_define(s, 16, err));
   tenure_shards_free(s);
   OK(tenure_node_close(node, TENURE_FOREVER, err));
   tenure_node_free(node);

@@ -99,11 +99,12 @@ static void open_server(server *s, char name, const char *address) {
   tenure_replica_host host = TENURE_REPLICA_HOST_INIT;
   tenure_replica_opts opts = TENURE_REPLICA_OPTS_INIT;
   s->name[0] = name;
+  host.modes = TENURE_REPLICATION_MODE_SYNC | TENURE_REPLICATION_MODE_ASYNC;
   host.user = s, host.free = free_host;
   host.position = position, host.follow = follow, host.promote = promote;
   opts.address = text(s->name);
   /* A slow machine must not cause a failover of its own. */
-  opts.lease_ttl_ms = opts.switchover_timeout_ms = opts.callback_timeout_ms = 60000;
+  opts.callback_timeout_ms = 60000;
   /* The unsafe gate settings must have no effect on a group. */
   const char *const settings = "node_id = %c\nsession_ttl_ms = 60000\n"
                                "request_timeout_ms = 60000\ngate.refresh_window_ms = 10000\n"
@@ -168,8 +169,10 @@ static int plain_finish(const tenure_group_permit *permit) {
 int main(int argc, char **argv) {
   server *const a = &servers[0], *const b = &servers[1], *const c = &servers[2];
   const tenure_bytes names[SERVERS] = {text("a"), text("b"), text("c")};
-  tenure_group_opts group = TENURE_GROUP_OPTS_INIT;
   tenure_group_permit permit;
+  const tenure_pair timeouts[] = {{text("lease_ttl_ms"), text("60000")},
+                                  {text("switchover_timeout_ms"), text("60000")}};
+  tenure_group_spec group = TENURE_GROUP_SPEC_INIT;
   tenure_node ledger;
   pthread_t replicator;
   char *successor = NULL;
@@ -184,9 +187,10 @@ int main(int argc, char **argv) {
     LOCKED(servers[i].is_started = true);
     OK(tenure_replica_start(servers[i].replica, err));
   }
-  group.replicas = names, group.replica_count = SERVERS, group.first_primary = text("a");
-  WAIT_UNTIL(tenure_replica_create_group(a->replica, &group, NULL) == TENURE_OK);
-  OK(tenure_replica_create_group(b->replica, &group, err));
+  group.name = text("db"), group.settings = timeouts, group.setting_count = 2;
+  group.replicas = names, group.replica_count = SERVERS, group.primary = text("a");
+  WAIT_UNTIL(tenure_groups_create(a->node, &group, NULL) == TENURE_OK);
+  OK(tenure_groups_create(b->node, &group, err));
   WAIT_UNTIL(is_open(a) && is_healthy(a) && redirects_to(c, a));
   CHECK(!is_open(b) && !is_open(c));
   uint64_t acknowledged = write_and_wait(a);

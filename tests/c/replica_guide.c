@@ -23,14 +23,14 @@ static void db_start_epoch(void *db, uint64_t epoch) {
 int main(void) {
   const tenure_node node = open_node("node_id", "a", "session_ttl_ms", "60000", NULL);
   const tenure_bytes name = text("a");
-  tenure_group_opts group = TENURE_GROUP_OPTS_INIT;
+  tenure_group_spec group = TENURE_GROUP_SPEC_INIT;
   tenure_replica replica;
   tenure_group_gate gate;
   uint64_t db = 0;
   OK(join(node, &db, &replica, err));
   OK(tenure_replica_gate(replica, &gate, err));
-  group.replicas = &name, group.replica_count = 1;
-  WAIT_UNTIL(tenure_replica_create_group(replica, &group, NULL) == TENURE_OK);
+  group.name = text("orders"), group.replicas = &name, group.replica_count = 1;
+  WAIT_UNTIL(tenure_groups_create(node, &group, NULL) == TENURE_OK);
   WAIT_UNTIL(!db_is_empty(&db));
   /* The gate opens only if `position` reports the new epoch. */
   WAIT_UNTIL(tenure_group_check(gate, NULL) == TENURE_REASON_NONE);

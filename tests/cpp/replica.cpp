@@ -21,6 +21,9 @@ static const tenure::milliseconds kLimit(wait_limit_ms());
 // A host whose log is just its end position. It replicates whenever it reports that position.
 class Log final : public tenure::ReplicaHost {
  public:
+  std::vector<tenure::ReplicationMode> modes() const override {
+    return {tenure::ReplicationMode::Async};
+  }
   tenure::Result<tenure::Position> position(std::string_view) override {
     if (on_position) on_position();
     const std::lock_guard<std::mutex> lock(mutex_);
@@ -83,7 +86,7 @@ struct Server {
     tenure::ReplicaOptions options;
     options.address = log->name = name;
     // A slow machine must not cause a failover of its own.
-    options.lease_ttl_ms = options.switchover_timeout_ms = options.callback_timeout_ms = 60000;
+    options.callback_timeout_ms = 60000;
     replica = tenure::Replica::open(node, group, log, options).value();
     gate = replica->gate();
     replica->start().value();
@@ -135,7 +138,10 @@ static void replica_admits_only_empty_batches(Server& server) {
 
 static void group_survives_the_loss_of_its_primaries(const std::string& ledger) {
   Server a("a", ledger), b("b", ledger), c("c", ledger);
-  WAIT_UNTIL(bool(a.replica->create_group({{"a", "b", "c"}, tenure::ReplicationMode::Async, "a"})));
+  tenure::GroupOptions options;
+  options.primary = "a";
+  options.settings = {{"lease_ttl_ms", "60000"}, {"switchover_timeout_ms", "60000"}};
+  WAIT_UNTIL(bool(a.node.groups().create("db", {"a", "b", "c"}, options)));
   WAIT_UNTIL(a.gate.check() && a.is_healthy());
   replica_admits_only_empty_batches(b);
   switchover_waits_for_scripts_and_replicas(a, b);

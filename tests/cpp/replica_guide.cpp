@@ -10,7 +10,7 @@ int main() {
   tenure::Replica replica = join(node, db);
   const auto reply = [&] { return std::string_view(write(replica, db, "record")); };
   CHECK(reply() == "not the primary" && db.writes() == 0);
-  WAIT_UNTIL(bool(replica.create_group({{"a"}})));
+  WAIT_UNTIL(bool(node.groups().create("orders", {"a"})));
   WAIT_UNTIL(!db.is_empty());
   WAIT_UNTIL(reply() == "acknowledged");
   CHECK(db.writes() > 0);

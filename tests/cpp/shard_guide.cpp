@@ -11,6 +11,9 @@ class Host final : public tenure::ShardHost {
  public:
   explicit Host(Database& db) : db_(db) {}
 
+  std::vector<tenure::ReplicationMode> modes() const override {
+    return {tenure::ReplicationMode::Async};
+  }
   tenure::Result<tenure::Position> position(std::string_view) override {
     const auto [epoch, offset] = db_.end_of_log();
     return offset == 0 ? tenure::Position::empty() : tenure::Position::at(epoch, offset);
@@ -52,17 +55,13 @@ static Reply serve(const tenure::Shards& shards, Database& db, uint32_t shard) {
 int main() {
   Database db;
 #include "snippet_0.inc"
-  tenure::ShardCommand define(tenure::ShardAction::Define);
-  define.count = 16;
-  WAIT_UNTIL(bool(shards.execute(define)));
+  WAIT_UNTIL(bool(shards.define(16)));
   WAIT_UNTIL(serve(shards, db, 3) == Reply::Error);
   CHECK(db.writes() == 0);
 
-  tenure::ShardCommand create(tenure::ShardAction::CreateGroup);
-  create.group = "g1";
-  create.nodes = {"s1"};
-  create.shards = "0-15";
-  WAIT_UNTIL(bool(shards.execute(create)));
+  tenure::GroupOptions group;
+  group.shards = "0-15";
+  WAIT_UNTIL(bool(node.groups().create("g1", {"s1"}, group)));
   WAIT_UNTIL(serve(shards, db, 3) == Reply::Acknowledged);
   CHECK(db.writes() > 0);
 }

@@ -42,6 +42,9 @@ class MemoryHost final : public tenure::ShardHost {
     return found == log.values.end() ? 0 : found->second;
   }
 
+  std::vector<tenure::ReplicationMode> modes() const override {
+    return {tenure::ReplicationMode::Sync};
+  }
   tenure::Result<tenure::Position> position(std::string_view group) override {
     const std::lock_guard<std::mutex> lock(mutex_);
     const tenure::LogPosition end = logs_[std::string(group)].end;
@@ -194,6 +197,26 @@ static void cutover_waits_for_a_script(const tenure::Shards& shards, MemoryHost&
   CHECK(script.finish_at(0, 60s) == ScopeVerdict::Held);
 }
 
+// Group g2 owns shards 0 to 3, and g1 owns the others.
+static void administer(tenure::Shards& admin, MemoryHost& host) {
+  CHECK(!admin.migrate("0-3", "g2").value() && admin.wait(std::nullopt, 0ms));
+  host.may_cut_over = false;
+  const uint64_t migration = admin.migrate("8", "g2", 500ms).value().value();
+  CHECK(contains(admin.explain(migration), "migrating") && contains(admin.explain(), "migrating"));
+  CHECK(admin.explain("g1") && !admin.explain("g3"));
+  admin.abort(migration).value();
+  CHECK(admin.wait(migration, 60s).error().status() == tenure::Status::Cancelled);
+  CHECK(contains(admin.migrations(), R"("open":[])") && contains(admin.ranges(), R"("last":15)"));
+
+  tenure::PlanScenario scenario;
+  scenario.decommission = {"c++"};
+  CHECK(contains(admin.plan(), R"("rejections":[])") && contains(admin.plan(scenario), "g1"));
+  CHECK(admin.balance(tenure::BalanceMode::Off));
+  // There has been no forced recovery.
+  CHECK(admin.assign("8", "g2").error().status() == tenure::Status::Misuse);
+  CHECK(admin.confirm().error().status() == tenure::Status::Misuse);
+}
+
 int main() {
   auto node = tenure::Node::open({{"node_id", "c++"}, {"gate.refresh_window_ms", "10000"},
                                   {"session_ttl_ms", "60000"}});
@@ -207,9 +230,9 @@ int main() {
   tenure::ShardOptions options;
   options.address = "here:1";
   options.max_groups = 2;
-  options.lease_ttl_ms = 60001;
+  options.pause_ms = UINT64_MAX;
   CHECK(!tenure::Shards::open(*node, shared_host, options));
-  options.lease_ttl_ms = options.pause_ms = 60000;
+  options.pause_ms = 60000;
   tenure::Shards shards = tenure::Shards::open(*node, shared_host, options).value();
   host.shards = &shards;
   shards.start().value();
@@ -222,20 +245,18 @@ int main() {
   CHECK(admin && !admin->start());
   CHECK(admin->enter(0).reason() == DenialReason::UnknownShard);
   CHECK(shards.enter(3).reason() == DenialReason::UnknownShard);
-  tenure::ShardCommand define(tenure::ShardAction::Define);
-  define.count = 16;
-  auto defined = admin->execute(define);
-  CHECK(defined && *defined == 0);
-  WAIT_UNTIL(contains(admin->nodes(), "\"here:1\""));
-  tenure::ShardCommand group(tenure::ShardAction::CreateGroup);
-  group.nodes = {"c++"};
-  group.count = group.min_in_sync = 1;
-  group.group = "g1";
+  admin->define(16).value();
+  WAIT_UNTIL(contains(node->servers().list(), "\"here:1\""));
+  const tenure::Groups groups = node->groups();
+  tenure::GroupOptions group;
   group.shards = "0-15";
-  CHECK(admin->execute(group));
-  group.group = "g2";
-  group.shards = "";
-  CHECK(admin->execute(group));
+  // A lease cannot outlast its server's session.
+  group.settings = {{"lease_ttl_ms", "60001"}};
+  CHECK(!groups.create("g1", {"c++"}, group));
+  group.settings = {{"lease_ttl_ms", "60000"}};
+  groups.create("g1", {"c++"}, group).value();
+  group.shards.reset();
+  groups.create("g2", {"c++"}, group).value();
 
   // Write as soon as the group has a primary.
   WAIT_UNTIL(bool(shards.enter(3)));
@@ -253,16 +274,11 @@ int main() {
 
   // Migrate shards during writes. Every write must end up in the destination group.
   WAIT_UNTIL(bool(shards.enter_all("g2")));
-  tenure::ShardCommand alter(tenure::ShardAction::AlterGroup);
-  alter.group = "g2";
-  alter.unclean_election = true;
-  CHECK(admin->execute(alter) && contains(admin->groups(), "[\"unclean_election\"]"));
+  groups.alter("g2", {{"unclean_election", "true"}}).value();
+  CHECK(contains(groups.list(), "[\"unclean_election\"]"));
   const uint64_t version = shards.routing_version();
-  tenure::ShardCommand migrate(tenure::ShardAction::Migrate);
-  migrate.shards = "0-3";
-  migrate.group = "g2";
-  auto migration = admin->execute(migrate);
-  CHECK(migration && *migration != 0);
+  const std::optional<uint64_t> migration = admin->migrate("0-3", "g2").value();
+  CHECK(migration);
   WAIT_UNTIL(host.source_epoch != 0);
   CHECK(shards.enter_all("g1").reason() == DenialReason::Migrating);
   CHECK(std::string_view(shards.scope_all("g2").reason_name()) == "migrating");
@@ -299,14 +315,14 @@ int main() {
   const auto wait = shards.may_read(*read, 3, {});
   CHECK(wait && wait->action == tenure::ReadAction::Wait && wait->position.offset > 0);
   CHECK(shards.may_read(*read, 3, wait->position)->action == tenure::ReadAction::Serve);
-  CHECK(shards.closed_time("g1").value() > 0);
+  CHECK(shards.closed_time("g1").value().has_value());
 
-  tenure::ShardCommand decommission(tenure::ShardAction::Decommission);
-  decommission.nodes = {"c++"};
-  CHECK(contains(admin->plan(decommission), "g1"));
-  const auto rejected = admin->execute(decommission);
+  WAIT_UNTIL(shards.role("g1").value() == tenure::ReplicaRole::Primary);
+  CHECK(shards.peers("g1").value().empty() && target.epoch);
+  administer(*admin, host);
+  const auto rejected = node->servers().decommission({"c++"});
   CHECK(!rejected && rejected.error().status() == tenure::Status::Unsafe);
-  const auto evacuated = admin->wait_node("c++", 0ms);
+  const auto evacuated = node->servers().wait("c++", 0ms);
   CHECK(!evacuated && evacuated.error().status() == tenure::Status::Timeout);
   CHECK(shards.close(60s) && !shards.enter(5));
   CHECK(node->close(60s));

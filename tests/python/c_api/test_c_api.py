@@ -43,8 +43,11 @@ PROGRAMS = [
     "granter",
     "arguments_granter",
     "panics_granter",
+    "arguments_groups",
+    "panics_groups",
     "arguments_replica",
     "panics_replica",
+    "shards",
     "arguments_shards",
     "panics_shards",
     "arguments_catalog",
@@ -375,6 +378,17 @@ def test_orchestrator_in_cpp(prefix, tmp_path, name, flags):
             )
         ]
     )
+
+
+def test_group_administration_in_c(c_program, tmp_path):
+    run([c_program("groups"), tmp_path, free_address()])
+
+
+@pytest.mark.parametrize("flags", [CXX17, NO_EXCEPTIONS])
+def test_group_administration_in_cpp(prefix, tmp_path, flags):
+    sources = ["tests/cpp/groups.cpp"]
+    program = compile_program(prefix, sources, tmp_path / "groups", *flags, compiler="c++")
+    run([program, tmp_path, free_address()])
 
 
 def test_replica_group_in_c(c_program, tmp_path):
