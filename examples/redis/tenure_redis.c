@@ -1,6 +1,6 @@
 // Automatic failover for unmodified Redis 7 and Valkey, as a host of an `async` replica group.
 //
-//   loadmodule tenure_redis.so group NAME address HOST:PORT [lease_ttl_ms MS] [SETTING VALUE]...
+//   loadmodule tenure_redis.so group NAME address HOST:PORT [SETTING VALUE]...
 //
 // Tenure elects the primary. This module reports the server's log position, changes its role on
 // request, and keeps it from acknowledging writes without the lease.
@@ -292,8 +292,6 @@ static bool open_replica(RedisModuleString** argv, int argc, tenure_error* err) 
       group = value;
     else if (strcmp(name, "address") == 0 && strchr(text, ':'))
       opts.address = value;
-    else if (strcmp(name, "lease_ttl_ms") == 0)
-      opts.lease_ttl_ms = strtoull(text, NULL, 10);
     else
       settings[node_opts.setting_count++] = (tenure_pair){{name, strlen(name)}, value};
   }
@@ -301,8 +299,11 @@ static bool open_replica(RedisModuleString** argv, int argc, tenure_error* err) 
     strcpy(err->message, "expected the arguments group NAME address HOST:PORT [SETTING VALUE]...");
     return false;
   }
-  const tenure_replica_host host = {
-      .struct_size = sizeof host, .position = position, .follow = follow, .promote = promote};
+  const tenure_replica_host host = {.struct_size = sizeof host,
+                                    .modes = TENURE_REPLICATION_MODE_ASYNC,
+                                    .position = position,
+                                    .follow = follow,
+                                    .promote = promote};
   return tenure_node_open(&node_opts, &node, err) == TENURE_OK &&
          tenure_replica_open(node, group, &host, &opts, &replica, err) == TENURE_OK &&
          tenure_replica_gate(replica, &gate, err) == TENURE_OK;

@@ -9,6 +9,11 @@ using tenure::Position;
 using tenure::Result;
 using tenure::Status;
 
+// The feeders report each replica's acknowledgements to Tenure, as sync mode requires.
+std::vector<tenure::ReplicationMode> Failover::modes() const {
+  return {tenure::ReplicationMode::Sync, tenure::ReplicationMode::Async};
+}
+
 Result<Position> Failover::position(std::string_view) {
   if (server_.replica().resyncing()) return Position::resyncing();
   LogPosition end;

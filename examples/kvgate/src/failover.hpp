@@ -18,6 +18,7 @@ class Failover final : public tenure::ReplicaHost {
  public:
   explicit Failover(Server& server) : server_(server) {}
 
+  std::vector<tenure::ReplicationMode> modes() const override;
   tenure::Result<tenure::Position> position(std::string_view group) override;
   tenure::Result<void> follow(std::string_view group,
                               const std::optional<tenure::Upstream>& primary,

@@ -8,12 +8,8 @@ bool ReplicaGroup::open(const std::string& address, std::string& error) {
   tenure::ReplicaOptions options;
   options.address = address_ = address;
   const std::map<std::string, uint64_t*> numbers = {
-      {"lease_ttl_ms", &options.lease_ttl_ms},
-      {"lag_ms", &options.lag_ms},
       {"callback_timeout_ms", &options.callback_timeout_ms},
-      {"switchover_timeout_ms", &options.switchover_timeout_ms},
-      {"unreachable_ms", &options.unreachable_ms},
-      {"replace_after_ms", &options.replace_after_ms}};
+      {"unreachable_ms", &options.unreachable_ms}};
   if (!apply_options(server_.config().text("replica-options"), numbers, options.labels, error))
     return false;
   tenure::Result<tenure::Replica> replica = tenure::Replica::open(
@@ -63,6 +59,17 @@ Topology ReplicaGroup::topology() {
   }
   topology.nodes.push_back(std::move(me));
   topology.nodes.front().slots = {{0, kSlots - 1}};
+  const std::string primary_id = topology.nodes.front().id;
+  const tenure::Result<std::vector<tenure::RouteReplica>> peers = replica_->peers();
+  if (!peers) return topology;
+  for (const tenure::RouteReplica& peer : *peers) {
+    ClusterNode node = cluster_node(peer.node, peer.address);
+    // Clients send reads to every replica that is listed.
+    if (node.id == primary_id || !peer.in_sync || !peer.is_reachable) continue;
+    node.primary = false;
+    node.primary_id = primary_id;
+    topology.nodes.push_back(std::move(node));
+  }
   return topology;
 }
 

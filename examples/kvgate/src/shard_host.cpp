@@ -9,6 +9,10 @@ using tenure::Result;
 using tenure::ShardCopy;
 using tenure::Status;
 
+std::vector<tenure::ReplicationMode> ShardHost::modes() const {
+  return server_.failover()->modes();
+}
+
 Result<tenure::Position> ShardHost::position(std::string_view group) {
   return server_.failover()->position(group);
 }

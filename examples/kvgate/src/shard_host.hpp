@@ -12,6 +12,7 @@ class ShardHost final : public tenure::ShardHost {
  public:
   explicit ShardHost(Server& server) : server_(server) {}
 
+  std::vector<tenure::ReplicationMode> modes() const override;
   tenure::Result<tenure::Position> position(std::string_view group) override;
   tenure::Result<void> follow(std::string_view group,
                               const std::optional<tenure::Upstream>& primary,

@@ -39,12 +39,8 @@ bool Sharding::open(const std::string& address, std::string& error) {
   tenure::ShardOptions options;
   options.address = address;
   const std::map<std::string, uint64_t*> numbers = {
-      {"lease_ttl_ms", &options.lease_ttl_ms},
-      {"lag_ms", &options.lag_ms},
       {"callback_timeout_ms", &options.callback_timeout_ms},
-      {"switchover_timeout_ms", &options.switchover_timeout_ms},
       {"unreachable_ms", &options.unreachable_ms},
-      {"replace_after_ms", &options.replace_after_ms},
       {"pause_ms", &options.pause_ms},
       {"pause_max_ms", &options.pause_max_ms},
       {"abort_after_ms", &options.abort_after_ms},
@@ -125,7 +121,7 @@ Topology Sharding::topology() {
   for (size_t i = 0; routing && i < routing->groups.size(); ++i) {
     const tenure::RouteGroup& group = routing->groups[i];
     const size_t primary = advertised_replica(group);
-    topology.version = std::max(topology.version, static_cast<int64_t>(group.epoch));
+    topology.version = std::max(topology.version, static_cast<int64_t>(group.epoch.value_or(0)));
     for (size_t j = 0; j < group.replicas.size(); ++j) {
       const tenure::RouteReplica& replica = group.replicas[j];
       ClusterNode& node = topology.nodes.emplace_back(cluster_node(replica.node, replica.address));
