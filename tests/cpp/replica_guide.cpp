@@ -1,8 +1,9 @@
 // Runs the C++ host of docs/guides/replica-groups.md as the only replica of a group.
-// tests/python/docs/test_docs.py extracts the snippet.
+// tests/python/docs/test_docs.py extracts the snippets.
 #include "guide_database.hpp"
 
 #include "snippet_0.inc"
+#include "snippet_1.inc"
 
 int main() {
   Database db;
@@ -10,7 +11,7 @@ int main() {
   tenure::Replica replica = join(node, db);
   const auto reply = [&] { return std::string_view(write(replica, db, "record")); };
   CHECK(reply() == "not the primary" && db.writes() == 0);
-  WAIT_UNTIL(bool(node.groups().create("orders", {"a"})));
+  WAIT_UNTIL(bool(set_up(node, {"a"})));
   WAIT_UNTIL(!db.is_empty());
   WAIT_UNTIL(reply() == "acknowledged");
   CHECK(db.writes() > 0);
