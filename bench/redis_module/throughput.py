@@ -28,7 +28,7 @@ def start(stack: contextlib.ExitStack, directory: Path, cluster: Cluster | None)
     process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL))
     stack.callback(process.kill)
     if cluster:
-        create_group(cluster.connect().shards(), ["a"])
+        create_group(cluster.connect(), ["a"])
     wait_for(lambda: call(address, "SET", "k", "v"), "a write")
     pin_server(process.pid)
     # Redis executes pipelines so fast that a run would otherwise be too short to time.

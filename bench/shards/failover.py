@@ -37,7 +37,7 @@ def switch_over(trio: Trio, writer: Writer) -> float:
     """Switches over to the next server. Returns the write pause, in milliseconds."""
     successor = NAMES[(NAMES.index(settle(trio)) + 1) % len(NAMES)]
     started = time.monotonic()
-    trio.shards.switchover(GROUP, to=successor, timeout=60)
+    trio.operator.groups.switchover(GROUP, to=successor, timeout=60)
     wait_until(lambda: writer.port == trio.servers[successor].port, 60, "the next write")
     return writer.longest_gap(started, time.monotonic())
 

@@ -108,7 +108,7 @@ class AsynchronousGroup:
             self.work()
             # Read the primary first, so that the lag is not overstated.
             ahead, behind = primary.position(), successor.position()
-            self.trio.shards.switchover(GROUP, to=new, timeout=60)
+            self.trio.operator.groups.switchover(GROUP, to=new, timeout=60)
             self.work()
         event = self.trio.event("handed_over")
         history = self.history()

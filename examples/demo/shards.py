@@ -25,8 +25,8 @@ from ledger import Ledger
 from output import Checks, conclude, echo
 
 GROUPS = {"g1": ["a", "b"], "g2": ["c", "d"], "g3": ["e", "f"]}
+GROUP_SETTINGS = {"lease_ttl": 3.0}
 SETTINGS = {
-    "replica_options": '{"lease_ttl_ms":3000}',
     "replica_ack_timeout_ms": "6000",
     "shards_wait_ms": "30000",
 }
@@ -161,18 +161,18 @@ class Demo:
         """A server is evacuated, as for an upgrade, and then restored."""
         errors = len(self.counters.errors)
         evacuated = self.cluster.wait_primary("g1").name
-        self.cluster.shards.evacuate(evacuated, timeout=60)
+        self.cluster.evacuate(evacuated, timeout=60)
         successor = self.cluster.wait_primary("g1", other_than=evacuated).name
         self.counters.work(1_000)
         echo(f"    The primary of g1 switched from {evacuated} to {successor}.")
         self.checks.expect(len(self.counters.errors) == errors, "no client saw an error")
-        self.cluster.shards.restore(evacuated)
+        self.cluster.operator.servers.restore(evacuated)
 
     def decommission(self) -> None:
         """A server is decommissioned, and a spare replaces it."""
         removed = self.cluster.wait_primary("g1").name
         self.cluster.start("spare")
-        self.cluster.shards.decommission(removed, timeout=60)
+        self.cluster.decommission(removed, timeout=60)
         replicas = " and ".join(m["node"] for m in self.cluster.group("g1")["replicas"])
         echo(f"    {removed} can be shut down. The replicas of g1 are {replicas}.")
         self.checks.expect(removed not in replicas.split(), f"nothing depends on {removed}")
@@ -198,7 +198,9 @@ class Demo:
 def run(directory: Path) -> Checks:
     with (
         Ledger(directory / "ledger") as ledger,
-        ElasticCluster(directory, ledger.addresses, **SETTINGS) as cluster,
+        ElasticCluster(
+            directory, ledger.addresses, group_settings=GROUP_SETTINGS, **SETTINGS
+        ) as cluster,
     ):
         for number, (group, replicas) in enumerate(GROUPS.items()):
             first, end = (SLOTS * n // len(GROUPS) for n in (number, number + 1))

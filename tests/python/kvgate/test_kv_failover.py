@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import json
 import shutil
 import threading
 from collections.abc import Iterator, Sequence
@@ -21,7 +20,7 @@ from kvgate import Server, free_port
 
 import tenure
 from machine import injected
-from waiting import LIMIT, scaled_ms, wait_until
+from waiting import LIMIT, scaled, scaled_ms, wait_until
 
 pytestmark = [pytest.mark.suite("integration"), pytest.mark.usefixtures("binary")]
 
@@ -29,15 +28,14 @@ GROUP = "kv"
 # A process that is descheduled for a few seconds must keep its lease and stay in sync.
 LEASE_TTL_MS = scaled_ms(6_000)
 NODE_SETTINGS = [f"session_ttl_ms={LEASE_TTL_MS}", "gate.refresh_window_ms=10000"]
-OPTIONS = {
-    "lease_ttl_ms": LEASE_TTL_MS,
-    "lag_ms": scaled_ms(5_000),
-    "switchover_timeout_ms": scaled_ms(30_000),
+GROUP_SETTINGS = {
+    "lease_ttl": LEASE_TTL_MS / 1_000,
+    "lag_limit": scaled(5),
+    "switchover_timeout": scaled(30),
 }
 SETTINGS = {
     "cluster_enabled": "no",
     "master_lease_mode": "disabled",
-    "replica_options": json.dumps(OPTIONS),
     "replica_ack_timeout_ms": str(scaled_ms(20_000)),
     "shards_wait_ms": str(scaled_ms(60_000)),
 }
@@ -52,7 +50,7 @@ class Deployment:
     def __init__(self, directory: Path, ledger: tenure.Node, address: str) -> None:
         self.directory = directory
         self.address = address
-        self.shards = ledger.shards()
+        self.operator = ledger
         self.servers: dict[str, Server] = {}
 
     def server(self, name: str, node_id: str = "", **settings: str) -> Server:
@@ -72,20 +70,23 @@ class Deployment:
         for server in servers:
             server.start()
         names = {server.name for server in servers}
-        wait_until(lambda: names <= {node["name"] for node in self.shards.nodes() if node["alive"]})
+        wait_until(
+            lambda: (
+                names <= {node["name"] for node in self.operator.servers.list() if node["alive"]}
+            )
+        )
 
     def create(self, mode: str, names: Sequence[str] = ("a", "b")) -> list[Server]:
         """Creates the group. Returns its servers once they are in sync, with the primary first."""
         self.register(*map(self.server, names))
-        self.shards.execute(
-            group=GROUP, replicas=list(names), mode=mode, min_in_sync=1, first_primary=names[0]
+        self.operator.groups.create(
+            GROUP, names, primary=names[0], mode=mode, min_in_sync=1, **GROUP_SETTINGS
         )
         self.wait_in_sync()
         return [self.servers[name] for name in names]
 
     def group(self) -> Any:
-        (group,) = self.shards.groups()
-        return group
+        return self.operator.groups.status(GROUP)
 
     def replica(self, name: str) -> Any:
         return next(replica for replica in self.group()["replicas"] if replica["node"] == name)
@@ -226,7 +227,9 @@ def test_switchover_to_a_lagging_replica_loses_nothing(
         for successor in itertools.islice(itertools.cycle("ba"), count):
             writers.work()
             wait_until(lambda name=successor: deployment.replica(name)["in_sync"])
-            assert deployment.shards.switchover(GROUP, successor, timeout=LIMIT) == successor
+            assert (
+                deployment.operator.groups.switchover(GROUP, successor, timeout=LIMIT) == successor
+            )
         writers.work()
     assert not writers.errors, "requests are parked or redirected"
     primary = deployment.wait_in_sync()
@@ -268,6 +271,8 @@ def test_failover_preserves_acknowledged_writes(tmp_path: Path) -> None:
             returned.command("SET", "key", "1")
         with redis.RedisCluster(returned.host, returned.port) as cluster:
             assert cluster.set("key", "1")
+        with trio.servers[second].client() as client:
+            wait_until(lambda: len(client.cluster("NODES")) == len(NAMES), "the primary's peers")
 
 
 @pytest.mark.suite("slow")
@@ -344,8 +349,9 @@ def test_accepted_loss_replaces_a_longer_log(deployment: Deployment, tmp_path: P
     restore(replica, tmp_path / "backup")
     replica.start()
     deployment.wait_blocked(replica.name, "waiting for the log position of a")
-    deployment.shards.execute(accept_loss=GROUP, node=replica.name)
-    wait_until(lambda: deployment.group()["primary"] == replica.name)
+    assert (
+        deployment.operator.groups.accept_loss(GROUP, replica.name, timeout=LIMIT) == replica.name
+    )
     primary.start()
     deployment.wait_in_sync()
     assert keys_of(primary) == keys_of(replica) == kept
@@ -391,9 +397,9 @@ def test_server_with_its_own_data_is_not_taken_as_a_spare(deployment: Deployment
         assert old.stop() == 0
         old.log.unlink()  # The log contains the old process's port.
     deployment.register(*(deployment.server(name, shards="yes") for name in keys))
-    deployment.shards.define()
-    deployment.shards.execute(
-        group=GROUP, replicas=["first"], first_primary="first", size=2, shards="0-16383"
+    deployment.operator.shards().define()
+    deployment.operator.groups.create(
+        GROUP, ["first"], primary="first", shards="0-16383", size=2, **GROUP_SETTINGS
     )
     deployment.wait_in_sync()
     # The group has been looking for a second replica, and takes only an empty one.

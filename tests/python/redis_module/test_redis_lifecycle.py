@@ -148,6 +148,12 @@ def test_commands_cannot_remove_the_gate(start_group):
                 [client.read_response() for _ in range(2)]
 
 
+def test_group_defaults_to_the_only_mode_of_the_module(start_group):
+    operator = start_group().operator
+    assert [server["modes"] for server in operator.servers.list()] == [["async"]] * len(NAMES)
+    assert operator.groups.status(GROUP)["mode"] == "async"
+
+
 def test_whole_group_restarts_from_snapshots(start_group):
     group = start_group()
     write(group, "SET", "k", "v")
@@ -171,12 +177,12 @@ def test_whole_group_restart_from_append_only_files_waits_for_an_operator(start_
         group.start(name)
 
     def all_positions_are_unknown():
-        (status,) = group.shards.groups()
+        status = group.operator.groups.status(GROUP)
         replicas = status["replicas"]
         return not status["primary"] and all(replica["data"] == "unknown" for replica in replicas)
 
     wait_for(all_positions_are_unknown, "the election to block")
-    wait_for(lambda: [group.shards.execute(accept_loss=GROUP, node=primary)], "the decision")
+    wait_for(lambda: group.operator.groups.accept_loss(GROUP, primary), "the decision")
     assert read(group, "k") == "v"
 
 

@@ -13,7 +13,7 @@ import itertools
 import random
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -24,23 +24,29 @@ from typing_extensions import Self
 
 import tenure
 from tenure.replica import GroupStatus
+from tenure.shards import MigrationStatus
 
 SLOTS = 16_384
 
 
 class ElasticCluster:
-    """The servers, and an operator's connection to the ledger."""
+    """The servers, and an operator's connection to the ledger.
+
+    ``group_settings`` apply to every group. ``settings`` are kvgate's.
+    """
 
     def __init__(
         self,
         directory: Path,
         ledger: Sequence[str],
         tenure_settings: Sequence[str] = (),
+        group_settings: Mapping[str, Any] | None = None,
         **settings: str,
     ) -> None:
         self.directory = directory
         self.ledger = ",".join(ledger)
         self.tenure_settings = tenure_settings
+        self.group_settings = {"min_in_sync": 1, **(group_settings or {})}
         self.settings = {
             "cluster_enabled": "no",
             "master_lease_mode": "disabled",
@@ -73,7 +79,7 @@ class ElasticCluster:
         start_all(self.servers[name] for name in names)
 
         def registered() -> set[str]:
-            return {node["name"] for node in self.shards.nodes() if node["alive"]}
+            return {node["name"] for node in self.operator.servers.list() if node["alive"]}
 
         wait_until(lambda: set(names) <= registered(), 60, f"{names} to be registered")
 
@@ -81,16 +87,15 @@ class ElasticCluster:
         return [server for server in self.servers.values() if server.process is not None]
 
     def add_group(
-        self, name: str, replicas: Sequence[str], slots: str = "", mode: str = "sync"
+        self, name: str, replicas: Sequence[str], slots: str | None = None, mode: str = "sync"
     ) -> None:
         """Starts the servers of a new group and waits until it has a primary."""
         self.start(*replicas)
-        command: dict[str, Any] = {"group": name, "replicas": list(replicas), "mode": mode}
-        self.shards.execute(**command, min_in_sync=1, **({"shards": slots} if slots else {}))
+        self.operator.groups.create(name, replicas, shards=slots, mode=mode, **self.group_settings)
         self.wait_primary(name)
 
     def group(self, name: str) -> GroupStatus:
-        return next(group for group in self.shards.groups() if group["name"] == name)
+        return self.operator.groups.status(name)
 
     def wait_primary(self, group: str, other_than: str = "") -> Server:
         """Waits until the group has a primary that serves writes, and returns it."""
@@ -126,12 +131,22 @@ class ElasticCluster:
             f"{group} to be in sync",
         )
 
+    def evacuate(self, name: str, timeout: float) -> None:
+        """Evacuates a server, and waits until it is no longer a primary."""
+        self.operator.servers.evacuate(name)
+        self.operator.servers.wait(name, timeout=timeout)
+
+    def decommission(self, name: str, timeout: float) -> None:
+        """Decommissions a server, and waits until it has been replaced."""
+        self.operator.servers.decommission(name)
+        self.operator.servers.wait(name, timeout=timeout)
+
     def recover(self) -> None:
         """Restarts killed servers, restores evacuated ones, and waits for healthy groups."""
-        for node in self.shards.nodes():
+        for node in self.operator.servers.list():
             if node["state"] == "evacuating":
-                self.shards.restore(node["name"])
-        groups = [group["name"] for group in self.shards.groups()]
+                self.operator.servers.restore(node["name"])
+        groups = [group["name"] for group in self.operator.groups.list()]
         for server in [server for group in groups for server in self.replicas(group)]:
             if server.process is None:
                 server.start()
@@ -157,30 +172,23 @@ class ElasticCluster:
 
     def migrate(self, slots: str, to: str, **options: Any) -> int:
         """Starts a slot migration and returns its ID."""
-        number = int(self.shards.execute(migrate=slots, to=to, **options))
-        wait_until(lambda: self._find_migration(number), 120, f"migration {number}")
+        number = self.shards.migrate(slots, to, **options)
+        assert number is not None, f"{to} already owns the slots {slots}"
         return number
 
-    def _find_migration(self, number: int) -> list[dict[str, Any]]:
+    def row(self, number: int) -> MigrationStatus:
+        """Returns the migration's record, whose ``end`` is ``None`` until it has finished."""
         migrations = self.shards.migrations()
-        return [
-            migration
-            for migration in migrations["open"] + migrations["ended"]
-            if migration["id"] == number
-        ]
-
-    def row(self, number: int) -> dict[str, Any]:
-        """Returns the migration's record, which has the key ``end`` once it has finished."""
-        return self._find_migration(number)[0]
+        return next(row for row in migrations["open"] + migrations["ended"] if row["id"] == number)
 
     def step(self, number: int) -> str:
         """Returns the migration's current step (copy, fence or cleanup), or its outcome."""
         row = self.row(number)
-        return str(row.get("end", row["step"]))
+        return str(row["end"] or row["step"])
 
-    def finish(self, number: int) -> dict[str, Any]:
+    def finish(self, number: int) -> MigrationStatus:
         """Waits for a migration to finish and returns its record."""
-        wait_until(lambda: "end" in self.row(number), 120, f"migration {number} to finish")
+        wait_until(lambda: self.row(number)["end"], 120, f"migration {number} to finish")
         return self.row(number)
 
     @contextlib.contextmanager
@@ -203,11 +211,11 @@ class ElasticCluster:
         first = int(slots.partition("-")[0])
         key = next(f"{{{n}}}" for n in itertools.count() if tenure.shards.key_slot(f"{n}") == first)
         source = self.owner(first)
-        target = next(g["name"] for g in self.shards.groups() if g["name"] != source)
+        target = next(g["name"] for g in self.operator.groups.list() if g["name"] != source)
         sender, receiver = self.wait_primary(source), self.wait_primary(target)
         with contextlib.ExitStack() as stack, contextlib.ExitStack() as target_stall:
             target_stall.enter_context(stalled(receiver))
-            migration = self.migrate(slots, target, pause=50.0)
+            migration = self.migrate(slots, target, max_pause=50.0)
             if step == "fence":
                 wait_until(lambda: sender.info("shards")["copies_out"], 120, "the copy")
                 # The fence waits for this write, until the target has been stalled again.

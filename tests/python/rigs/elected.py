@@ -51,7 +51,6 @@ class Trio:
         peers = ",".join(f"{name}={address}" for name, address in self.addresses.items())
         settings = {
             "replica_group": GROUP,
-            "replica_options": json.dumps({"lease_ttl_ms": ttl_ms}),
             "workers": "4",
             **settings,
         }
@@ -71,9 +70,10 @@ class Trio:
             self.operator = tenure.connect(list(self.addresses.values()), request_timeout=30.0)
             cleanup.callback(self._disconnect)
             self.operator.wait_ready(timeout=60)
-            self.shards = self.operator.shards()
             wait_until(self._registered, 60, "the servers to register")
-            self.shards.execute(group=GROUP, replicas=list(self.servers), mode=self.mode)
+            self.operator.groups.create(
+                GROUP, list(self.servers), mode=self.mode, lease_ttl=self.ttl_ms / 1_000
+            )
             self._cleanup = cleanup.pop_all()
         return self
 
@@ -86,12 +86,13 @@ class Trio:
             self.operator.close(timeout=1)
 
     def _registered(self) -> bool:
-        return set(self.servers) <= {node["name"] for node in self.shards.nodes() if node["alive"]}
+        return set(self.servers) <= {
+            node["name"] for node in self.operator.servers.list() if node["alive"]
+        }
 
     def group(self) -> GroupStatus:
         """Returns the group's status, with each replica's position and lag."""
-        (group,) = self.shards.groups()
-        return group
+        return self.operator.groups.status(GROUP)
 
     def in_sync(self) -> set[str]:
         """Returns the in-sync replicas, except those that are unproven after a restart."""

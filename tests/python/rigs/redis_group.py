@@ -89,13 +89,14 @@ def server_command(address: str, directory: Path) -> list[str]:
 
 def module_options(address: str, **settings: object) -> list[str]:
     """Returns the server options that load the module."""
-    settings = {"group": GROUP, "address": address, "lease_ttl_ms": FAILURE_TIMEOUT_MS, **settings}
+    settings = {"group": GROUP, "address": address, **settings}
     return ["--loadmodule", str(MODULE), *(str(word) for pair in settings.items() for word in pair)]
 
 
-def create_group(shards: tenure.shards.Shards, names: Sequence[str]) -> None:
+def create_group(operator: tenure.Node, names: Sequence[str]) -> None:
     """Creates the replica group, once its servers have registered."""
-    wait_for(lambda: [shards.execute(group=GROUP, replicas=list(names), mode="async")], "the group")
+    lease_ttl = FAILURE_TIMEOUT_MS / 1_000
+    wait_for(lambda: [operator.groups.create(GROUP, names, lease_ttl=lease_ttl)], "the group")
 
 
 class RedisGroup:
@@ -119,10 +120,9 @@ class RedisGroup:
                 self.start(name)
             if self.manager is Manager.TENURE:
                 self._members = ",".join(self.network.public[self._manager_of(n)] for n in NAMES)
-                operator = tenure.connect(self._members)
-                cleanup.callback(self._disconnect, operator)
-                self.shards = wait_for(operator.shards, "the Tenure cluster")
-                create_group(self.shards, NAMES)
+                self.operator = tenure.connect(self._members)
+                cleanup.callback(self._disconnect, self.operator)
+                create_group(self.operator, NAMES)
             else:
                 self._start_sentinels()
             self.wait_converged()
@@ -243,7 +243,7 @@ class RedisGroup:
 
         def request() -> object:
             if self.manager is Manager.TENURE:
-                return self.shards.switchover(GROUP, to=to)
+                return self.operator.groups.switchover(GROUP, to=to)
             return self.call(self._manager_of(to), "SENTINEL", "FAILOVER", GROUP)
 
         wait_for(request, "a switchover")
@@ -285,7 +285,7 @@ class RedisGroup:
             for info in infos.values()
         )
         if is_converged and self.manager is Manager.TENURE:
-            (group,) = self.shards.groups()
+            group = self.operator.groups.status(GROUP)
             is_converged = group["primary"] == primaries[0] and all(
                 replica["in_sync"] and replica["proven"]
                 for replica in group["replicas"]

@@ -10,7 +10,7 @@ from elastic import ElasticCluster
 from kvgate import BINARY
 from ledger import Ledger
 
-from waiting import scaled_ms
+from waiting import scaled, scaled_ms
 
 # The servers outlive many tests, so a process that is descheduled for a few seconds must lose
 # neither its leases nor its place among the in-sync replicas.
@@ -23,9 +23,8 @@ NODE_SETTINGS = [
     f"session_ttl_ms={scaled_ms(10_000)}",
     f"request_timeout_ms={scaled_ms(30_000)}",
 ]
+GROUP_SETTINGS = {"lease_ttl": scaled(6), "lag_limit": scaled(3)}
 REPLICA_OPTIONS = {
-    "lease_ttl_ms": scaled_ms(6_000),
-    "lag_ms": scaled_ms(3_000),
     # On a busy machine, a migration under load would wait long for a lag that fits a short pause.
     "pause_ms": scaled_ms(5_000),
 }
@@ -49,7 +48,9 @@ def servers(tmp_path_factory: pytest.TempPathFactory, ledger: Ledger) -> Iterato
     if not BINARY.exists():
         pytest.fail(f"{BINARY} is missing: `make server` builds it")
     directory = tmp_path_factory.mktemp("servers")
-    with ElasticCluster(directory, ledger.addresses, NODE_SETTINGS, **SERVER_SETTINGS) as cluster:
+    with ElasticCluster(
+        directory, ledger.addresses, NODE_SETTINGS, GROUP_SETTINGS, **SERVER_SETTINGS
+    ) as cluster:
         cluster.add_group("g1", ["a", "b"], "0-8191")
         cluster.add_group("g2", ["c", "d"], "8192-16383")
         yield cluster

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import json
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -15,7 +14,7 @@ from elastic import ElasticCluster
 from ledger import Ledger
 
 import tenure
-from waiting import scaled_ms, wait_until
+from waiting import scaled, scaled_ms, wait_until
 
 pytestmark = pytest.mark.suite("integration")
 
@@ -69,7 +68,7 @@ def routed_hosts(
                 directory / "servers",
                 ledger.addresses,
                 [f"{name}={value}" for name, value in node_settings.items()],
-                replica_options=json.dumps({"lease_ttl_ms": lease_ms, "lag_ms": scaled_ms(3_000)}),
+                {"lease_ttl": lease_ms / 1_000, "lag_limit": scaled(3)},
                 replica_ack_timeout_ms=str(scaled_ms(20_000)),
                 shards_wait_ms=str(scaled_ms(60_000)),
             )
@@ -93,7 +92,7 @@ def test_killed_primary_is_avoided_before_its_lease_expires(tmp_path):
         killed = cluster.wait_primary("g")
         killed.kill()
         wait_until(lambda: all(host.primary() != killed.name for host in hosts), "the hint")
-        # The operator does not gossip, so it reports the lease that the ledger has recorded.
+        # The status still reports the lease that the ledger has recorded.
         assert cluster.group("g")["primary"] == killed.name
 
 

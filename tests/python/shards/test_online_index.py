@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import json
 import os
 import random
 import subprocess
@@ -20,7 +19,7 @@ from kvgate import Server, free_port
 
 import tenure
 from paths import ROOT
-from waiting import LIMIT, scaled_ms, wait_until
+from waiting import LIMIT, scaled, scaled_ms, wait_until
 
 EXAMPLE = ROOT / "examples/online_index"
 sys.path.insert(0, str(EXAMPLE))
@@ -47,19 +46,19 @@ def database(tmp_path: Path) -> Iterator[ElasticCluster]:
     ledger = subprocess.Popen([*command, "--data-dir", str(tmp_path / "ledger")])
     settings = {
         "indexes": "yes",
-        "replica_options": json.dumps(
-            {"lease_ttl_ms": scaled_ms(6_000), "lag_ms": scaled_ms(3_000)}
-        ),
         "replica_ack_timeout_ms": str(scaled_ms(20_000)),
         "shards_wait_ms": str(scaled_ms(60_000)),
     }
+    group_settings = {"lease_ttl": scaled(6), "lag_limit": scaled(3)}
     node_settings = [
         "gate.refresh_window_ms=10000",
         f"session_ttl_ms={scaled_ms(6_000)}",
         f"request_timeout_ms={scaled_ms(30_000)}",
     ]
     try:
-        with ElasticCluster(tmp_path, [address], node_settings, **settings) as cluster:
+        with ElasticCluster(
+            tmp_path, [address], node_settings, group_settings, **settings
+        ) as cluster:
             cluster.add_group("g1", ["a", "b"], "0-8191")
             cluster.add_group("g2", ["c"], "8192-16383")
             yield cluster

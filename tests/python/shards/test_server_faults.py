@@ -15,7 +15,7 @@ from elastic import Counters, ElasticCluster
 from kvgate import BINARY, Server, node_id
 from redis.crc import key_slot
 
-from waiting import LIMIT, wait_until
+from waiting import LIMIT
 
 pytestmark = pytest.mark.suite("integration")
 
@@ -34,9 +34,7 @@ def temporary_group(
     """Adds a group for the duration of the block, which must leave it without slots."""
     cluster.add_group(name, replicas, mode=mode)
     yield
-    cluster.shards.execute(dissolve=name)
-    groups = cluster.shards.groups
-    wait_until(lambda: all(group["name"] != name for group in groups()), "the group is removed")
+    cluster.operator.groups.drop(name)
     for replica in replicas:
         cluster.servers.pop(replica).kill()
 

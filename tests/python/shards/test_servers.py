@@ -145,10 +145,10 @@ def test_evacuation_hands_over_without_client_errors(
 ) -> None:
     for _ in range(2):
         evacuated = elastic.wait_primary("g1").name
-        elastic.shards.evacuate(evacuated, timeout=LIMIT)
+        elastic.evacuate(evacuated, timeout=LIMIT)
         elastic.wait_primary("g1", other_than=evacuated)
         load[0].work(100)
-        elastic.shards.restore(evacuated)
+        elastic.operator.servers.restore(evacuated)
     assert not load[0].errors + load[1].errors
 
 
@@ -161,8 +161,8 @@ def test_restore_cancels_an_unfinished_evacuation(
     other.kill()
     wait_until(lambda: elastic.in_sync("g1") == {primary.name}, "the replica is out of sync")
     with pytest.raises(tenure.OperationTimeout, match="g1"):
-        elastic.shards.evacuate(primary.name, timeout=0.1)  # No replica can take over.
-    elastic.shards.restore(primary.name)
+        elastic.evacuate(primary.name, timeout=0.1)  # No replica can take over.
+    elastic.operator.servers.restore(primary.name)
     other.start()
     elastic.wait_in_sync("g1")
     load[0].work(20)
@@ -175,7 +175,7 @@ def test_dead_node_is_decommissioned(elastic: ElasticCluster, load: list[Counter
     primary = elastic.wait_primary("g1")
     (dead,) = elastic.replicas("g1", other_than=primary.name)
     dead.kill()
-    elastic.shards.decommission(dead.name, timeout=LIMIT)
+    elastic.decommission(dead.name, timeout=LIMIT)
     assert {server.name for server in elastic.replicas("g1")} == {primary.name, "spare"}
     elastic.wait_in_sync("g1")
     primary.kill()
@@ -232,7 +232,7 @@ def test_redis_cli_sees_no_error(elastic: ElasticCluster) -> None:
         for group in ("g2", "g1"):
             assert elastic.finish(elastic.migrate(str(SLOT), group))["end"] == "done"
             wait_increments()
-        elastic.shards.evacuate(elastic.wait_primary("g1").name, timeout=LIMIT)
+        elastic.evacuate(elastic.wait_primary("g1").name, timeout=LIMIT)
         wait_increments()
         running.terminate()
         assert running.stdout is not None
@@ -262,7 +262,7 @@ def test_redis_benchmark_sees_no_error(elastic: ElasticCluster) -> None:
     assert exit_code is None, output
     assert "rror" not in output, output
     evacuated = elastic.wait_primary("g1").name
-    elastic.shards.evacuate(evacuated, timeout=LIMIT)
+    elastic.evacuate(evacuated, timeout=LIMIT)
     successor = elastic.wait_primary("g1", other_than=evacuated)
     seed = elastic.wait_primary("g2")
     wait_until(lambda: successor.port in primary_ports(seed), "the new topology")
