@@ -10,6 +10,9 @@ using namespace std::chrono_literals;
 namespace {
 
 struct Host : tenure::ReplicaHost {
+  std::vector<tenure::ReplicationMode> modes() const override {
+    return {tenure::ReplicationMode::Async};
+  }
   tenure::Result<tenure::Position> position(std::string_view) override {
     return epoch != 0 ? tenure::Position::at(epoch, 1) : tenure::Position::empty();
   }
@@ -56,7 +59,7 @@ int main(int argc, char** argv) {
   owner.hold("lease", 5s).value();
   auto replica = tenure::Replica::open(node, "db", std::make_shared<Host>()).value();
   replica.start().value();
-  wait_until([&] { return bool(replica.create_group({{"a"}, tenure::ReplicationMode::Async})); });
+  wait_until([&] { return bool(node.groups().create("db", {"a"})); });
   const tenure::GateRef plain = owner;
   const tenure::GroupGate gate = replica.gate();
   wait_until([&] { return gate.check() && plain.check(); });

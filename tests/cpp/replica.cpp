@@ -22,7 +22,7 @@ static const tenure::milliseconds kLimit(wait_limit_ms());
 class Log final : public tenure::ReplicaHost {
  public:
   std::vector<tenure::ReplicationMode> modes() const override {
-    return {tenure::ReplicationMode::Async};
+    return {tenure::ReplicationMode::Sync, tenure::ReplicationMode::Async};
   }
   tenure::Result<tenure::Position> position(std::string_view) override {
     if (on_position) on_position();
@@ -140,7 +140,8 @@ static void group_survives_the_loss_of_its_primaries(const std::string& ledger) 
   Server a("a", ledger), b("b", ledger), c("c", ledger);
   tenure::GroupOptions options;
   options.primary = "a";
-  options.settings = {{"lease_ttl_ms", "60000"}, {"switchover_timeout_ms", "60000"}};
+  options.settings = {
+      {"mode", "async"}, {"lease_ttl_ms", "60000"}, {"switchover_timeout_ms", "60000"}};
   WAIT_UNTIL(bool(a.node.groups().create("db", {"a", "b", "c"}, options)));
   WAIT_UNTIL(a.gate.check() && a.is_healthy());
   replica_admits_only_empty_batches(b);
@@ -198,9 +199,10 @@ static void no_scope_acknowledges_an_unconfirmed_write(tenure::GroupGate gate) {
 
 static void sync_group_acknowledges_only_confirmed_writes(const std::string& ledger) {
   Server x("x", ledger, "pair"), y("y", ledger, "pair");
-  tenure::GroupOptions options{{"x", "y"}, tenure::ReplicationMode::Sync, "x"};
-  options.min_in_sync = 2;
-  WAIT_UNTIL(bool(x.replica->create_group(options)));
+  tenure::GroupOptions options;
+  options.primary = "x";
+  options.settings = {{"min_in_sync", "2"}, {"lease_ttl_ms", "60000"}};
+  WAIT_UNTIL(bool(x.node.groups().create("pair", {"x", "y"}, options)));
   uint64_t epoch = 0;
   WAIT_UNTIL(x.gate.check(&epoch) && y.log->replica_id != 0);
   x.replica->confirmed(y.log->replica_id, {epoch, 5});
