@@ -261,12 +261,12 @@ class Orchestrator(NonCopyable):
         """
         await self._run(self._sync.pause, schedule_id, note, until)
 
-    async def unpause(self, schedule_id: str | None = None) -> None:
+    async def resume(self, schedule_id: str | None = None) -> None:
         """Resumes a paused schedule. Its ``misfire`` policy decides whether missed ticks run.
 
-        See :meth:`tenure.orchestrator.Orchestrator.unpause`.
+        See :meth:`tenure.orchestrator.Orchestrator.resume`.
         """
-        await self._run(self._sync.unpause, schedule_id)
+        await self._run(self._sync.resume, schedule_id)
 
     async def reset(self, schedule_id: str | None = None) -> None:
         """Reschedules the ticks that were processed too early because cluster time was ahead.

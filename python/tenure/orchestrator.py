@@ -480,9 +480,9 @@ class Orchestrator(NonCopyable):
         """
         self._core.pause(schedule_id, note, None if until is None else to_unix_ms("until", until))
 
-    def unpause(self, schedule_id: str | None = None) -> None:
+    def resume(self, schedule_id: str | None = None) -> None:
         """Resumes a paused schedule. Its misfire policy applies to the ticks that it missed."""
-        self._core.unpause(schedule_id)
+        self._core.resume(schedule_id)
 
     def reset(self, schedule_id: str | None = None) -> None:
         """Reschedules the ticks that were processed too early because cluster time was ahead.

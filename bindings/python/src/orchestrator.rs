@@ -198,8 +198,8 @@ impl Orchestrator {
     }
 
     /// Resumes a paused schedule, or lifts the global pause.
-    fn unpause(&self, py: Python<'_>, schedule: Option<&str>) -> PyResult<()> {
-        self.call(py, |o| o.unpause(schedule))
+    fn resume(&self, py: Python<'_>, schedule: Option<&str>) -> PyResult<()> {
+        self.call(py, |o| o.resume(schedule))
     }
 
     /// Reschedules the future ticks that were started or skipped while a clock ran ahead.

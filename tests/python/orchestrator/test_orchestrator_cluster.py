@@ -117,7 +117,7 @@ def test_members_agree_after_a_restart_and_no_tick_reruns(tmp_path):
         members.start("n0", "n1", "n2")
         assert wait_until(lambda: agreed_snapshot() == before, "the state survives the restart")
         first = len(members.ran)
-        members.orchs["n0"].unpause("s")
+        members.orchs["n0"].resume("s")
         wait_until(lambda: len(members.ran) >= first + 3, "ticks resume")
     assert members.ran == sorted(set(members.ran)), "a tick ran twice"
 

@@ -112,7 +112,7 @@ OPERATIONS: dict[str, dict[str, Callable[[tenure.Node], object]]] = {
             lambda o: o.schedule("x", "task", every=3600, scope="singleton", enabled=False)
         ),
         "orchestrator.pause": orchestrator(lambda o: o.pause("x")),
-        "orchestrator.unpause": orchestrator(lambda o: o.unpause("x")),
+        "orchestrator.resume": orchestrator(lambda o: o.resume("x")),
         "orchestrator.remove": orchestrator(lambda o: o.remove("x")),
     },
     "admin": {
