@@ -10,13 +10,14 @@ const DATA = { empty: "no data", resyncing: "resyncing", unreported: "not report
 
 const position = (p) => `${p.epoch ?? "–"}:${p.offset ?? "–"}`;
 
-const LEVELS = { primary: "ok", "in sync": "ok", down: "critical", unknown: "info" };
+const LEVELS = { primary: "ok", in_sync: "ok", down: "critical", unknown: "info" };
 
 const replicaState = ({ state: name }) =>
-  name ? state(LEVELS[name] ?? "warning", name) : state("info", "unknown");
+  name ? state(LEVELS[name] ?? "warning", String(name).replaceAll("_", " ")) : state("info", "unknown");
 
 const groupCell = (g) => html`<td rowspan=${list(g.replicas).length}><b>${g.name}</b>
   ${g.primary ? nothing : state("critical", "no primary")}<span class="sub">${g.mode}${
+    g.state && g.state !== "serving" ? `, ${g.state}` : ""}${
     g.floor ? `, floor ${position(g.floor)}` : ""}${
     g.max_loss_ms ? `, a failover may lose ${g.max_loss_ms / 1000} s` : ""}</span>${
   list(g.unsafe_options).map((o) => html`<span class="sub warning">unsafe: ${o}</span>`)}</td>`;

@@ -171,6 +171,8 @@ def test_groups_show_positions_lag_and_errors(browser: Browser, server: StatusSe
     show(browser, server, "degraded")
     for text in ("no primary", "unproven", "no data", "unsafe: unclean_election", "No space left"):
         assert text in browser.text("#groups")
+    for text in ("out of sync", "sync, blocked"):
+        assert text in browser.text("#groups")
     show(browser, server, "no-quorum")
     assert "Unknown." in browser.text("#groups")
     show(browser, server, "just-opened")
