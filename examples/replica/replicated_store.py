@@ -36,6 +36,8 @@ def call(address: str, *request: object) -> Any:
 class Store:
     """The log, its replication, and the requests (``on_*``)."""
 
+    modes = ("sync", "async")
+
     def __init__(self, directory: str) -> None:
         self.lock = threading.Condition()
         self.db = sqlite3.connect(f"{directory}/log.db", check_same_thread=False)

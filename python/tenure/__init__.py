@@ -108,6 +108,7 @@ _SUBMODULES = (
     "fence",
     "gate",
     "granter",
+    "groups",
     "node",
     "orchestrator",
     "plug",
@@ -129,6 +130,7 @@ if TYPE_CHECKING:
     from tenure import fence as fence
     from tenure import gate as gate
     from tenure import granter as granter
+    from tenure import groups as groups
     from tenure import node as node
     from tenure import orchestrator as orchestrator
     from tenure import plug as plug

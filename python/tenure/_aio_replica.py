@@ -16,7 +16,7 @@ from tenure._noncopyable import NonCopyable
 from tenure._threads import seconds
 from tenure._typing import Self
 from tenure.errors import Error
-from tenure.replica import GroupStatus, Position, ShardLocation
+from tenure.replica import GroupStatus, Position, ReplicaRole, RouteReplica, ShardLocation
 from tenure.replica import Replica as _SyncReplica
 from tenure.types import Duration
 
@@ -25,6 +25,7 @@ class Host:
     """Adapts a host so that its coroutine methods run on the current event loop."""
 
     def __init__(self, host: object, methods: Iterable[str]) -> None:
+        self.modes = getattr(host, "modes", None)
         for name in methods:
             if (method := getattr(host, name, None)) is not None:
                 setattr(self, name, as_blocking(method))
@@ -163,6 +164,14 @@ class Replica(NonCopyable):
     def primary(self) -> ShardLocation | None:
         """Returns the group's primary. See :meth:`tenure.replica.Replica.primary`."""
         return self._sync.primary()
+
+    def role(self) -> ReplicaRole:
+        """Returns the role that the host has now. It never blocks."""
+        return self._sync.role()
+
+    def peers(self) -> list[RouteReplica]:
+        """Returns the group's other replicas. It never blocks, and the result may be stale."""
+        return self._sync.peers()
 
     async def status(self) -> GroupStatus:
         """Returns the group's status. See :meth:`tenure.replica.Replica.status`."""

@@ -10,7 +10,7 @@ import math
 from collections.abc import Iterable
 from datetime import datetime
 from functools import partial
-from typing import Any
+from typing import Literal
 
 from tenure._aio_grant import on_loop
 from tenure._aio_replica import CopyPermit, GroupPermit
@@ -20,8 +20,18 @@ from tenure._settings import milliseconds
 from tenure._typing import Self
 from tenure.enums import EventKind
 from tenure.node import Node as _SyncNode
-from tenure.replica import GroupStatus, Position
-from tenure.shards import SLOTS, ReadDecision, Routing, ShardLocation, ShardRead
+from tenure.replica import Position, ReplicaRole, RouteReplica
+from tenure.shards import (
+    SLOTS,
+    Explanation,
+    Migrations,
+    RangeStatus,
+    ReadDecision,
+    Routing,
+    ShardLocation,
+    ShardPlan,
+    ShardRead,
+)
 from tenure.shards import Shards as _SyncShards
 from tenure.types import Duration, Event, Key
 
@@ -173,94 +183,87 @@ class Shards(NonCopyable):
         """
         return await to_thread(self._sync.closed_time, group)
 
-    async def execute(self, **command: Any) -> int:
-        """Executes a shard command: ``await shards.execute(migrate="0-4095", to="g4")``.
+    def role(self, group: str) -> ReplicaRole:
+        """Returns the role that the host has in a group now. It never blocks."""
+        return self._sync.role(group)
 
-        See :meth:`tenure.shards.Shards.execute`.
+    def peers(self, group: str) -> list[RouteReplica]:
+        """Returns a group's other replicas. It never blocks, and the result may be stale."""
+        return self._sync.peers(group)
+
+    async def resign(self, group: str, to: str | None = None, *, timeout: Duration = 30.0) -> str:
+        """Switches over a group whose primary is this node. Returns the new primary.
+
+        Cancelling the call does not cancel the switchover. See
+        :meth:`tenure.shards.Shards.resign`.
         """
-        return await to_thread(lambda: self._sync.execute(**command))
+        return await to_thread(self._sync.resign, group, to, timeout=timeout)
 
-    async def plan(self, **command: Any) -> dict[str, list[Any]]:
-        """Performs a dry run of a command. See :meth:`tenure.shards.Shards.plan`."""
-        return await to_thread(lambda: self._sync.plan(**command))
+    async def define(self, number: int = SLOTS) -> None:
+        """Sets the number of shards, from 1 to 1,048,576. It cannot be changed later."""
+        await to_thread(self._sync.define, number)
 
-    async def define(self, shards: int = SLOTS) -> None:
-        """Sets the number of shards. It cannot be changed later."""
-        await to_thread(self._sync.define, shards)
+    async def migrate(
+        self, shards: str, group: str, *, max_pause: Duration | None = None
+    ) -> int | None:
+        """Starts migrating shards of one group, such as ``"0-4095,5000"``, to ``group``.
 
-    async def wait(self, migration: int, *, timeout: Duration | None = None) -> None:
+        See :meth:`tenure.shards.Shards.migrate`.
+        """
+        return await to_thread(self._sync.migrate, shards, group, max_pause=max_pause)
+
+    async def abort(self, migration: int) -> None:
+        """Rolls back a migration. Raises ``MisuseError`` if it has cut over or completed."""
+        await to_thread(self._sync.abort, migration)
+
+    async def wait(self, migration: int | None, *, timeout: Duration | None = None) -> None:
         """Waits until this node sees that a migration has finished.
 
         The wait occupies a worker thread. See :meth:`tenure.shards.Shards.wait`.
         """
         await to_thread(self._sync.wait, migration, timeout=timeout)
 
-    async def switchover(
-        self, group: str, to: str | None = None, *, timeout: Duration = 30.0
-    ) -> str:
-        """Switches a group over to ``to``, or to any in-sync replica. Returns the new primary.
+    async def balance(self, mode: Literal["on", "off", "now"]) -> None:
+        """Turns automatic load balancing ``on`` or ``off``, or runs one round ``now``."""
+        await to_thread(self._sync.balance, mode)
 
-        Cancelling the call does not cancel the switchover. See
-        :meth:`tenure.shards.Shards.switchover`.
+    async def assign(self, shards: str, group: str) -> None:
+        """After a forced recovery, assigns shards to the group that has their data.
+
+        See :meth:`tenure.shards.Shards.assign`.
         """
-        return await to_thread(self._sync.switchover, group, to, timeout=timeout)
+        await to_thread(self._sync.assign, shards, group)
 
-    async def resign(self, group: str, to: str | None = None, *, timeout: Duration = 30.0) -> str:
-        """Like :meth:`switchover`, but only the group's primary can call it.
+    async def confirm(self) -> None:
+        """After a forced recovery, confirms and unfreezes the routing table.
 
-        It needs no ``admin`` permission. See :meth:`tenure.shards.Shards.resign`.
+        See :meth:`tenure.shards.Shards.confirm`.
         """
-        return await to_thread(self._sync.resign, group, to, timeout=timeout)
+        await to_thread(self._sync.confirm)
 
-    async def evacuate(self, node: str, *, timeout: Duration | None = 60.0) -> None:
-        """Moves all primaries off a node and waits for completion. :meth:`restore` undoes it.
+    async def plan(
+        self, *, balance: bool = False, decommission: str | Iterable[str] = ()
+    ) -> ShardPlan:
+        """Returns what the rebalancer would do. It changes nothing.
 
-        The node keeps its replicas. See :meth:`tenure.shards.Shards.evacuate`.
+        See :meth:`tenure.shards.Shards.plan`.
         """
-        await to_thread(self._sync.evacuate, node, timeout=timeout)
+        return await to_thread(self._sync.plan, balance=balance, decommission=decommission)
 
-    async def restore(self, node: str) -> None:
-        """Returns a node to service after :meth:`evacuate`."""
-        await to_thread(self._sync.restore, node)
-
-    async def decommission(
-        self, nodes: str | Iterable[str], *, timeout: Duration | None = None
-    ) -> None:
-        """Removes nodes permanently, and waits until their replicas have moved to other nodes.
-
-        See :meth:`tenure.shards.Shards.decommission`.
-        """
-        await to_thread(self._sync.decommission, nodes, timeout=timeout)
-
-    async def wait_node(self, node: str, *, timeout: Duration | None = None) -> None:
-        """Waits until the evacuation or decommission of a node is complete.
-
-        See :meth:`tenure.shards.Shards.wait_node`.
-        """
-        await to_thread(self._sync.wait_node, node, timeout=timeout)
-
-    async def ranges(self) -> list[dict[str, Any]]:
-        """Returns the shard ranges, each with its group, primary and the primary's address."""
-        return await to_thread(self._sync.ranges)
-
-    async def groups(self) -> list[GroupStatus]:
-        """Returns the status of all groups. See :meth:`tenure.shards.Shards.groups`."""
-        return await to_thread(self._sync.groups)
-
-    async def nodes(self) -> list[dict[str, Any]]:
-        """Returns the nodes with their states and groups."""
-        return await to_thread(self._sync.nodes)
-
-    async def migrations(self) -> dict[str, list[dict[str, Any]]]:
-        """Returns the active migrations (``open``) and the recently finished ones (``ended``)."""
-        return await to_thread(self._sync.migrations)
-
-    async def explain(self, name: str = "", migration: int = 0) -> list[dict[str, Any]]:
-        """Returns the reasons why operations are blocked. Each reason has a ``subject`` field.
+    async def explain(self, subject: str | int | None = None) -> list[Explanation]:
+        """Explains what groups, servers and migrations are waiting for.
 
         See :meth:`tenure.shards.Shards.explain`.
         """
-        return await to_thread(self._sync.explain, name, migration)
+        return await to_thread(self._sync.explain, subject)
+
+    async def ranges(self) -> list[RangeStatus]:
+        """Returns the shard ranges, each with its group, primary and the primary's address."""
+        return await to_thread(self._sync.ranges)
+
+    async def migrations(self) -> Migrations:
+        """Returns the active migrations (``open``) and the recently finished ones (``ended``)."""
+        return await to_thread(self._sync.migrations)
 
     async def close(self, *, timeout: Duration = 5.0) -> None:
         """Shuts down this node's replicas gracefully. No callback runs after this returns.

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TypeVar
 
 from tenure import _core
+from tenure._options import AlterableGroupOptions
 
 T = TypeVar("T")
 
@@ -29,23 +30,15 @@ LOCK_OPTIONS = """\
 REPLICA_OPTIONS = """\
 - ``address``: address at which the host serves clients and replication.
 - ``labels``: node labels. A group's replicas are spread across distinct values of ``zone``.
-- ``lease_ttl``: TTL of a primary's lease. Default 2 s.
-- ``lag``: the lag limit. A replica that lags further is removed from the in-sync set.
-  Default 1 s in ``sync`` groups and 5 s in ``async`` groups. In a ``sync`` group, writes wait up to
-  this long for a lagging replica.
 - ``callback_timeout``: time limit of a callback, including the repeated calls after it raises
   ``AgainError``. Default 10 s.
-- ``switchover_timeout``: a switchover is cancelled if the successor has not caught up within
-  this time. Default 5 s.
 - ``unreachable``: time after which a migration to an unreachable node is aborted. Default 30 s.
-- ``replace_after``: a replica is replaced after its node has had no session for this long.
-  Default 5 min.
 """
 
 SHARD_OPTIONS = f"""\
 {REPLICA_OPTIONS}\
 - ``weight``: relative capacity. An ordinary node has 1000.
-- ``max_groups``: maximum number of groups on this node. 0 means no limit. Default 1, which
+- ``max_groups``: maximum number of groups on this node. ``None`` means no limit. Default 1, which
   suits a host with a single log.
 - ``max_ranges``: maximum number of shard ranges in a migration from or to this node.
   Default 64.
@@ -108,9 +101,9 @@ SCHEDULE_FIELDS = """\
 """
 
 
-def _settings(prefix: str) -> str:
+def _settings(rows: Iterable[tuple[str, str, str]], prefix: str = "") -> str:
     lines = []
-    for name, default, text in _core.settings():
+    for name, default, text in rows:
         if name.startswith(prefix):
             keyword = name.removeprefix(prefix).replace(".", "_")
             names = f"``{keyword}``"
@@ -123,8 +116,12 @@ def _settings(prefix: str) -> str:
     return "".join(lines)
 
 
-NODE_SETTINGS = _settings("")
-GATE_SETTINGS = _settings("gate.")
+NODE_SETTINGS = _settings(_core.settings())
+GATE_SETTINGS = _settings(_core.settings(), "gate.")
+GROUP_SETTINGS = _settings(_core.group_settings())
+ALTERABLE_GROUP_SETTINGS = _settings(
+    row for row in _core.group_settings() if row[0] in AlterableGroupOptions.__annotations__
+)
 
 
 def with_options(options: str) -> Callable[[T], T]:

@@ -18,32 +18,40 @@ from tenure import _core
 from tenure._deferred import check_function, check_result
 from tenure._log import log
 from tenure._runner import EXIT_TIMEOUT_S, CallRunner
-from tenure._settings import milliseconds, unique_fields
-from tenure.errors import Error, LockServiceError, OperationTimeout, UnavailableError
+from tenure._settings import GROUP_NAMES, milliseconds, unique_fields
+from tenure.errors import (
+    Error,
+    InvalidArgumentError,
+    LockServiceError,
+    OperationTimeout,
+    UnavailableError,
+)
 from tenure.types import Duration
 
-OPTION_DURATIONS = frozenset(
-    (
-        "abort_after",
-        "balance",
-        "callback_timeout",
-        "lag",
-        "lease_ttl",
-        "pause",
-        "pause_max",
-        "replace_after",
-        "switchover_timeout",
-        "unreachable",
-    )
+_DURATIONS = frozenset(
+    ("abort_after", "balance", "callback_timeout", "pause", "pause_max", "unreachable")
 )
 """Options that the core takes in milliseconds, under names that end in ``_ms``."""
 
 
-def to_json(fields: Mapping[str, Any], durations: frozenset[str]) -> str:
-    """Encodes a command or options as JSON, with durations in milliseconds."""
+def _reject_group_setting(option: str) -> None:
+    for setting in sorted(GROUP_NAMES):
+        # The first words of a setting's name, such as `lag`, count too.
+        if setting == option or setting.startswith(f"{option}_"):
+            raise InvalidArgumentError(
+                f"{option}: not an option of a host; pass the group setting "
+                f"{setting.removesuffix('_ms')} to node.groups.create() or node.groups.alter()"
+            )
+
+
+def encode_options(options: Mapping[str, Any], known: type) -> str:
+    """Encodes a host's options as JSON. ``known`` is the ``TypedDict`` that lists them."""
+    for name in options:
+        if name not in known.__annotations__:
+            _reject_group_setting(name)
     pairs = (
-        (f"{name}_ms", milliseconds(name, value)) if name in durations else (name, value)
-        for name, value in fields.items()
+        (f"{name}_ms", milliseconds(name, value)) if name in _DURATIONS else (name, value)
+        for name, value in options.items()
     )
     return json.dumps(unique_fields(pairs))
 
@@ -61,9 +69,15 @@ class HostRunner(CallRunner):
             raise TypeError(f"host: missing callback methods: {', '.join(missing)}")
         for method in found.values():
             check_function("call", method)
+        modes = getattr(host, "modes", None)
+        if isinstance(modes, str) or not isinstance(modes, Iterable):
+            raise TypeError(
+                'host: set `modes = ("async",)`, or `modes = ("sync", "async")` if the host '
+                "calls confirmed()"
+            )
         self._host = host
         self._logged: dict[str, str] = {}
-        self.plug = _core.ShardPlug()
+        self.plug = _core.ShardPlug(list(modes))
         super().__init__(self.plug, "tenure-host")
 
     def _dispatch(self, number: int, method: str, arguments: list[Any]) -> None:

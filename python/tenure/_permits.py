@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextvars
 import sys
 from collections.abc import Iterator
+from typing import cast
 
 from tenure import _core
 from tenure._inbox import Completion, inbox
@@ -35,14 +36,14 @@ def _caller() -> object:
         return current_owner()
 
 
-def enclosing_scopes(shards: _core.Shards) -> Iterator[GroupPermit]:
+def enclosing_scopes(service: _core.Replica | _core.Shards) -> Iterator[GroupPermit]:
     """Yields the unfinished permits of the caller's enclosing ``with`` blocks, innermost first."""
     scope = _innermost.get()
     # A task inherits its creator's context, but may outlive the creator's block. The task must
     # therefore not share the creator's permit, so compare the callers.
     caller = scope and _caller()
     while scope is not None:
-        if scope._shards is shards and scope._caller == caller and not scope._has_ended:
+        if scope._service is service and scope._caller == caller and not scope._has_ended:
             yield scope
         scope = scope._enclosing
 
@@ -50,8 +51,10 @@ def enclosing_scopes(shards: _core.Shards) -> Iterator[GroupPermit]:
 class BasePermit(NonCopyable):
     """Permission for one write, which only ``finish_at`` allows to be acknowledged."""
 
-    def __init__(self, shards: _core.Shards, core: _core.GroupPermit | None, epoch: int) -> None:
-        self._shards = shards
+    def __init__(
+        self, service: _core.Replica | _core.Shards, core: _core.GroupPermit | None, epoch: int
+    ) -> None:
+        self._service = service
         self._core = core
         self._epoch = epoch
         self._has_ended = False
@@ -77,7 +80,7 @@ class BasePermit(NonCopyable):
         if greenlets():
             self._finish_cooperatively(offset, timeout)
         elif (write := self._end_at(offset)) is not None:
-            self._shards.finish_at(*write, timeout)
+            self._service.finish_at(*write, timeout)
 
     def nothing_written(self) -> None:
         """Ends the permit of a request that has added nothing to the log.
@@ -146,7 +149,7 @@ class BasePermit(NonCopyable):
             return True
         tag, is_complete = inbox().expect(done), True
         try:
-            is_complete = self._shards.submit_finish_at(*write, timeout, tag)
+            is_complete = self._service.submit_finish_at(*write, timeout, tag)
         finally:
             if is_complete:
                 inbox().forget(tag)
@@ -192,13 +195,13 @@ class GroupPermit(BasePermit):
 
     def __init__(
         self,
-        shards: _core.Shards,
+        service: _core.Replica | _core.Shards,
         core: _core.GroupPermit | None,
         *,
         covered: set[int] | None = None,
         outer: GroupPermit | None = None,
     ) -> None:
-        super().__init__(shards, core, 0 if core is None else core.epoch)
+        super().__init__(service, core, 0 if core is None else core.epoch)
         self._outer = outer
         # The shards that have been admitted so far; None if nested writes may not share the permit.
         self._covered = covered
@@ -264,11 +267,11 @@ class GroupPermit(BasePermit):
         # Check only the shards that the permit does not cover yet. The covered shards stay
         # writable, because a cutover waits for this permit.
         added = [shard for shard in shards if shard not in self._covered]
-        if added and not self._shards.extend(self._core, added):
+        if added and not cast("_core.Shards", self._service).extend(self._core, added):
             return None
         self._covered.update(added)
         self._open_nested += 1
-        return GroupPermit(self._shards, self._core, outer=self)
+        return GroupPermit(self._service, self._core, outer=self)
 
     def _end_at(self, offset: int) -> tuple[_core.GroupPermit, int] | None:
         write = super()._end_at(max(offset, self._nested_offset or 0))
@@ -292,8 +295,10 @@ class CopyPermit(BasePermit):
     only then confirm the batch to the source.
     """
 
-    def __init__(self, shards: _core.Shards, core: _core.GroupPermit, group: str) -> None:
-        super().__init__(shards, core, core.epoch)
+    def __init__(
+        self, service: _core.Replica | _core.Shards, core: _core.GroupPermit, group: str
+    ) -> None:
+        super().__init__(service, core, core.epoch)
         self._group = group
 
     @property

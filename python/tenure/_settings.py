@@ -5,16 +5,18 @@ from __future__ import annotations
 import difflib
 import math
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
 from typing import Any
 
 from tenure import _core
-from tenure._options import GateOptions, NodeOptions
+from tenure._options import GateOptions, GroupOptions, NodeOptions
 from tenure.errors import InvalidArgumentError, UnknownOptionError
 
 NAMES = frozenset(name for name, _, _ in _core.settings())
-"""Names of all settings of ``docs/reference/configuration.md``."""
+"""Names of the settings of a node."""
+GROUP_NAMES = frozenset(name for name, _, _ in _core.group_settings())
+"""Names of the settings of a replica group."""
 
 
 def milliseconds(argument: str, value: Any) -> int:
@@ -87,8 +89,7 @@ def members(addresses: str | Iterable[str] | None, connect_option: object = None
     return joined
 
 
-def _unknown(argument: str, prefix: str) -> UnknownOptionError:
-    known = (GateOptions if prefix else NodeOptions).__annotations__
+def _unknown(argument: str, known: Iterable[str]) -> UnknownOptionError:
     matches = difflib.get_close_matches(argument, known, 1)
     return UnknownOptionError(
         f"unknown setting {argument!r}" + (f"; did you mean {matches[0]!r}?" if matches else "")
@@ -97,21 +98,41 @@ def _unknown(argument: str, prefix: str) -> UnknownOptionError:
 
 def settings(options: Mapping[str, Any], prefix: str = "") -> dict[str, str]:
     """Converts keyword arguments to settings, as strings. ``None`` selects the default."""
+
+    def name_of(argument: str) -> str:
+        if not prefix and argument.startswith("gate_"):
+            return "gate." + argument.removeprefix("gate_")
+        return prefix + argument
+
+    return _convert(options, GateOptions if prefix else NodeOptions, NAMES, name_of)
+
+
+def group_settings(options: Mapping[str, Any]) -> dict[str, str]:
+    """Like :func:`settings`, for the settings of a replica group."""
+    return _convert(options, GroupOptions, GROUP_NAMES, lambda argument: argument)
+
+
+def _convert(
+    options: Mapping[str, Any], keywords: type, names: frozenset[str], name_of: Callable[[str], str]
+) -> dict[str, str]:
     result: dict[str, str] = {}
     for argument, value in options.items():
-        name = prefix + argument
-        if not prefix and name.startswith("gate_"):
-            name = "gate." + name.removeprefix("gate_")
-        if name in NAMES:
+        name = name_of(argument)
+        if name in names:
             text = None if value is None else _text(argument, value)
-        elif f"{name}_ms" in NAMES:
+        elif f"{name}_ms" in names:
             name = f"{name}_ms"
             text = None if value is None else str(milliseconds(argument, value))
         else:
-            raise _unknown(argument, prefix)
+            raise _unknown(argument, keywords.__annotations__)
         if text is None:
             continue
         if name in result:
             raise InvalidArgumentError(f"{argument}: given twice, with and without _ms")
         result[name] = text
     return result
+
+
+def node_names(nodes: str | Iterable[str]) -> list[str]:
+    """Converts one node name, or several, to a list."""
+    return [nodes] if isinstance(nodes, str) else list(nodes)

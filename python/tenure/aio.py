@@ -21,6 +21,7 @@ from tenure._aio_election import Candidate, Election, Leadership, LocksAndElecti
 from tenure._aio_gate import Gate
 from tenure._aio_grant import Grant, Grants, Lost, on_loop
 from tenure._aio_granter import Granter
+from tenure._aio_groups import Groups, Servers
 from tenure._aio_locks import Lock
 from tenure._aio_orchestrator import Orchestrator, Task
 from tenure._aio_replica import CopyPermit, GroupPermit, Host, Replica
@@ -80,6 +81,7 @@ __all__ = [
     "Granter",
     "Grants",
     "GroupPermit",
+    "Groups",
     "LeaderWatch",
     "Leadership",
     "Lock",
@@ -89,6 +91,7 @@ __all__ = [
     "PeerWatch",
     "Permit",
     "Replica",
+    "Servers",
     "Session",
     "Shards",
     "Statements",
@@ -191,6 +194,16 @@ class Node(LocksAndElections):
     def admin(self) -> Admin:
         """Administrative operations: membership, ACL, switchover and SQL statements."""
         return Admin(self)
+
+    @property
+    def groups(self) -> Groups:
+        """Administration of replica groups; see :mod:`tenure.groups`."""
+        return Groups(self._sync.groups)
+
+    @property
+    def servers(self) -> Servers:
+        """Administration of the servers that store replicas; see :mod:`tenure.groups`."""
+        return Servers(self._sync.servers)
 
     @property
     def closed(self) -> bool:

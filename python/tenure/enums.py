@@ -17,6 +17,7 @@ __all__ = [
     "LossReason",
     "NodeState",
     "PeerState",
+    "ReplicaRole",
     "StopReason",
     "WriteClass",
 ]
@@ -148,6 +149,19 @@ class DenialReason(_StrEnum):
     FROZEN = "frozen"
     UNKNOWN_SHARD = "unknown_shard"
     MIGRATING = "migrating"
+
+
+class ReplicaRole(_StrEnum):
+    """The role that this node's host has in a replica group."""
+
+    UNASSIGNED = "unassigned"
+    """The group does not exist, or has no replica on this node."""
+    DETACHED = "detached"
+    """The host neither follows a primary nor is one."""
+    REPLICA = "replica"
+    """The host follows a primary."""
+    PRIMARY = "primary"
+    """The host is the primary. Only a permit shows that it may write."""
 
 
 class CopyOutcome(_StrEnum):

@@ -58,6 +58,7 @@ from tenure.watch import PeerWatch, Watch, peer_change
 if TYPE_CHECKING:
     import tenure.admin
     import tenure.catalog
+    import tenure.groups
     import tenure.orchestrator
     import tenure.plug
     import tenure.replica
@@ -245,6 +246,16 @@ class Node(LocksAndElections, BaseNode):
     def admin(self) -> tenure.admin.Admin:
         """Administrative operations: membership, ACL, switchover and SQL statements."""
         return tenure.admin.Admin(self)
+
+    @property
+    def groups(self) -> tenure.groups.Groups:
+        """Administration of replica groups; see :mod:`tenure.groups`."""
+        return tenure.groups.Groups(self)
+
+    @property
+    def servers(self) -> tenure.groups.Servers:
+        """Administration of the servers that store replicas; see :mod:`tenure.groups`."""
+        return tenure.groups.Servers(self)
 
     def wait_ready(self, *, timeout: Duration = 30.0) -> None:
         """Waits until the node is ready for requests.
@@ -464,7 +475,7 @@ class Node(LocksAndElections, BaseNode):
         """Opens the sharding service on this node; see :mod:`tenure.shards`.
 
         With a ``host``, the node stores replicas once ``start()`` is called or the service's
-        ``with`` block is entered. Without a host, the node can only run commands and queries.
+        ``with`` block is entered. Without a host, the node can only administer and locate shards.
 
         Raises ``MisuseError`` if the node already has a replica host or a shard host, or if it uses
         a lock service.

@@ -16,7 +16,7 @@ has the others follow it, and admits writes only on the primary::
         acknowledge()
 
 An operator creates the group once its replicas are running: ``tenure group create``, or
-``node.shards().execute(group="orders", replicas=["a", "b", "c"], mode="async")``.
+``node.groups.create("orders", ["a", "b", "c"])``; see :mod:`tenure.groups`.
 
 A ``sync`` group loses no acknowledged write. An ``async`` group loses none in a *switchover* (a
 planned change of primary), but a failover can lose the writes of the last ``max_loss_ms``
@@ -27,15 +27,17 @@ from __future__ import annotations
 
 import enum
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, Literal, NamedTuple, Protocol, TypedDict
 
 from tenure import _core
 from tenure._grant import BaseNode, keep_open, mark_closed
-from tenure._host import OPTION_DURATIONS, HostRunner, to_json
+from tenure._host import HostRunner, encode_options
 from tenure._noncopyable import NonCopyable
+from tenure._options import GroupSettings
 from tenure._permits import GroupPermit, enclosing_scopes
 from tenure._typing import Self, Unpack
+from tenure.enums import ReplicaRole
 from tenure.types import Duration
 
 __all__ = [
@@ -48,10 +50,13 @@ __all__ = [
     "NoPosition",
     "Position",
     "PositionStatus",
+    "Problem",
     "Replica",
     "ReplicaHost",
     "ReplicaOptions",
+    "ReplicaRole",
     "ReplicaStatus",
+    "RouteReplica",
     "ShardLocation",
     "Upstream",
 ]
@@ -62,12 +67,8 @@ class ReplicaOptions(TypedDict, total=False):
 
     address: str
     labels: Mapping[str, str]
-    lease_ttl: Duration
-    lag: Duration
     callback_timeout: Duration
-    switchover_timeout: Duration
     unreachable: Duration
-    replace_after: Duration
 
 
 class Position(NamedTuple):
@@ -122,6 +123,18 @@ class ShardLocation(NamedTuple):
     """The primary's epoch."""
 
 
+class RouteReplica(NamedTuple):
+    """A replica, as this node's copy of the routing table describes it."""
+
+    node: str
+    address: str
+    """Address at which the application's clients reach the replica."""
+    in_sync: bool
+    """Whether the replica may serve reads: it is in sync, and has not restarted since it synced."""
+    reachable: bool
+    """Whether the node has a session and gossip does not report it as unreachable."""
+
+
 class PositionStatus(TypedDict):
     """A :class:`Position` in a status. ``Position(**status)`` converts it."""
 
@@ -133,11 +146,41 @@ class CallbackError(TypedDict):
     """The last error of one of a host's callbacks."""
 
     callback: str
-    group: str
-    """The group for which the callback was called; empty if none."""
+    group: str | None
+    """The group for which the callback was called."""
     message: str
     is_failing: bool
     """``False`` if the callback has succeeded for that group since the error."""
+
+
+class Problem(TypedDict):
+    """One reason why a group, a server or a migration is unhealthy or waiting."""
+
+    code: Literal[
+        "frozen",
+        "lease_lost",
+        "electing",
+        "promoting",
+        "missing_reports",
+        "behind_floor",
+        "needs_first_primary",
+        "empty_first_primary",
+        "replica_out_of_sync",
+        "replica_unproven",
+        "replica_down",
+        "replica_syncing",
+        "switching_over",
+        "too_few_replicas",
+        "callback_failing",
+        "unassigned_data",
+        "no_successor",
+        "decommissioning",
+        "registration_rejected",
+        "migrating",
+    ]
+    """The kind of problem, for programs. Later releases may add codes."""
+    message: str
+    """The details, for operators."""
 
 
 class ReplicaStatus(TypedDict):
@@ -145,7 +188,7 @@ class ReplicaStatus(TypedDict):
 
     node: str
     address: str
-    state: Literal["primary", "in sync", "syncing", "unproven", "learner", "down", "unknown"]
+    state: Literal["primary", "in_sync", "syncing", "unproven", "out_of_sync", "down", "unknown"]
     """A ``syncing`` replica is in the in-sync set, but is empty or resynchronizing.
 
     The state is ``unknown`` if the replica's position is not known.
@@ -153,7 +196,7 @@ class ReplicaStatus(TypedDict):
     alive: bool
     """Whether the node has a session."""
     unreachable: bool
-    """Whether gossip reports the node as unreachable."""
+    """Whether gossip reports the node as unreachable. This hint changes no other field."""
     in_sync: bool
     proven: bool
     """``False`` after a restart, resynchronization or rollback, until the replica catches up."""
@@ -167,37 +210,41 @@ class ReplicaStatus(TypedDict):
     errors: list[CallbackError]
 
 
-class GroupStatus(TypedDict):
-    """The state of a group.
+class GroupStatus(GroupSettings):
+    """The state of a group. It also has one key for each group setting, such as ``mode``.
 
     Each position comes from the replica's last report, and is by default up to 250 ms old.
     """
 
     name: str
-    mode: Literal["sync", "async"]
+    state: Literal["serving", "promoting", "electing", "blocked", "frozen"]
+    """Whether the group has a primary, and if not, why.
+
+    A group is ``blocked`` if the reports so far allow no safe election, and ``frozen`` until an
+    operator confirms the routing table after a forced recovery.
+    """
     primary: str | None
     """The primary, if one has been promoted and holds the lease."""
     epoch: int | None
+    primary_lease_ttl_ms: int | None
+    """TTL of the primary's lease. It differs from the setting if that was altered since."""
     floor: PositionStatus | None
     """No replica behind this position is elected automatically."""
-    max_loss_ms: int
-    """Longest time span of writes that can be lost if the primary fails, in milliseconds."""
+    max_loss_ms: int | None
+    """Longest time span of writes that can be lost if the primary fails, in milliseconds.
+
+    It is ``None`` before the first promotion.
+    """
     successor: str | None
     """Target of the pending switchover."""
     shards: int
     """Number of shards that the group owns."""
-    size: int
-    """Target number of replicas."""
-    min_in_sync: int
-    """Minimum number of in-sync replicas required to acknowledge writes."""
-    durable: bool
-    """Whether replicas confirm and report only what they have persisted."""
     unsafe_options: list[str]
     rev: int
     """Revision of the routing table at which the group last changed."""
     replicas: list[ReplicaStatus]
     """The replicas, including the primary."""
-    problems: list[str]
+    problems: list[Problem]
     """What keeps the group from being healthy; empty if nothing does."""
 
 
@@ -216,6 +263,14 @@ class ReplicaHost(Protocol):
     retried after a backoff. A callback that has not finished within ``callback_timeout`` is treated
     as if it had raised such an exception.
     """
+
+    @property
+    def modes(self) -> Sequence[str]:
+        """The modes that the host supports, usually a class attribute: ``modes = ("async",)``.
+
+        Include ``"sync"`` only if the host calls :meth:`Replica.confirmed`. The attribute is read
+        once, when the replica is opened.
+        """
 
     def position(self, group: str) -> Position | NoPosition:
         """Returns the end of the local log, or ``EMPTY``, ``RESYNCING`` or ``UNKNOWN``.
@@ -285,7 +340,6 @@ class Replica(NonCopyable):
     def __init__(self, node: BaseNode, core: _core.Replica, runner: HostRunner) -> None:
         self._node = node
         self._core = core
-        self._shards = core.shards
         self._runner = runner
         keep_open(node, self)
 
@@ -296,7 +350,7 @@ class Replica(NonCopyable):
 
     def start(self) -> None:
         """Registers the node and starts calling the host. No callback runs before this call."""
-        self._shards.start()
+        self._core.start()
 
     def write(self, *, empty: bool = False) -> GroupPermit:
         """Admits a client's write: ``with replica.write() as permit:``. It never blocks.
@@ -308,11 +362,11 @@ class Replica(NonCopyable):
         and its permit needs no ending. ``finish_at`` on that permit raises ``MisuseError``.
         """
         if empty:
-            return GroupPermit(self._shards, None)
-        for scope in enclosing_scopes(self._shards):
+            return GroupPermit(self._core, None)
+        for scope in enclosing_scopes(self._core):
             if nested := scope._nest():
                 return nested
-        return GroupPermit(self._shards, self._core.enter(), covered=set())
+        return GroupPermit(self._core, self._core.enter(), covered=set())
 
     def check(self) -> bool:
         """Returns whether a write would be admitted now. It takes no permit."""
@@ -326,7 +380,7 @@ class Replica(NonCopyable):
         connects, after verifying that the replica's log is a prefix of the primary's log. The
         ``finish_at`` calls that were waiting for this confirmation then complete.
         """
-        self._shards.confirmed(self.group, replica_id, position)
+        self._core.confirmed(replica_id, position)
 
     def primary(self) -> ShardLocation | None:
         """Returns the group's primary, which may be this node, or ``None`` if none is known.
@@ -335,6 +389,14 @@ class Replica(NonCopyable):
         """
         fields = self._core.primary()
         return None if fields is None else ShardLocation(*fields)
+
+    def role(self) -> ReplicaRole:
+        """Returns the role that the host has now. It never blocks."""
+        return ReplicaRole(self._core.role())
+
+    def peers(self) -> list[RouteReplica]:
+        """Returns the group's other replicas. It never blocks, and the result may be stale."""
+        return [RouteReplica(*fields) for fields in self._core.peers()]
 
     def status(self) -> GroupStatus:
         """Returns the group's status, with each replica's position, lag and callback errors.
@@ -352,7 +414,7 @@ class Replica(NonCopyable):
         the lease, if the successor does not catch up within ``switchover_timeout``. Raises
         ``OperationTimeout`` if the switchover is still in progress after ``timeout``.
         """
-        return self._shards.resign(self.group, to, timeout)
+        return self._core.resign(to, timeout)
 
     def close(self, *, timeout: Duration = 5.0) -> None:
         """Shuts down this replica gracefully. No callback runs after this returns.
@@ -363,7 +425,7 @@ class Replica(NonCopyable):
 
         Raises ``OperationTimeout`` if a callback is still running after a further ``timeout``.
         """
-        self._shards.close(timeout)
+        self._core.close(timeout)
         mark_closed(self._node, self)
         self._join_callbacks(timeout)
 
@@ -387,5 +449,5 @@ def open_replica(
     """Implements ``Node.replica``."""
     runner = ReplicaRunner(host, REPLICA_METHODS)
     with runner.opening() as plug:
-        core = node._open.replica(group, plug, to_json(options, OPTION_DURATIONS))
+        core = node._open.replica(group, plug, encode_options(options, ReplicaOptions))
     return Replica(node, core, runner)

@@ -30,21 +30,31 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 from tenure import _core
 from tenure._grant import BaseNode, keep_open, mark_closed
-from tenure._host import OPTION_DURATIONS, HostRunner, to_json
+from tenure._host import HostRunner, encode_options
 from tenure._noncopyable import NonCopyable
 from tenure._permits import CopyPermit, GroupPermit, enclosing_scopes
 from tenure._schedule import EPOCH
-from tenure._settings import milliseconds
-from tenure._threads import now
+from tenure._settings import node_names
+from tenure._shard_status import (
+    Explanation,
+    MigrationAbort,
+    Migrations,
+    MigrationStatus,
+    PlannedChange,
+    RangeStatus,
+    ShardPlan,
+    ShardRange,
+)
 from tenure._typing import Self, Unpack
 from tenure.enums import CopyOutcome
 from tenure.replica import (
     REPLICA_METHODS,
-    GroupStatus,
     Position,
     ReplicaHost,
     ReplicaOptions,
+    ReplicaRole,
     ReplicaRunner,
+    RouteReplica,
     ShardLocation,
 )
 from tenure.types import Duration, Key
@@ -53,7 +63,13 @@ __all__ = [
     "CopyOutcome",
     "CopyPermit",
     "CopyProgress",
+    "Explanation",
+    "MigrationAbort",
+    "MigrationStatus",
+    "Migrations",
     "NodeLoad",
+    "PlannedChange",
+    "RangeStatus",
     "ReadDecision",
     "RouteGroup",
     "RouteRange",
@@ -64,6 +80,8 @@ __all__ = [
     "ShardLoad",
     "ShardLocation",
     "ShardOptions",
+    "ShardPlan",
+    "ShardRange",
     "ShardRead",
     "Shards",
     "key_slot",
@@ -72,15 +90,13 @@ __all__ = [
 SLOTS = 16_384
 """Number of hash slots in Redis Cluster."""
 
-_COMMAND_DURATIONS = frozenset(("pause",))
-
 
 class ShardOptions(ReplicaOptions, total=False):
     """Keyword arguments of :meth:`tenure.Node.shards`, which describes them."""
 
     weight: int
-    max_groups: int
-    max_ranges: int
+    max_groups: int | None
+    max_ranges: int | None
     copies: int
     pause: Duration
     pause_max: Duration
@@ -161,24 +177,12 @@ class NodeLoad:
     """Load per shard. Include at least the hottest shards."""
 
 
-class RouteReplica(NamedTuple):
-    """A replica, in a :class:`Routing`."""
-
-    node: str
-    address: str
-    """Address at which the application's clients reach the replica."""
-    in_sync: bool
-    """Whether the replica may serve reads: it is in sync, and has not restarted since it synced."""
-    reachable: bool
-    """Whether the node has a session and gossip does not report it as unreachable."""
-
-
 class RouteGroup(NamedTuple):
     """A group, in a :class:`Routing`."""
 
     name: str
-    epoch: int
-    """Epoch of the last promoted primary; 0 if there was none."""
+    epoch: int | None
+    """Epoch of the last promoted primary."""
     primary: RouteReplica | None
     """``None`` if there is no reachable primary."""
     replicas: tuple[RouteReplica, ...]
@@ -319,7 +323,7 @@ class Shards(NonCopyable):
     """A node's sharding service, from ``node.shards()``. It is thread-safe.
 
     As a context manager, it calls :meth:`start` on entry if it has a host, and :meth:`close` on
-    exit.
+    exit. The methods named after ``tenure shard`` follow the rules of :mod:`tenure.groups`.
     """
 
     def __init__(self, node: BaseNode, core: _core.Shards, runner: HostRunner | None) -> None:
@@ -501,122 +505,94 @@ class Shards(NonCopyable):
         Returns ``None`` if the timestamp is unknown.
         """
         closed_ms = self._core.closed_ms(group)
-        return EPOCH + timedelta(milliseconds=closed_ms) if closed_ms else None
+        return None if closed_ms is None else EPOCH + timedelta(milliseconds=closed_ms)
 
-    def execute(self, **command: Any) -> int:
-        """Executes a shard command: ``shards.execute(migrate="0-4095", to="g4")``.
+    def role(self, group: str) -> ReplicaRole:
+        """Returns the role that the host has in a group now. It never blocks."""
+        return ReplicaRole(self._core.role(group))
 
-        ``docs/guides/shards.md`` lists the commands. Returns the ID of the migration that was
-        started, for :meth:`wait`, or 0 if there is nothing to wait for.
-
-        Raises ``UnsafeError`` listing what depends on the object to be removed, ``BusyError``
-        naming a conflicting migration, ``ConflictError`` if the command has a ``rev`` (expected
-        revision) that is no longer current, and ``InvalidArgumentError``.
-        """
-        return self._core.execute(to_json(command, _COMMAND_DURATIONS))
-
-    def plan(self, **command: Any) -> dict[str, list[Any]]:
-        """Performs a dry run of a command: ``shards.plan(decommission=["n1"])["rejections"]``.
-
-        The result lists the reasons why the command would be rejected (``rejections``), the
-        commands that the rebalancer would issue afterwards (``commands``), and explanations
-        (``notes``). Without a command, it shows what the rebalancer would do now.
-        """
-        text = to_json(command, _COMMAND_DURATIONS) if command else ""
-        result: dict[str, list[Any]] = json.loads(self._core.query("plan", text, 0))
-        return result
-
-    def define(self, shards: int = SLOTS) -> None:
-        """Sets the number of shards. It cannot be changed later."""
-        self.execute(define=shards)
-
-    def wait(self, migration: int, *, timeout: Duration | None = None) -> None:
-        """Waits until this node sees that a migration has finished.
-
-        Raises ``CancelledError`` with the reason if it was rolled back, and ``OperationTimeout``
-        with its current step if it is still running after ``timeout``.
-        """
-        self._core.wait(migration, timeout)
-
-    def switchover(self, group: str, to: str | None = None, *, timeout: Duration = 30.0) -> str:
-        """Switches a group over to ``to``, or to any in-sync replica. Returns the new primary.
-
-        No acknowledged write is lost. Raises ``UnsafeError`` if the group has no primary or the
-        successor is not in sync. Raises ``CancelledError`` if the successor does not catch up
-        within the primary's ``switchover_timeout``; the primary then keeps its lease. Raises
-        ``OperationTimeout`` if the switchover is still in progress after ``timeout``.
-        """
-        return self._core.switchover(group, to, timeout)
+    def peers(self, group: str) -> list[RouteReplica]:
+        """Returns a group's other replicas. It never blocks, and the result may be stale."""
+        return [RouteReplica(*fields) for fields in self._core.peers(group)]
 
     def resign(self, group: str, to: str | None = None, *, timeout: Duration = 30.0) -> str:
-        """Like :meth:`switchover`, but called on the primary, so it needs no ``admin`` permission.
+        """Switches over a group whose primary is this node. Returns the new primary.
 
-        Raises ``NotHolderError`` if this node is not the group's primary.
+        It needs no ``admin`` permission. See :meth:`tenure.replica.Replica.resign`.
         """
         return self._core.resign(group, to, timeout)
 
-    def evacuate(self, node: str, *, timeout: Duration | None = 60.0) -> None:
-        """Moves all primaries off a node and waits for completion. :meth:`restore` undoes it.
+    def define(self, number: int = SLOTS) -> None:
+        """Sets the number of shards, from 1 to 1,048,576. It cannot be changed later."""
+        self._core.define(number)
 
-        The node keeps its replicas. After ``timeout``, the call raises ``OperationTimeout``, which
-        lists the remaining groups and why each has not moved. The evacuation then continues.
+    def migrate(self, shards: str, group: str, *, max_pause: Duration | None = None) -> int | None:
+        """Starts migrating shards of one group, such as ``"0-4095,5000"``, to ``group``.
+
+        ``max_pause`` limits the write pause of the first cutover attempt; the default is the
+        ``pause`` option of the source's primary. Returns the ID of the migration, for :meth:`wait`,
+        or ``None`` if no data has to move. Raises ``BusyError`` if a different migration includes
+        some of the shards.
         """
-        self.execute(evacuate=node)
-        self.wait_node(node, timeout=timeout)
+        return self._core.migrate(shards, group, max_pause)
 
-    def restore(self, node: str) -> None:
-        """Returns a node to service after :meth:`evacuate`."""
-        self.execute(restore=node)
+    def abort(self, migration: int) -> None:
+        """Rolls back a migration. Raises ``MisuseError`` if it has cut over or completed."""
+        self._core.abort(migration)
 
-    def decommission(self, nodes: str | Iterable[str], *, timeout: Duration | None = None) -> None:
-        """Removes nodes permanently, and waits until their replicas have moved to other nodes.
+    def wait(self, migration: int | None, *, timeout: Duration | None = None) -> None:
+        """Waits until this node sees that a migration has finished.
 
-        Dead nodes can be decommissioned too. Raises ``UnsafeError`` with the affected groups, and
-        changes nothing, if too few nodes would remain. After ``timeout``, the call raises
-        ``OperationTimeout``, which lists the remaining work. The decommission then continues.
+        Returns at once if ``migration`` is ``None``. Raises the same exceptions as
+        :meth:`tenure.groups.Groups.wait`.
         """
-        names = [nodes] if isinstance(nodes, str) else list(nodes)
-        self.execute(decommission=names)
-        end = None if timeout is None else now() + milliseconds("timeout", timeout) / 1e3
-        for name in names:
-            self.wait_node(name, timeout=None if end is None else max(0.0, end - now()))
+        if migration is not None:
+            self._core.wait(migration, timeout)
 
-    def wait_node(self, node: str, *, timeout: Duration | None = None) -> None:
-        """Waits until the evacuation or decommission of a node is complete.
+    def balance(self, mode: Literal["on", "off", "now"]) -> None:
+        """Turns automatic load balancing ``on`` or ``off``, or runs one round ``now``."""
+        self._core.balance(mode)
 
-        Raises ``OperationTimeout``, which lists the remaining groups and why each has not moved.
+    def assign(self, shards: str, group: str) -> None:
+        """After a forced recovery, assigns shards to the group that has their data.
+
+        Raises ``MisuseError`` if the routing table is not frozen.
         """
-        self._core.wait_node(node, timeout)
+        self._core.assign(shards, group)
 
-    def ranges(self) -> list[dict[str, Any]]:
+    def confirm(self) -> None:
+        """After a forced recovery, confirms and unfreezes the routing table.
+
+        Raises ``MisuseError`` if the routing table is not frozen.
+        """
+        self._core.confirm()
+
+    def plan(self, *, balance: bool = False, decommission: str | Iterable[str] = ()) -> ShardPlan:
+        """Returns what the rebalancer would do. It changes nothing.
+
+        With ``balance``, the plan assumes that automatic balancing is on. With ``decommission``, it
+        assumes that these servers are being decommissioned.
+        """
+        plan: ShardPlan = json.loads(self._core.plan(balance, node_names(decommission)))
+        return plan
+
+    def explain(self, subject: str | int | None = None) -> list[Explanation]:
+        """Explains what groups, servers and migrations are waiting for.
+
+        ``subject`` selects a group or a server by its name, or a migration by its ID.
+        """
+        explanations: list[Explanation] = json.loads(self._core.explain(subject))
+        return explanations
+
+    def ranges(self) -> list[RangeStatus]:
         """Returns the shard ranges, each with its group, primary and the primary's address."""
-        return self._query("ranges")
+        ranges: list[RangeStatus] = json.loads(self._core.ranges())
+        return ranges
 
-    def groups(self) -> list[GroupStatus]:
-        """Returns the status of all groups, with each replica's position, lag and callback errors.
-
-        The positions are read from the ledger. While the ledger is unavailable, each replica's
-        ``data`` is ``unreported``.
-        """
-        result: list[GroupStatus] = json.loads(self._core.query("groups", "", 0))
-        return result
-
-    def nodes(self) -> list[dict[str, Any]]:
-        """Returns the nodes with their states and groups."""
-        return self._query("nodes")
-
-    def migrations(self) -> dict[str, list[dict[str, Any]]]:
+    def migrations(self) -> Migrations:
         """Returns the active migrations (``open``) and the recently finished ones (``ended``)."""
-        result: dict[str, list[dict[str, Any]]] = json.loads(self._core.query("migrations", "", 0))
-        return result
-
-    def explain(self, name: str = "", migration: int = 0) -> list[dict[str, Any]]:
-        """Explains why operations are blocked. Each reason has a ``subject``.
-
-        ``name`` selects a group or node, and ``migration`` a migration. Without arguments, all
-        reasons are returned.
-        """
-        return self._query("explain", name, migration)
+        migrations: Migrations = json.loads(self._core.migrations())
+        return migrations
 
     def close(self, *, timeout: Duration = 5.0) -> None:
         """Shuts down this node's replicas gracefully. No callback runs after this returns.
@@ -639,14 +615,10 @@ class Shards(NonCopyable):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _query(self, kind: str, name: str = "", number: int = 0) -> list[dict[str, Any]]:
-        result: list[dict[str, Any]] = json.loads(self._core.query(kind, name, number))
-        return result
-
 
 def open_shards(node: BaseNode, host: object | None, **options: Unpack[ShardOptions]) -> Shards:
     """Implements ``Node.shards``."""
-    encoded = to_json(options, OPTION_DURATIONS)
+    encoded = encode_options(options, ShardOptions)
     if host is None:
         return Shards(node, node._open.shards(None, encoded), None)
     runner = _ShardRunner(host, SHARD_METHODS)

@@ -94,11 +94,23 @@ pub fn timeout(value: &Bound<'_, PyAny>) -> PyResult<Option<Duration>> {
     if value.is_none() { Ok(None) } else { duration("timeout", value).map(Some) }
 }
 
-fn count(argument: &str, value: &Bound<'_, PyAny>) -> PyResult<u32> {
+fn check_int(argument: &str, value: &Bound<'_, PyAny>) -> PyResult<()> {
     if value.is_instance_of::<PyBool>() || !value.is_instance_of::<PyInt>() {
         return Err(wrong_type(argument, "int", value));
     }
+    Ok(())
+}
+
+/// Converts a number of things.
+pub fn count(argument: &str, value: &Bound<'_, PyAny>) -> PyResult<u32> {
+    check_int(argument, value)?;
     value.extract().map_err(|_| invalid(value.py(), argument, "must be 0 to 4294967295"))
+}
+
+/// Converts a migration ID.
+pub fn migration(value: &Bound<'_, PyAny>) -> PyResult<u64> {
+    check_int("migration", value)?;
+    value.extract().map_err(|_| invalid(value.py(), "migration", "must be 0 to 2**64 - 1"))
 }
 
 /// Parses lock options. `kwargs` holds the keyword arguments other than the TTL. `owner` identifies

@@ -2,11 +2,13 @@
 //! created them.
 
 use std::ops::Deref;
+use std::time::Duration;
 
 use pyo3::prelude::*;
 use tenure::base::{Result, process};
 use tenure::node::Node;
 
+use crate::args;
 use crate::errors::{guard, raise};
 
 /// Wraps a core object. In a forked child, using the object fails, and dropping the wrapper leaks
@@ -73,5 +75,16 @@ impl<T: Sync> NodeBound<T> {
     ) -> PyResult<R> {
         let object = self.object.get(py)?;
         guard(py, |reason| self.node.poison(reason), || py.detach(|| f(object)))
+    }
+
+    /// Like [`NodeBound::call`], for a call that takes a timeout. `None` means no limit.
+    pub fn wait<R: Send>(
+        &self,
+        py: Python<'_>,
+        timeout: &Bound<'_, PyAny>,
+        f: impl FnOnce(&T, Duration) -> Result<R> + Send,
+    ) -> PyResult<R> {
+        let timeout = args::timeout(timeout)?.unwrap_or(Duration::MAX);
+        self.call(py, |object| f(object, timeout))
     }
 }

@@ -9,8 +9,8 @@ use pyo3::prelude::*;
 use serde_json::{Value, json};
 use tenure::base::{Error, Result, Status};
 use tenure::replication::{
-    CopyOutcome, CopyProgress, LogPosition, NodeLoad, ReplicaHost, ReplicaPosition, ShardCopy,
-    ShardHost, ShardLoad, ShardRange, Upstream,
+    CopyOutcome, CopyProgress, LogPosition, NodeLoad, ReplicaHost, ReplicaPosition,
+    ReplicationMode, ShardCopy, ShardHost, ShardLoad, ShardRange, Upstream,
 };
 
 use crate::args::HostText;
@@ -34,11 +34,14 @@ fn unexpected_response() -> Error {
 }
 
 /// Forwards the core's host callbacks to Python. Dropping this object stops the worker threads.
-pub struct PythonHost(Arc<ShardHostCalls>);
+pub struct PythonHost {
+    calls: Arc<ShardHostCalls>,
+    modes: Vec<ReplicationMode>,
+}
 
 impl Drop for PythonHost {
     fn drop(&mut self) {
-        self.0.close();
+        self.calls.close();
     }
 }
 
@@ -46,7 +49,7 @@ impl PythonHost {
     fn call(&self, method: &'static str, arguments: Value) -> Result<HostReply> {
         let workers_exited =
             || Error::new(Status::Unavailable, "the host's worker threads have exited");
-        match self.0.call((method, arguments)).ok_or_else(workers_exited)? {
+        match self.calls.call((method, arguments)).ok_or_else(workers_exited)? {
             HostReply::Failed(error) => Err(error),
             reply => Ok(reply),
         }
@@ -75,6 +78,10 @@ fn range_pairs(ranges: &[ShardRange]) -> Value {
 }
 
 impl ReplicaHost for PythonHost {
+    fn modes(&self) -> Vec<ReplicationMode> {
+        self.modes.clone()
+    }
+
     fn position(&self, group: &str) -> Result<ReplicaPosition> {
         match self.call("position", json!([group]))? {
             HostReply::Position(position) => Ok(position),
@@ -128,22 +135,31 @@ impl ShardHost for PythonHost {
     }
 }
 
+fn mode(py: Python<'_>, name: &str) -> PyResult<ReplicationMode> {
+    let found = ReplicationMode::ALL.iter().copied().find(|mode| mode.as_str() == name);
+    found.ok_or_else(|| invalid(py, "modes", format_args!("expected sync or async, not {name:?}")))
+}
+
 /// Queue of host calls, which Python worker threads execute.
 #[pyclass(frozen, module = "tenure._core")]
-pub struct ShardPlug(Arc<ShardHostCalls>);
+pub struct ShardPlug {
+    calls: Arc<ShardHostCalls>,
+    modes: Vec<ReplicationMode>,
+}
 
 impl ShardPlug {
     /// Returns a host that puts its calls on this queue.
     pub fn host(&self) -> Arc<PythonHost> {
-        Arc::new(PythonHost(self.0.clone()))
+        Arc::new(PythonHost { calls: self.calls.clone(), modes: self.modes.clone() })
     }
 }
 
 #[pymethods]
 impl ShardPlug {
     #[new]
-    fn new() -> ShardPlug {
-        ShardPlug(Arc::default())
+    fn new(py: Python<'_>, modes: Vec<String>) -> PyResult<ShardPlug> {
+        let modes = modes.iter().map(|name| mode(py, name)).collect::<PyResult<_>>()?;
+        Ok(ShardPlug { calls: Arc::default(), modes })
     }
 
     /// Waits for the next call. Returns its ID, the method, its arguments as JSON, and whether
@@ -153,7 +169,7 @@ impl ShardPlug {
         py: Python<'_>,
         idle: f64,
     ) -> PyResult<Option<(u64, &'static str, String, bool)>> {
-        let taken = self.0.take(py, idle)?;
+        let taken = self.calls.take(py, idle)?;
         Ok(taken.map(|(id, (method, arguments), needs_worker)| {
             (id, method, arguments.to_string(), needs_worker)
         }))
@@ -161,13 +177,13 @@ impl ShardPlug {
 
     /// Completes a call that has no result.
     fn done(&self, number: u64) {
-        self.0.respond(number, HostReply::Done);
+        self.calls.respond(number, HostReply::Done);
     }
 
     /// Completes a `position` call with an epoch and an offset.
     fn position(&self, number: u64, position: (u64, u64)) {
         let position = LogPosition { epoch: position.0, offset: position.1 };
-        self.0.respond(number, HostReply::Position(ReplicaPosition::At(position)));
+        self.calls.respond(number, HostReply::Position(ReplicaPosition::At(position)));
     }
 
     /// Completes a `position` call with the reason why the replica has no position. `reason` is a
@@ -179,14 +195,14 @@ impl ShardPlug {
             "unknown" => ReplicaPosition::Unknown,
             _ => return Err(invalid(py, "reason", "expected empty, resyncing or unknown")),
         };
-        self.0.respond(number, HostReply::Position(position));
+        self.calls.respond(number, HostReply::Position(position));
         Ok(())
     }
 
     /// Completes a `copy_poll` call.
     fn progress(&self, number: u64, copied: u64, total: u64, offset: Option<u64>, reachable: bool) {
         let progress = CopyProgress { copied, total, offset, reachable };
-        self.0.respond(number, HostReply::Progress(progress));
+        self.calls.respond(number, HostReply::Progress(progress));
     }
 
     /// Completes a `load` call. Each element of `shards` is a shard number, the size of that shard
@@ -202,21 +218,21 @@ impl ShardPlug {
         let shard = |(shard, bytes, requests)| ShardLoad { shard, bytes, requests };
         let shards = shards.into_iter().map(shard).collect();
         let load = NodeLoad { cpu, p95_us, bytes: size, shards };
-        self.0.respond(number, HostReply::Load(Some(load)));
+        self.calls.respond(number, HostReply::Load(Some(load)));
     }
 
     /// Completes a `load` call when the load is unknown.
     fn no_load(&self, number: u64) {
-        self.0.respond(number, HostReply::Load(None));
+        self.calls.respond(number, HostReply::Load(None));
     }
 
     /// Completes a call with an error.
     fn failed(&self, number: u64, code: i32, message: HostText) {
-        self.0.respond(number, HostReply::Failed(host_error(code, message.0)));
+        self.calls.respond(number, HostReply::Failed(host_error(code, message.0)));
     }
 
     /// Fails all pending and future calls.
     fn close(&self) {
-        self.0.close();
+        self.calls.close();
     }
 }

@@ -13,6 +13,7 @@ mod fork_safe;
 mod gate;
 mod granter;
 mod group_permit;
+mod groups;
 mod host;
 mod host_calls;
 mod host_request;
@@ -57,6 +58,8 @@ mod _core {
     use super::granter::Granter;
     #[pymodule_export]
     use super::group_permit::GroupPermit;
+    #[pymodule_export]
+    use super::groups::{Groups, Servers, group_settings};
     #[pymodule_export]
     use super::host::ShardPlug;
     #[pymodule_export]

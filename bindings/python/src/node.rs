@@ -16,6 +16,7 @@ use crate::errors::{guard, invalid, raise};
 use crate::fork_safe::{ForkSafe, NodeBound};
 use crate::gate::Gate;
 use crate::granter::{Granter, IssuedLeaseFields, issued_lease_fields};
+use crate::groups::{Groups, Servers};
 use crate::host::ShardPlug;
 use crate::inbox::{self, InboxItem};
 use crate::json::to_json;
@@ -222,6 +223,14 @@ impl Node {
         options: &str,
     ) -> PyResult<Replica> {
         Replica::open(py, self.inner.get(py)?, group, plug, options)
+    }
+
+    fn groups(&self, py: Python<'_>) -> PyResult<Groups> {
+        Ok(Groups::new(self.inner.get(py)?))
+    }
+
+    fn servers(&self, py: Python<'_>) -> PyResult<Servers> {
+        Ok(Servers::new(self.inner.get(py)?))
     }
 
     /// Opens the shard service. `options` is JSON.

@@ -2,23 +2,23 @@
 
 use pyo3::prelude::*;
 use tenure::node::Node;
-use tenure::replication::{Replica as Core, ShardOptions};
+use tenure::replication::{Replica as Core, ReplicaOptions};
 
+use crate::args;
 use crate::errors::{guard, raise};
 use crate::fork_safe::NodeBound;
 use crate::gate::denied;
 use crate::group_permit::GroupPermit;
 use crate::host::ShardPlug;
 use crate::json::to_json;
-use crate::shards::{LocationFields, Shards, location_fields};
+use crate::shards::{
+    LocationFields, PositionFields, ReplicaFields, location_fields, log_position, replica_fields,
+};
 
-/// A node's replica of one group. Operations that also apply to sharded hosts, such as `finish_at`,
-/// are methods of the [`Shards`] object in the field `shards`.
+/// A node's replica of one group.
 #[pyclass(frozen, module = "tenure._core")]
 pub struct Replica {
     inner: NodeBound<Core>,
-    #[pyo3(get)]
-    shards: Py<Shards>,
     #[pyo3(get)]
     group: String,
 }
@@ -31,12 +31,11 @@ impl Replica {
         plug: &ShardPlug,
         options: &str,
     ) -> PyResult<Replica> {
-        let options = ShardOptions::from_json(options).map_err(|e| raise(py, &e))?;
+        let options = ReplicaOptions::from_json(options).map_err(|e| raise(py, &e))?;
         let host = plug.host();
         let open = || py.detach(|| node.replica(group, host, &options));
         let inner = guard(py, |reason| node.poison(reason), open)?;
-        let shards = Py::new(py, Shards::new(inner.shards().clone(), node.clone()))?;
-        Ok(Replica { inner: NodeBound::new(inner, node.clone()), shards, group: group.to_owned() })
+        Ok(Replica { inner: NodeBound::new(inner, node.clone()), group: group.to_owned() })
     }
 }
 
@@ -46,6 +45,29 @@ impl Replica {
     fn enter(&self, py: Python<'_>) -> PyResult<GroupPermit> {
         let gate = self.inner.object.get(py)?.gate();
         gate.enter().map(GroupPermit::new).map_err(|reason| denied(py, reason))
+    }
+
+    /// See [`GroupPermit::finish_at`].
+    fn finish_at(
+        &self,
+        py: Python<'_>,
+        permit: &GroupPermit,
+        offset: u64,
+        timeout: &Bound<'_, PyAny>,
+    ) -> PyResult<()> {
+        permit.finish_at(py, &self.inner, offset, timeout)
+    }
+
+    /// See [`GroupPermit::submit_finish_at`].
+    fn submit_finish_at(
+        &self,
+        py: Python<'_>,
+        permit: &GroupPermit,
+        offset: u64,
+        timeout: &Bound<'_, PyAny>,
+        tag: u64,
+    ) -> PyResult<bool> {
+        permit.submit_finish_at(py, &self.inner, offset, timeout, tag)
     }
 
     /// Returns whether a write would be admitted now.
@@ -61,5 +83,41 @@ impl Replica {
     /// Returns the group's status as JSON.
     fn status(&self, py: Python<'_>) -> PyResult<String> {
         to_json(py, &self.inner.call(py, Core::status)?)
+    }
+
+    fn role(&self, py: Python<'_>) -> PyResult<&'static str> {
+        Ok(self.inner.call(py, Core::role)?.as_str())
+    }
+
+    fn peers(&self, py: Python<'_>) -> PyResult<Vec<ReplicaFields>> {
+        self.inner.call(py, Core::peers).map(replica_fields)
+    }
+
+    /// Registers the node and starts calling the host.
+    fn start(&self, py: Python<'_>) -> PyResult<()> {
+        self.inner.call(py, Core::start)
+    }
+
+    /// Records that a replica holds the log up to `position`.
+    fn confirmed(&self, py: Python<'_>, replica_id: u64, position: PositionFields) -> PyResult<()> {
+        self.inner.call(py, |replica| {
+            replica.confirmed(replica_id, log_position(position));
+            Ok(())
+        })
+    }
+
+    /// Gives up the primary role. Returns the name of the new primary.
+    fn resign(
+        &self,
+        py: Python<'_>,
+        to: Option<&str>,
+        timeout: &Bound<'_, PyAny>,
+    ) -> PyResult<String> {
+        self.inner.wait(py, timeout, |replica, timeout| replica.resign(to, timeout))
+    }
+
+    fn close(&self, py: Python<'_>, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
+        let timeout = args::duration("timeout", timeout)?;
+        self.inner.call(py, |replica| replica.close(timeout))
     }
 }

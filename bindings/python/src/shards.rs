@@ -1,55 +1,52 @@
 //! Bindings of the shard service.
 
-use std::sync::mpsc::sync_channel;
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::sync::Arc;
 
 use pyo3::prelude::*;
-use pyo3::types::PyBytes;
-use tenure::base::{Error, Result, Status, interrupt};
-use tenure::gate::{RouteDenial, RouteRef, Verdict};
+use pyo3::types::{PyBytes, PyString};
+use tenure::base::{Error, LocalTime, Result, Status};
+use tenure::gate::{RouteDenial, RouteRef};
 use tenure::node;
 use tenure::replication::{
-    LogPosition, ReadDecision, ReadLevel, ReadTicket, Redirect, RouteGroup, RouteRange,
-    RouteReplica, ShardCommand, ShardHost, ShardLocation, ShardOptions, Shards as Core,
+    BalanceMode, ExplainSubject, LogPosition, PlanScenario, ReadDecision, ReadLevel, ReadTicket,
+    Redirect, RouteGroup, RouteRange, RouteReplica, ShardHost, ShardLocation, ShardOptions,
+    Shards as Core, parse_ranges,
 };
 
 use crate::args;
-use crate::errors::{guard, raise, raise_with_reason};
+use crate::errors::{guard, invalid, raise, raise_with_reason};
 use crate::fork_safe::NodeBound;
 use crate::gate::denied;
 use crate::group_permit::GroupPermit;
 use crate::host::ShardPlug;
-use crate::inbox::{self, InboxItem, OperationOutcome};
+use crate::json::to_json;
 
 /// The fields of `ShardLocation`, in declaration order.
 pub type LocationFields = (String, String, String, u64);
 
+/// The fields of `RouteReplica`, in declaration order.
+pub type ReplicaFields = (String, String, bool, bool);
+
 /// The fields of `RouteGroup`, with the primary as an index into the replicas.
-type GroupFields = (String, u64, Option<usize>, Vec<(String, String, bool, bool)>);
+type GroupFields = (String, Option<u64>, Option<usize>, Vec<ReplicaFields>);
 
 /// The routing table's version, shard ranges and groups. A range consists of its first shard, its
 /// last shard, and the index of its group.
 type RoutingFields = (u64, Vec<(u32, u32, usize)>, Vec<GroupFields>);
 
 /// Epoch and offset.
-type PositionFields = (u64, u64);
+pub type PositionFields = (u64, u64);
 
 pub fn location_fields(location: ShardLocation) -> LocationFields {
     (location.group, location.node, location.address, location.epoch)
 }
 
-fn log_position((epoch, offset): PositionFields) -> LogPosition {
-    LogPosition { epoch, offset }
+pub fn replica_fields(replicas: Vec<RouteReplica>) -> Vec<ReplicaFields> {
+    replicas.into_iter().map(|r| (r.node, r.address, r.in_sync, r.is_reachable)).collect()
 }
 
-fn require_held(verdict: Verdict, epoch: u64) -> Result<()> {
-    let message = "cannot acknowledge the write: the replicas did not confirm it in time, or the \
-                   lease was lost; it may still take effect";
-    match verdict {
-        Verdict::Held => Ok(()),
-        Verdict::Uncertain => Err(Error::new(Status::Uncertain, message).with_token(epoch)),
-    }
+pub fn log_position((epoch, offset): PositionFields) -> LogPosition {
+    LogPosition { epoch, offset }
 }
 
 /// The shard service of a node.
@@ -80,10 +77,6 @@ fn shard_denied(py: Python<'_>, shard: u32, why: RouteDenial) -> PyErr {
 }
 
 impl Shards {
-    pub fn new(inner: Core, node: node::Node) -> Shards {
-        Shards { routes: inner.routes().ok(), inner: NodeBound::new(inner, node) }
-    }
-
     pub fn open(
         py: Python<'_>,
         node: &node::Node,
@@ -93,23 +86,14 @@ impl Shards {
         let options = ShardOptions::from_json(options).map_err(|e| raise(py, &e))?;
         let host = plug.map(|plug| plug.host() as Arc<dyn ShardHost>);
         let open = || py.detach(|| node.shards(host, &options));
-        Ok(Shards::new(guard(py, |reason| node.poison(reason), open)?, node.clone()))
+        let inner = guard(py, |reason| node.poison(reason), open)?;
+        Ok(Shards { routes: inner.routes().ok(), inner: NodeBound::new(inner, node.clone()) })
     }
 
     fn routes(&self, py: Python<'_>) -> PyResult<RouteRef> {
         self.inner.object.get(py)?;
         let none = || Error::new(Status::Misuse, "the shard service was opened without a host");
         self.routes.ok_or_else(|| raise(py, &none()))
-    }
-
-    fn wait_for<R: Send>(
-        &self,
-        py: Python<'_>,
-        timeout: &Bound<'_, PyAny>,
-        wait: impl FnOnce(&Core, Duration) -> Result<R> + Send,
-    ) -> PyResult<R> {
-        let timeout = args::timeout(timeout)?.unwrap_or(Duration::MAX);
-        self.inner.call(py, |s| wait(s, timeout))
     }
 }
 
@@ -120,39 +104,95 @@ impl Shards {
         self.inner.call(py, Core::start)
     }
 
-    /// Executes a JSON command. Returns the ID of the migration that it started, or 0.
-    fn execute(&self, py: Python<'_>, command: &str) -> PyResult<u64> {
-        self.inner.call(py, |s| s.execute(ShardCommand::from_json(command)?))
+    fn define(&self, py: Python<'_>, number: &Bound<'_, PyAny>) -> PyResult<()> {
+        let number = args::count("number", number)?;
+        self.inner.call(py, |s| s.define(number))
+    }
+
+    fn migrate(
+        &self,
+        py: Python<'_>,
+        shards: &str,
+        group: &str,
+        max_pause: Option<&Bound<'_, PyAny>>,
+    ) -> PyResult<Option<u64>> {
+        let max_pause = max_pause.map(|value| args::duration("max_pause", value)).transpose()?;
+        self.inner.call(py, |s| s.migrate(&parse_ranges(shards)?, group, max_pause))
+    }
+
+    fn abort(&self, py: Python<'_>, migration: &Bound<'_, PyAny>) -> PyResult<()> {
+        let migration = args::migration(migration)?;
+        self.inner.call(py, |s| s.abort(migration))
+    }
+
+    fn balance(&self, py: Python<'_>, mode: &str) -> PyResult<()> {
+        let mode = match mode {
+            "on" => BalanceMode::On,
+            "off" => BalanceMode::Off,
+            "now" => BalanceMode::Now,
+            other => {
+                let message = format!("expected on, off or now, not {other:?}");
+                return Err(invalid(py, "mode", message));
+            }
+        };
+        self.inner.call(py, |s| s.balance(mode))
+    }
+
+    fn assign(&self, py: Python<'_>, shards: &str, group: &str) -> PyResult<()> {
+        self.inner.call(py, |s| s.assign(&parse_ranges(shards)?, group))
+    }
+
+    fn confirm(&self, py: Python<'_>) -> PyResult<()> {
+        self.inner.call(py, Core::confirm)
     }
 
     /// Waits for a migration to finish.
-    fn wait(&self, py: Python<'_>, number: u64, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
-        self.wait_for(py, timeout, |s, timeout| s.wait(number, timeout))
-    }
-
-    /// Waits until an evacuating node has no primaries, or a decommissioning node is removed.
-    fn wait_node(&self, py: Python<'_>, node: &str, timeout: &Bound<'_, PyAny>) -> PyResult<()> {
-        self.wait_for(py, timeout, |s, timeout| s.wait_node(node, timeout))
-    }
-
-    /// Runs a query and returns the result as JSON.
-    fn query(&self, py: Python<'_>, kind: &str, name: &str, number: u64) -> PyResult<String> {
-        self.inner.call(py, |s| s.query(kind, name, number))
-    }
-
-    /// Switches a group over. Returns the name of the new primary.
-    fn switchover(
+    fn wait(
         &self,
         py: Python<'_>,
-        group: &str,
-        to: Option<String>,
+        migration: &Bound<'_, PyAny>,
         timeout: &Bound<'_, PyAny>,
-    ) -> PyResult<String> {
-        self.wait_for(py, timeout, |s, timeout| s.switchover(group, to.as_deref(), timeout))
+    ) -> PyResult<()> {
+        let migration = args::migration(migration)?;
+        self.inner.wait(py, timeout, |s, timeout| s.wait(migration, timeout))
     }
 
-    /// Like `switchover`, but must be called on the group's primary, and needs no `admin`
-    /// permission.
+    /// Returns the result of a dry run as JSON.
+    fn plan(&self, py: Python<'_>, balance: bool, decommission: Vec<String>) -> PyResult<String> {
+        to_json(py, &self.inner.call(py, |s| s.plan(&PlanScenario { balance, decommission }))?)
+    }
+
+    /// Returns the explanations for a name, for a migration ID or for everything, as JSON.
+    fn explain(&self, py: Python<'_>, subject: Option<&Bound<'_, PyAny>>) -> PyResult<String> {
+        let subject = match subject {
+            None => ExplainSubject::All,
+            Some(name) if name.is_instance_of::<PyString>() => {
+                ExplainSubject::Name(args::utf8("subject", name)?)
+            }
+            Some(id) => ExplainSubject::Migration(args::migration(id)?),
+        };
+        to_json(py, &self.inner.call(py, |s| s.explain(subject))?)
+    }
+
+    /// Returns the shard ranges as JSON.
+    fn ranges(&self, py: Python<'_>) -> PyResult<String> {
+        to_json(py, &self.inner.call(py, Core::ranges)?)
+    }
+
+    /// Returns the migrations as JSON.
+    fn migrations(&self, py: Python<'_>) -> PyResult<String> {
+        to_json(py, &self.inner.call(py, Core::migrations)?)
+    }
+
+    fn role(&self, py: Python<'_>, group: &str) -> PyResult<&'static str> {
+        Ok(self.inner.call(py, |s| s.role(group))?.as_str())
+    }
+
+    fn peers(&self, py: Python<'_>, group: &str) -> PyResult<Vec<ReplicaFields>> {
+        self.inner.call(py, |s| s.peers(group)).map(replica_fields)
+    }
+
+    /// Gives up this node's primary role in a group. Returns the name of the new primary.
     fn resign(
         &self,
         py: Python<'_>,
@@ -160,7 +200,7 @@ impl Shards {
         to: Option<String>,
         timeout: &Bound<'_, PyAny>,
     ) -> PyResult<String> {
-        self.wait_for(py, timeout, |s, timeout| s.resign(group, to.as_deref(), timeout))
+        self.inner.wait(py, timeout, |s, timeout| s.resign(group, to.as_deref(), timeout))
     }
 
     /// Returns the primary that serves a shard.
@@ -181,10 +221,7 @@ impl Shards {
     fn routing(&self, py: Python<'_>) -> PyResult<RoutingFields> {
         let routing = self.inner.call(py, Core::routing)?;
         let range = |r: RouteRange| (r.shards.first, r.shards.last, r.group);
-        let replica = |r: RouteReplica| (r.node, r.address, r.in_sync, r.is_reachable);
-        let group = |g: RouteGroup| -> GroupFields {
-            (g.name, g.epoch, g.primary, g.replicas.into_iter().map(replica).collect())
-        };
+        let group = |g: RouteGroup| (g.name, g.epoch, g.primary, replica_fields(g.replicas));
         let ranges = routing.ranges.into_iter().map(range).collect();
         Ok((routing.version, ranges, routing.groups.into_iter().map(group).collect()))
     }
@@ -201,7 +238,7 @@ impl Shards {
         version: u64,
         timeout: &Bound<'_, PyAny>,
     ) -> PyResult<u64> {
-        self.wait_for(py, timeout, |s, timeout| s.wait_routing(version, timeout))
+        self.inner.wait(py, timeout, |s, timeout| s.wait_routing(version, timeout))
     }
 
     /// Records that a replica holds the log up to `position`.
@@ -218,8 +255,7 @@ impl Shards {
         })
     }
 
-    /// Finishes a write and waits for the replicas. Raises `UncertainError` if the write must not
-    /// be acknowledged.
+    /// See [`GroupPermit::finish_at`].
     fn finish_at(
         &self,
         py: Python<'_>,
@@ -227,21 +263,10 @@ impl Shards {
         offset: u64,
         timeout: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
-        let timeout = args::duration("timeout", timeout)?;
-        let write = permit.take(py)?;
-        self.inner.call(py, |_| {
-            // The blocking `finish_at` of the `tenure` crate cannot be interrupted, so call the
-            // asynchronous form and wait for its verdict here.
-            let ((sender, receiver), epoch) = (sync_channel(1), write.epoch());
-            write.finish_at(offset, timeout, Box::new(move |verdict| _ = sender.send(verdict)));
-            let verdict = interrupt::receive_within(&receiver, timeout);
-            require_held(verdict.unwrap_or(Verdict::Uncertain), epoch)
-        })
+        permit.finish_at(py, &self.inner, offset, timeout)
     }
 
-    /// Like `finish_at`, but never waits. Returns true if the write may be acknowledged at once.
-    /// Returns false if the verdict is still pending; the result then arrives in the inbox under
-    /// `tag`.
+    /// See [`GroupPermit::submit_finish_at`].
     fn submit_finish_at(
         &self,
         py: Python<'_>,
@@ -250,23 +275,7 @@ impl Shards {
         timeout: &Bound<'_, PyAny>,
         tag: u64,
     ) -> PyResult<bool> {
-        let timeout = args::duration("timeout", timeout)?;
-        let write = permit.take(py)?;
-        self.inner.call(py, |_| {
-            // Holds the verdict if it arrives before this call returns, and `None` otherwise.
-            let immediate = Arc::new(OnceLock::new());
-            let (slot, epoch) = (immediate.clone(), write.epoch());
-            let done = move |verdict: Verdict| {
-                if slot.set(Some(verdict)).is_err() {
-                    let outcome = require_held(verdict, epoch)
-                        .map_or_else(OperationOutcome::Failed, |()| OperationOutcome::Released);
-                    inbox::push(InboxItem::Done { tag, outcome });
-                }
-            };
-            write.finish_at(offset, timeout, Box::new(done));
-            let verdict = *immediate.get_or_init(|| None);
-            verdict.map_or(Ok(false), |verdict| require_held(verdict, epoch).map(|()| true))
-        })
+        permit.submit_finish_at(py, &self.inner, offset, timeout, tag)
     }
 
     /// Admits a write to `shard` and `others`, which must all belong to one group, and returns the
@@ -310,7 +319,7 @@ impl Shards {
         epoch: u64,
         timeout: &Bound<'_, PyAny>,
     ) -> PyResult<(GroupPermit, String)> {
-        let permit = self.wait_for(py, timeout, |s, t| s.enter_copy(number, epoch, t))?;
+        let permit = self.inner.wait(py, timeout, |s, t| s.enter_copy(number, epoch, t))?;
         let group = permit.group().to_owned();
         Ok((GroupPermit::for_copy(permit), group))
     }
@@ -330,7 +339,7 @@ impl Shards {
 
     /// Validates a consistency level and returns the read's start time in µs on the local clock.
     fn begin_read(&self, py: Python<'_>, level: &str) -> PyResult<u64> {
-        self.inner.call(py, |s| s.begin_read(level)).map(|read| read.started_us)
+        self.inner.call(py, |s| s.begin_read(level)).map(|read| read.started.as_micros())
     }
 
     /// Decides whether this replica may serve a read. Returns the fields of `ReadDecision`.
@@ -343,7 +352,8 @@ impl Shards {
         applied: PositionFields,
     ) -> PyResult<(&'static str, Option<PositionFields>)> {
         let decision = self.inner.call(py, |s| {
-            let read = ReadTicket { started_us, level: ReadLevel::parse(level)? };
+            let started = LocalTime::from_micros(started_us);
+            let read = ReadTicket { started, level: ReadLevel::parse(level)? };
             s.may_read(&read, shard, log_position(applied))
         })?;
         Ok(match decision {
@@ -373,7 +383,7 @@ impl Shards {
 
     /// Returns a group's closed timestamp in UTC ms: all writes that started before that time have
     /// finished.
-    fn closed_ms(&self, py: Python<'_>, group: &str) -> PyResult<u64> {
+    fn closed_ms(&self, py: Python<'_>, group: &str) -> PyResult<Option<u64>> {
         self.inner.call(py, |s| s.closed_time(group))
     }
 

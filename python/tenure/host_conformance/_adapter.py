@@ -64,7 +64,7 @@ class Adapter(abc.ABC):
     """
 
     modes: Sequence[str] = ("sync", "async")
-    """The modes that the host supports."""
+    """The modes to test. The host must declare each of them."""
     shards: int = 0
     """Number of shards of a ``ShardHost``, at least 8; 0 for a ``ReplicaHost``."""
 

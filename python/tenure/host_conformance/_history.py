@@ -91,7 +91,7 @@ class History:
         with contextlib.suppress(Error):
             if bed.adapter.shards:
                 return self.try_write(bed.shards.locate(self._shard(key)).node, key)
-            primary = bed.shards.groups()[0]["primary"]
+            primary = bed.client.groups.status(self._group(key))["primary"]
             return primary is not None and self.try_write(primary, key)
         return False
 
@@ -122,7 +122,6 @@ class History:
             thread.join()
 
     def _primaries(self) -> dict[str, tuple[str | None, int | None]]:
-        self._bed.refresh()
         rows = map(self._bed.status, self._bed.groups)
         return {row["name"]: (row["primary"], row["epoch"]) for row in rows}
 
@@ -186,9 +185,6 @@ class History:
     def protect(self, group: str, blame: Blame) -> str:
         """Protects a group's writes with a switchover. Returns the new primary."""
         bed = self._bed
-        # With a stale routing table, the switchover below could name the current primary and do
-        # nothing. Only a new promotion protects all writes so far.
-        bed.refresh()
         bed.switch_over(bed.other_than(bed.wait_healthy(group)["primary"]))
         self.verify(blame)
         for key, write in self.writes.items():

@@ -13,11 +13,11 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar, cast
 
 from tenure._proxy import Network
 from tenure._threads import now
-from tenure.errors import Error
+from tenure.errors import Error, OperationTimeout
 from tenure.host_conformance._adapter import Adapter, Server
 from tenure.host_conformance._failures import HostFailure, Inconclusive, Mistake
 from tenure.testing import Cluster
@@ -107,8 +107,8 @@ class Testbed:
         A registration with a higher revision comes from the restarted process.
         """
         self._cluster = stack.enter_context(Cluster(directory / "tenure", 1))
-        self._client = self._cluster.connect(request_timeout=timeout)
-        self.shards = stack.enter_context(self._client.shards())
+        self.client = self._cluster.connect(request_timeout=timeout)
+        self.shards = stack.enter_context(self.client.shards())
         self.network = ServerNetwork([name for names in groups.values() for name in names])
         stack.callback(self.network.close)
         stack.callback(lambda: self._stop(*self._processes))
@@ -127,12 +127,16 @@ class Testbed:
         """Starts the servers, and divides the shards evenly among the groups."""
         self.start(*self.servers)
         self.wait_registered(*self.servers)
+        mode = cast('Literal["sync", "async"]', self.mode)
         if total := self.adapter.shards:
-            self.execute(define=total)
+            self._retry(functools.partial(self.shards.define, total), "the shards to be defined")
         for index, (group, names) in enumerate(self.groups.items()):
             first, end = (total * part // len(self.groups) for part in (index, index + 1))
-            shards = {"shards": f"{first}-{end - 1}"} if total else {}
-            self.execute(group=group, replicas=list(names), mode=self.mode, **shards)
+            shards = f"{first}-{end - 1}" if total else None
+            create = functools.partial(
+                self.client.groups.create, group, names, shards=shards, mode=mode
+            )
+            self._retry(create, f"group {group} to be created")
         for group in self.groups:
             self.wait_healthy(group)
 
@@ -145,12 +149,12 @@ class Testbed:
     def _report(self, headline: str) -> str:
         lines = [headline, "steps:", *self._steps]
         with contextlib.suppress(Error):
-            for group in self.shards.groups():
+            for group in self.client.groups.list():
                 lines.append(f"group {group['name']}: primary {group['primary'] or 'none'}")
-                lines += [f"  {problem}" for problem in group["problems"]]
+                lines += [f"  {problem['message']}" for problem in group["problems"]]
                 lines += [f"  {_describe(replica)}" for replica in group["replicas"]]
-            for rows in self.shards.migrations().values():
-                lines += [_MIGRATION.format(**row) for row in rows]
+            migrations = self.shards.migrations()
+            lines += [_MIGRATION.format(**row) for row in migrations["open"] + migrations["ended"]]
         return "\n".join([*lines, f"logs and data: {self._directory}"])
 
     def failure(self, mistake: Mistake, evidence: str) -> HostFailure:
@@ -202,8 +206,7 @@ class Testbed:
         """Crashes servers."""
         self.note(f"killed {', '.join(names)}")
         self._stop(*names)
-        self.refresh()
-        nodes = self.wait(self.shards.nodes, "the list of nodes")
+        nodes = self.wait(self.client.servers.list, "the list of nodes")
         self._revisions.update({n["name"]: n["rev"] for n in nodes if n["name"] in names})
 
     def _stop(self, *names: str) -> None:
@@ -246,8 +249,7 @@ class Testbed:
     def restart_without_tenure(self, name: str, backup: Path) -> Iterator[None]:
         """Restarts a server from a backup while no server can reach the Tenure cluster."""
         self.note(f"cut all servers off from Tenure, and killed {name}")
-        self.refresh()
-        nodes = self.wait(self.shards.nodes, "the list of nodes")
+        nodes = self.wait(self.client.servers.list, "the list of nodes")
         self._revisions[name] = next(node["rev"] for node in nodes if node["name"] == name)
         self._cluster.partition(*self._cluster.names)
         try:
@@ -271,28 +273,19 @@ class Testbed:
 
     # Groups
 
-    def execute(self, **command: Any) -> int:
-        """Executes an idempotent command, and retries it after errors."""
-        return self.wait(lambda: [self.shards.execute(**command)], f"the command {command}")[0]
-
-    def refresh(self) -> None:
-        """Brings the local copy of the routing table up to date."""
-        # Any command will do: it returns only once the local copy includes the command's revision.
-        self.execute(balance="off")
+    def _retry(self, call: Callable[[], T], what: str) -> T:
+        """Makes an idempotent call, and retries it after errors."""
+        return self.wait(lambda: [call()], what)[0]
 
     def status(self, group: str) -> Mapping[str, Any]:
         """Returns a group's status."""
-
-        def find() -> Mapping[str, Any] | None:
-            return next((row for row in self.shards.groups() if row["name"] == group), None)
-
-        return self.wait(find, f"the status of group {group}")
+        return self._retry(lambda: self.client.groups.status(group), f"the status of group {group}")
 
     def failovers(self) -> int:
         """Returns the number of failovers so far, including any that the kit did not cause."""
 
         def read() -> Any:
-            response = json.loads(self._client._open.events(0, self._timeout))
+            response = json.loads(self.client._open.events(0, self._timeout))
             return response if response["error"] is None else None
 
         events = self.wait(read, "the ledger's events")["events"]
@@ -304,7 +297,7 @@ class Testbed:
         def registered() -> list[Mapping[str, Any]] | None:
             nodes: list[Mapping[str, Any]] = [
                 node
-                for node in self.shards.nodes()
+                for node in self.client.servers.list()
                 if node["name"] in names
                 and node["alive"]
                 and node["rev"] > self._revisions.get(node["name"], 0)
@@ -316,6 +309,11 @@ class Testbed:
                 raise self.inconclusive(
                     f"{node['name']} registered the address {node['address']}; the adapter must "
                     f"make it register Server.advertised, {expected}"
+                )
+            if self.mode not in node["modes"]:
+                raise self.inconclusive(
+                    f"the host of {node['name']} does not declare the mode {self.mode}; set "
+                    f"Adapter.modes to {node['modes']}"
                 )
 
     def wait_primary(self, group: str) -> str:
@@ -371,7 +369,9 @@ class Testbed:
         """Requests a switchover to ``name`` if needed. Returns whether ``name`` is the primary."""
         status = self.status(self.servers[name].group)
         if status["primary"] and name not in (status["primary"], status["successor"]):
-            self.shards.execute(primary=name, group=status["name"])
+            # The switchover continues after the timeout.
+            with contextlib.suppress(OperationTimeout):
+                self.client.groups.switchover(status["name"], name, timeout=0)
         return bool(status["primary"] == name)
 
     def switch_over(self, name: str) -> None:
@@ -379,17 +379,18 @@ class Testbed:
         self.wait(lambda: self.request_switchover(name), f"a switchover to {name}")
         self.note(f"switched over to {name}")
 
-    def migration_step(self, migration: int) -> str | None:
+    def migration_step(self, migration: int | None) -> str | None:
         """Returns the step of a migration, or ``None`` if it is not in progress."""
         rows = self.wait(self.shards.migrations, "the list of migrations")["open"]
         return next((row["step"] for row in rows if row["id"] == migration), None)
 
-    def start_migration(self, shards: range, group: str) -> int:
-        """Starts a migration if needed. Returns its ID, or 0 if the shards have already moved."""
+    def start_migration(self, shards: range, group: str) -> int | None:
+        """Starts a migration if needed. Returns its ID, or ``None`` if the shards have moved."""
         text = f"{shards[0]}-{shards[-1]}"
-        if migration := self.execute(migrate=text, to=group, pause=_PAUSE_BUDGET_S):
+        start = functools.partial(self.shards.migrate, text, group, max_pause=_PAUSE_BUDGET_S)
+        migration = self._retry(start, f"the migration to {group} to start")
+        if migration is not None:
             self.note(f"migrating shards {text} to {group}")
-            self.refresh()
         return migration
 
     def migrate(self, shards: range, group: str) -> None:
@@ -397,7 +398,7 @@ class Testbed:
 
         def is_complete() -> bool:
             is_idle = not self.shards.migrations()["open"]
-            return is_idle and not self.start_migration(shards, group)
+            return is_idle and self.start_migration(shards, group) is None
 
         self.wait(is_complete, f"the migration to {group}")
         self.note(f"the migration to {group} completed")

@@ -7,8 +7,9 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::PathBuf;
 
-use tenure::base::config::{SETTINGS, SettingType};
+use tenure::base::config::{SETTINGS, Setting, SettingType};
 use tenure::base::status::{FATAL, MAYBE_APPLIED, RETRIABLE, Status};
+use tenure::replication::{GROUP_SETTINGS, GroupSettingKind};
 
 const BEGIN: &str = "# Generated from src/base/status.rs: begin";
 const END: &str = "# Generated from src/base/status.rs: end";
@@ -201,6 +202,41 @@ fn error_reference_is_current() {
     check_file("docs/reference/errors.md", &out);
 }
 
+fn accepted_values(value_type: SettingType) -> String {
+    match value_type {
+        SettingType::Text(what) => what.to_owned(),
+        SettingType::NodeId => "a node ID, 1 to 64 characters".to_owned(),
+        SettingType::Number(low, high) => format!("{low} to {high}"),
+        SettingType::Choice(words) => {
+            words.iter().map(|w| format!("`{w}`")).collect::<Vec<_>>().join(", ")
+        }
+    }
+}
+
+fn group_settings_reference() -> String {
+    let mut out = String::from(
+        "\n## Group settings\n\n\
+         Generated from `src/ledger/replication/group/settings.rs`.\n\n\
+         These settings belong to a [replica group](../guides/replica-groups.md), not to a node.\n\
+         The ledger stores them, so all of the group's servers use the same values. Give them\n\
+         when you create the group, or alter them while it runs. The group's status has one\n\
+         field for each.\n\n\
+         In [`tenure group`](command.md#replica-groups), each setting is an option, and times\n\
+         are in seconds: `lease_ttl_ms` is `--lease-ttl SECONDS`. In Python, each is a keyword\n\
+         argument, as above: `node.groups.alter(\"orders\", lease_ttl=5)`.\n\n\
+         | name | accepts | default | can be altered | what it does |\n|---|---|---|---|---|\n",
+    );
+    for row in GROUP_SETTINGS {
+        let Setting { name, value_type, default, description } = row.setting;
+        let accepts = accepted_values(value_type);
+        let default = if default.is_empty() { "varies".to_owned() } else { format!("`{default}`") };
+        let alterable = if row.kind == GroupSettingKind::Fixed { "no" } else { "yes" };
+        writeln!(out, "| `{name}` | {accepts} | {default} | {alterable} | {description} |")
+            .unwrap();
+    }
+    out
+}
+
 #[test]
 fn settings_reference_is_current() {
     let mut out = String::from(
@@ -220,18 +256,12 @@ fn settings_reference_is_current() {
          | name | accepts | default | what it does |\n|---|---|---|---|\n",
     );
     for s in SETTINGS {
-        let accepts = match s.value_type {
-            SettingType::Text(what) => what.to_owned(),
-            SettingType::NodeId => "a node ID, 1 to 64 characters".to_owned(),
-            SettingType::Number(low, high) => format!("{low} to {high}"),
-            SettingType::Choice(words) => {
-                words.iter().map(|w| format!("`{w}`")).collect::<Vec<_>>().join(", ")
-            }
-        };
+        let accepts = accepted_values(s.value_type);
         let default =
             if s.default.is_empty() { "empty".to_owned() } else { format!("`{}`", s.default) };
         writeln!(out, "| `{}` | {accepts} | {default} | {} |", s.name, s.description).unwrap();
     }
+    out += &group_settings_reference();
     check_file("docs/reference/configuration.md", &out);
 }
 
@@ -250,39 +280,63 @@ fn python_type(value_type: SettingType) -> String {
     }
 }
 
+/// Returns a field of a `TypedDict`, with its docstring.
+fn python_field(name: &str, annotation: &str, description: &str) -> String {
+    let text = wrap(description, 90).join("\n    ");
+    let end = if text.contains('\n') { "\n    " } else { "" };
+    format!("    {name}: {annotation}\n    \"\"\"{text}{end}\"\"\"\n")
+}
+
+/// Returns the keyword arguments for a setting. A time has two: in seconds and in milliseconds.
+fn python_keywords(name: &str, setting: &Setting) -> String {
+    if let Some(seconds) = name.strip_suffix("_ms") {
+        let seconds = python_field(seconds, "Duration | None", setting.description);
+        return format!("{seconds}    {name}: int | None\n");
+    }
+    let annotation = format!("{} | None", python_type(setting.value_type));
+    python_field(name, &annotation, setting.description)
+}
+
 /// Returns a `TypedDict` of the settings that start with `from`, with that prefix replaced by `to`.
 fn python_options(class: &str, text: &str, from: &str, to: &str) -> String {
     let mut out = format!("class {class}(TypedDict, total=False):\n    \"\"\"{text}\"\"\"\n\n");
     for s in SETTINGS.iter().filter(|s| s.name.starts_with(from)) {
         let name = format!("{to}{}", s.name.trim_start_matches(from)).replace('.', "_");
         // `Node.gate` has an explicit `mode` parameter.
-        if name == "mode" {
-            continue;
-        }
-        let text = wrap(s.description, 90).join("\n    ");
-        let end = if text.contains('\n') { "\n    " } else { "" };
-        match name.strip_suffix("_ms") {
-            Some(seconds) => write!(
-                out,
-                "    {seconds}: Duration | None\n    \"\"\"{text}{end}\"\"\"\n    \
-                 {name}: int | None\n"
-            )
-            .unwrap(),
-            None => write!(
-                out,
-                "    {name}: {} | None\n    \"\"\"{text}{end}\"\"\"\n",
-                python_type(s.value_type)
-            )
-            .unwrap(),
+        if name != "mode" {
+            out += &python_keywords(&name, s);
         }
     }
     out
 }
 
+/// Returns the `TypedDict`s of the group settings: as keyword arguments, and as status fields.
+fn python_group_classes() -> String {
+    let mut alter = String::from(
+        "class AlterableGroupOptions(TypedDict, total=False):\n    \
+         \"\"\"Settings of a running group: ``node.groups.alter(\"g\", size=3)``.\"\"\"\n\n",
+    );
+    let mut create = String::from(
+        "class GroupOptions(AlterableGroupOptions, total=False):\n    \
+         \"\"\"Settings of a new group, including those that cannot be altered later.\"\"\"\n\n",
+    );
+    let mut status = String::from(
+        "class GroupSettings(TypedDict):\n    \
+         \"\"\"The settings in a group's status.\"\"\"\n\n",
+    );
+    for row in GROUP_SETTINGS {
+        let s = &row.setting;
+        let options = if row.kind == GroupSettingKind::Fixed { &mut create } else { &mut alter };
+        options.push_str(&python_keywords(s.name, s));
+        status += &python_field(s.name, &python_type(s.value_type), s.description);
+    }
+    [alter, create, status].join("\n\n")
+}
+
 #[test]
 fn python_options_are_current() {
     let head = "\"\"\"Settings as keyword arguments. \
-                Generated from ``src/base/config.rs`` by ``make fix``.\"\"\"\n\n\
+                Generated from the core's tables by ``make fix``.\"\"\"\n\n\
                 from __future__ import annotations\n\n\
                 import os\n\
                 from collections.abc import Iterable, Mapping\n\
@@ -304,7 +358,8 @@ fn python_options_are_current() {
         "gate.",
         "",
     );
-    check_file("python/tenure/_options.py", &format!("{head}\n\n{node}\n\n{gate}"));
+    let group = python_group_classes();
+    check_file("python/tenure/_options.py", &format!("{head}\n\n{node}\n\n{gate}\n\n{group}"));
 }
 
 #[test]

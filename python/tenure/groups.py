@@ -1,0 +1,213 @@
+"""Administration of replica groups and their servers: ``node.groups`` and ``node.servers``.
+
+The methods have the names of the subcommands of ``tenure group`` and ``tenure server``::
+
+    node.groups.create("orders", ["a", "b", "c"], primary="a")
+    node.groups.wait(node.groups.add("orders", "d", replaces="c"))
+    node.servers.evacuate("a")
+    node.servers.wait("a")
+
+They work on any member or client, and on any thread. Every method blocks, and changes need the
+``admin`` permission. A method raises ``InvalidArgumentError`` for an unknown or invalid name,
+``UnsafeError`` if the change would endanger a group, and ``BusyError`` if it conflicts with a
+migration. A rejected call changes nothing.
+
+:mod:`tenure.replica` defines the terms group, primary and in-sync set.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from typing import Literal, TypedDict
+
+from tenure._grant import BaseNode
+from tenure._help import ALTERABLE_GROUP_SETTINGS, GROUP_SETTINGS, with_options
+from tenure._noncopyable import NonCopyable
+from tenure._options import AlterableGroupOptions, GroupOptions, GroupSettings
+from tenure._settings import group_settings, node_names
+from tenure._typing import Unpack
+from tenure.replica import CallbackError, GroupStatus
+from tenure.types import Duration
+
+__all__ = [
+    "AlterableGroupOptions",
+    "GroupOptions",
+    "GroupSettings",
+    "Groups",
+    "ServerStatus",
+    "Servers",
+]
+
+
+class ServerStatus(TypedDict):
+    """The state of a *server*: a node that has registered to store replicas."""
+
+    name: str
+    rev: int
+    """Revision of the routing table at which the server last changed."""
+    address: str
+    """Address at which the application's clients reach the server."""
+    state: Literal["active", "evacuating", "decommissioning", "decommissioned"]
+    alive: bool
+    """Whether the node has a session."""
+    modes: list[Literal["sync", "async"]]
+    """The modes that the host supports."""
+    weight: int
+    max_groups: int | None
+    labels: dict[str, str]
+    groups: list[str]
+    """The groups in which the server has a replica."""
+    primary_of: list[str]
+    dropping: list[str]
+    """The groups that the server has left, but whose data it has not deleted yet."""
+    has_data: bool
+    """Whether the server has data that belongs to no group."""
+    draining: bool
+    """Whether the server's process is draining or closing."""
+    errors: list[CallbackError]
+    process: int
+    """Random ID of the registered process. It changes when the server restarts."""
+
+
+class Groups(NonCopyable):
+    """The cluster's replica groups, from ``node.groups``."""
+
+    def __init__(self, node: BaseNode) -> None:
+        # Keeps the node from being garbage-collected.
+        self._node = node
+        self._core = node._open.groups()
+
+    @with_options(GROUP_SETTINGS)
+    def create(
+        self,
+        group: str,
+        replicas: str | Iterable[str],
+        *,
+        primary: str | None = None,
+        shards: str | None = None,
+        **settings: Unpack[GroupOptions],
+    ) -> None:
+        """Creates a group from running servers. It does not wait for the first primary.
+
+        ``primary`` names the first primary, whose data replaces that of the other servers. If any
+        server has data, no primary is elected until one is named, here or with :meth:`switchover`.
+        ``shards`` are unassigned shards that the group is to own, such as ``"0-4095,5000"``.
+
+        Raises ``MisuseError`` if the group exists, unless the call repeats the one that created it
+        and the group still matches it. Raises ``InvalidArgumentError`` if a server has not
+        registered yet, or does not support the mode or the lease TTL.
+        """
+        self._core.create(group, node_names(replicas), primary, shards, group_settings(settings))
+
+    @with_options(ALTERABLE_GROUP_SETTINGS)
+    def alter(self, group: str, **settings: Unpack[AlterableGroupOptions]) -> None:
+        """Changes the given settings of a group. The others keep their values.
+
+        Raises ``UnsafeError`` if fewer replicas are in sync than a new ``min_in_sync`` requires.
+        """
+        self._core.alter(group, group_settings(settings))
+
+    def drop(self, group: str) -> None:
+        """Deletes a group. Shard hosts delete its data; replica hosts keep theirs.
+
+        Raises ``UnsafeError`` if the group has shards or a migration.
+        """
+        self._core.drop(group)
+
+    def add(self, group: str, node: str, *, replaces: str | None = None) -> int | None:
+        """Starts adding a replica on ``node``, whose data is replaced with the primary's.
+
+        The replica ``replaces`` is removed once the new one is in sync. Returns the ID of the
+        migration, for :meth:`wait`, or ``None`` if the change has already been made.
+        """
+        return self._core.add(group, node, replaces)
+
+    def remove(self, group: str, node: str) -> int | None:
+        """Starts removing the replica on ``node``. The result is that of :meth:`add`.
+
+        Raises ``UnsafeError`` if fewer than ``min_in_sync`` in-sync replicas would remain.
+        """
+        return self._core.remove(group, node)
+
+    def wait(self, migration: int | None, *, timeout: Duration | None = None) -> None:
+        """Waits until a migration has finished. Returns at once if ``migration`` is ``None``.
+
+        Raises ``CancelledError`` with the reason if it was rolled back, and ``OperationTimeout``
+        with its current step if it is still running after ``timeout``.
+        """
+        if migration is not None:
+            self._core.wait(migration, timeout)
+
+    def switchover(self, group: str, to: str | None = None, *, timeout: Duration = 30.0) -> str:
+        """Switches a group over to ``to``, or to any in-sync replica. Returns the new primary.
+
+        No acknowledged write is lost. In a group that has never had a primary, ``to`` names the
+        first one.
+
+        Raises ``UnsafeError`` if the group has lost its primary or the successor is not in sync.
+        Raises ``CancelledError`` if the successor does not catch up within the group's
+        ``switchover_timeout``; the primary then keeps its lease. Raises ``OperationTimeout`` if the
+        switchover is still in progress after ``timeout``.
+        """
+        return self._core.switchover(group, to, timeout)
+
+    def accept_loss(self, group: str, node: str, *, timeout: Duration = 30.0) -> str:
+        """Elects ``node`` in a group whose election is blocked. The writes that it lacks are lost.
+
+        Returns the new primary, which is another replica if the missing data came back first.
+        Raises ``UnsafeError`` if the group has a primary or can elect one safely. After an
+        ``OperationTimeout``, the choice stays in effect.
+        """
+        return self._core.accept_loss(group, node, timeout)
+
+    def status(self, group: str) -> GroupStatus:
+        """Returns a group's status. The read is linearizable."""
+        status: GroupStatus = json.loads(self._core.status(group))
+        return status
+
+    def list(self) -> list[GroupStatus]:
+        """Returns the status of all groups, sorted by name."""
+        groups: list[GroupStatus] = json.loads(self._core.list())
+        return groups
+
+
+class Servers(NonCopyable):
+    """The servers that store replicas, from ``node.servers``."""
+
+    def __init__(self, node: BaseNode) -> None:
+        # Keeps the node from being garbage-collected.
+        self._node = node
+        self._core = node._open.servers()
+
+    def evacuate(self, node: str) -> None:
+        """Starts moving all primary roles off a server. Call :meth:`wait` before stopping it.
+
+        The server keeps its replicas. Raises ``RefusedError`` if it has been decommissioned.
+        """
+        self._core.evacuate(node)
+
+    def restore(self, node: str) -> None:
+        """Returns an evacuated or decommissioned server to service."""
+        self._core.restore(node)
+
+    def decommission(self, nodes: str | Iterable[str]) -> None:
+        """Starts moving all replicas off servers. Call :meth:`wait` before stopping each.
+
+        Dead servers can be decommissioned too. Raises ``UnsafeError`` if too few servers would
+        remain, or if others are being decommissioned.
+        """
+        self._core.decommission(node_names(nodes))
+
+    def wait(self, node: str, *, timeout: Duration | None = None) -> None:
+        """Waits until the evacuation or decommission of a server is complete.
+
+        After ``timeout``, the call raises ``OperationTimeout``, which lists the remaining groups
+        and why each has not moved. The operation then continues.
+        """
+        self._core.wait(node, timeout)
+
+    def list(self) -> list[ServerStatus]:
+        """Returns the registered servers, sorted by name."""
+        servers: list[ServerStatus] = json.loads(self._core.list())
+        return servers
