@@ -83,7 +83,7 @@ def test_recovery_from_quorum_loss_keeps_tokens_increasing(tmp_path):
             ]
             with writer.client.shards() as shards:
                 wait_until(
-                    lambda: any("frozen" in entry["reason"] for entry in shards.explain()),
+                    lambda: any(entry["code"] == "frozen" for entry in shards.explain()),
                     "the shards are reported as frozen",
                 )
                 assert tenure_command("shard", "confirm", *at).returncode == 0

@@ -18,7 +18,7 @@ import pytest
 
 import tenure
 from cluster import TIMING, Cluster, free_address, host, wait_for_members, wait_for_rejection
-from dictdb import HALF, Database, Writers, both_have_primaries, wait_registered
+from dictdb import HALF, PATIENT, Database, Writers, both_have_primaries, wait_registered
 from docpages import examples
 from fencedwriter import Writer
 from shell import COMMAND, tenure_command, values
@@ -269,7 +269,8 @@ def test_snapshot_is_saved_and_restored_with_certificates_from_the_command(shell
 
 
 @pytest.mark.suite("slow")
-def test_shards_that_moved_after_the_snapshot_are_assigned_and_confirmed(tmp_path):
+@pytest.mark.parametrize("interface", ["command", "python"])
+def test_shards_that_moved_after_the_snapshot_are_assigned_and_confirmed(tmp_path, interface):
     file, address, moved = tmp_path / "snapshot", free_address(), f"0-{HALF}"
     key = "b"  # Its slot is in the lower half.
 
@@ -290,8 +291,16 @@ def test_shards_that_moved_after_the_snapshot_are_assigned_and_confirmed(tmp_pat
             succeeds("restore", file, "--node-id=a", "--data-dir", tmp_path / "new")
             member.enter_context(sole_member(tmp_path / "new", address))
             assert [row["group"] for row in shard("list")["ranges"]] == ["g1", "g2"]
-            assert shard("assign", moved, "g2") == {"assigned": moved, "group": "g2"}
-            assert shard("confirm") == {"confirmed": True}
+            if interface == "command":
+                assert shard("assign", moved, "g2") == {"assigned": moved, "group": "g2"}
+                assert shard("confirm") == {"confirmed": True}
+            else:
+                with (
+                    tenure.connect(address, request_timeout=LIMIT) as node,
+                    node.shards() as shards,
+                ):
+                    shards.assign(moved, "g2")
+                    shards.confirm()
             assert {row["group"] for row in shard("list")["ranges"]} == {"g2"}
             assert db.get(key) == 2
             db.put(key, 3)
@@ -321,16 +330,17 @@ def configuration(addresses):
 
 
 def configure(db):
-    admin, shards = db["s1"].node.admin, db["s1"].shards
+    node = db["s1"].node
+    admin, shards = node.admin, db["s1"].shards
     admin.set_acl(ACL)
     admin.execute("CREATE COLLECTION orders AS 'id int'")
     nightly = '{"cron": "0 3 * * *", "scope": "singleton", "tasks": [{"kind": "compact"}]}'
     admin.execute(f"CREATE SCHEDULE nightly AS '{nightly}'")
     shards.define()
-    wait_registered(shards, *db.servers)
-    shards.execute(group="g1", replicas=["s1", "s2"], mode="sync", shards=f"0-{HALF}")
-    shards.execute(group="g2", replicas=["s3", "s4"], mode="sync", shards=f"{HALF + 1}-16383")
-    wait_until(lambda: both_have_primaries(shards), "both groups have a primary")
+    wait_registered(node, *db.servers)
+    node.groups.create("g1", ["s1", "s2"], mode="sync", shards=f"0-{HALF}", **PATIENT)
+    node.groups.create("g2", ["s3", "s4"], mode="sync", shards=f"{HALF + 1}-16383", **PATIENT)
+    wait_until(lambda: both_have_primaries(node), "both groups have a primary")
 
 
 # Invariant I-05 of docs/internals/testing.md.
@@ -367,7 +377,7 @@ def test_cluster_is_restored_twice_by_its_help_text_after_all_disks_are_destroye
                 result = succeeds("save", tmp_path / "backup.snapshot", "--connect", addresses[1])
                 assert result["last_token"] >= acknowledged
                 # The snapshot lacks this epoch, and the writes in it.
-                db["s1"].shards.switchover("g1", timeout=LIMIT)
+                db["s1"].node.groups.switchover("g1", timeout=LIMIT)
                 writers.wait_for_progress()
                 first.wait_for_progress()
                 destroy_and_restore()

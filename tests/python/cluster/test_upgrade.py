@@ -6,6 +6,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 from pathlib import Path
 
@@ -14,10 +15,13 @@ import pytest
 import tenure
 from cluster import (
     Cluster,
+    Member,
+    client_process,
     connected,
 )
+from dictdb import wait_registered
 from faultload import FencedWorkload, hold_locks
-from waiting import scaled, wait_until
+from waiting import LIMIT, scaled, wait_until
 from workload import check, history
 
 NEW = str(Path(tenure.__file__).parents[1])
@@ -75,3 +79,42 @@ def test_rolling_upgrade_and_rollback_under_load(tmp_path: Path) -> None:
         counts = check(history(tmp_path), workload.resource.values)
         print(counts)
         assert counts["added"] >= 20
+
+
+def administer(operator: Member, observer: Member, replace_after_ms: int) -> None:
+    """Alters the group and switches it over with one build, and reads the result with both."""
+
+    def healthy() -> dict | None:
+        status = operator.group("status", "g")
+        return None if status["problems"] else status
+
+    before = wait_until(healthy, "the group is healthy")
+    operator.group("alter", "g", replace_after_ms=replace_after_ms)
+    primary = operator.group("switchover", "g", timeout=LIMIT)
+    assert primary != before["primary"]
+    for reader in (operator, observer):
+        status = reader.group("status", "g")
+        assert (status["primary"], status["replace_after_ms"]) == (primary, replace_after_ms)
+        assert status["lease_ttl_ms"] == before["lease_ttl_ms"]
+
+
+@pytest.mark.parametrize("creator", ["old", "new"])
+def test_both_builds_administer_a_group_during_an_upgrade(tmp_path: Path, creator: str) -> None:
+    """Each build also runs one of the group's two servers."""
+    ttl = scaled(60.0)
+    with (
+        MixedVersionCluster(tmp_path, session_ttl=ttl) as cluster,
+        connected(cluster) as client,
+        client_process(cluster, "w0", session_ttl=ttl) as old,
+        client_process(cluster, "w1", session_ttl=ttl) as new,
+    ):
+        for server in (old, new):
+            server.start_replica("g")
+        wait_registered(client, "w0", "w1")
+        {"old": old, "new": new}[creator].group("create", "g", ["w0", "w1"], lease_ttl=ttl)
+        values = itertools.count(600_000)
+        for package in (NEW, OLD):
+            for i in range(len(cluster)):
+                cluster.replace(i, package)
+                administer(old, new, next(values))
+                administer(new, old, next(values))

@@ -157,6 +157,16 @@ def test_server_that_bypasses_its_proxy_is_inconclusive(tmp_path):
         run(Direct(EXAMPLES / "replicated_store.py"), Check("failover", "sync"), tmp_path)
 
 
+@pytest.mark.suite("slow")
+def test_mode_that_the_host_does_not_declare_is_inconclusive(tmp_path):
+    program = (
+        f"import sys; sys.path.insert(0, {str(EXAMPLES)!r}); import replicated_store as s; "
+        "s.Store.modes = ['async']; s.main(s.Store, *sys.argv[1:])"
+    )
+    with pytest.raises(Inconclusive, match=r"set Adapter\.modes to \['async'\]"):
+        run(StoreAdapter("-c", program), Check("failover", "sync"), tmp_path, timeout=LIMIT)
+
+
 def test_checks_depend_on_the_adapter():
     adapter = StoreAdapter()
     adapter.modes = ["async"]

@@ -60,6 +60,8 @@ async def test_dropped_grant_keeps_its_session_open_until_it_is_lost(api, any_no
 class Host:
     """Host whose callbacks do nothing."""
 
+    modes = ("async",)
+
     def __getattr__(self, _name):
         return lambda *_: None
 
@@ -74,6 +76,8 @@ HANDLES = {
     "prefix watch": lambda node: node.watch_prefix(),
     "listing": lambda node: node.locks(),
     "admin": lambda node: node.admin,
+    "groups": lambda node: node.groups,
+    "servers": lambda node: node.servers,
     "statements": lambda node: node.admin.statements(),
     "gate": lambda node: node.gate(),
     "granter": lambda node: node.granter("g"),

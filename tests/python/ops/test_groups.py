@@ -9,6 +9,7 @@ import pytest
 
 import tenure
 from cluster import Cluster
+from dictdb import wait_registered
 from shell import LONG_TIMEOUTS, tenure_command, values
 from tenure.replica import EMPTY, Position
 from waiting import LIMIT, scaled, wait_until
@@ -16,13 +17,16 @@ from waiting import LIMIT, scaled, wait_until
 pytestmark = pytest.mark.suite("integration")
 
 LEASE_TTL = scaled(10.0)
+PATIENT = ["--lease-ttl", LEASE_TTL]
 LOCK = "tenure/group/orders"
 
 
 class Server:
     """A server whose log is only a position. It replicates whenever it is asked for it."""
 
-    def __init__(self, group, name, end, *, is_paused=False, **options):
+    modes = ("async",)
+
+    def __init__(self, group, name, end, *, is_paused=False):
         self.group, self.name, self.end = group, name, end
         self.upstream, self.is_paused, self.failing = None, is_paused, set()
         self.node = tenure.connect(
@@ -33,9 +37,7 @@ class Server:
             request_timeout=LIMIT,
         )
         self.node.wait_ready(timeout=LIMIT)
-        self.replica = self.node.replica(
-            "orders", self, address=f"{name}:1", lease_ttl=LEASE_TTL, **options
-        )
+        self.replica = self.node.replica("orders", self, address=f"{name}:1")
         self.replica.start()
 
     def position(self, _group):
@@ -69,11 +71,7 @@ class Group:
 
     def start(self, name, end=EMPTY, **options):
         self.servers[name] = Server(self, name, end, **options)
-        with self.client.shards() as shards:
-            wait_until(
-                lambda: any(n["name"] == name and n["alive"] for n in shards.nodes()),
-                f"{name} is registered",
-            )
+        wait_registered(self.client, name)
 
     def stop(self, name):
         """Stops a server without waiting for a switchover, and returns its position."""
@@ -90,10 +88,10 @@ class Group:
         assert result.returncode == 0, result
         return result.stdout
 
-    def create(self, names="abc", **options):
+    def create(self, names="abc", *settings):
         for name in names:
-            self.start(name, **options)
-        self.ok("group", "create", "orders", "--replicas", ",".join(names), "--mode", "async")
+            self.start(name)
+        self.ok("group", "create", "orders", "--replicas", ",".join(names), *PATIENT, *settings)
         self.wait_healthy()
 
     def rows(self, table):
@@ -155,10 +153,10 @@ def test_position_and_lag_are_shown_everywhere(group):
     )
     assert lines[0].split() == ["a", "a:1", "primary", f"{epoch}:30", "0.0", "s", "0"]
     *columns, lag, _, lag_offset = lines[2].split()
-    assert (columns, lag_offset) == (["c", "c:1", "learner", f"{epoch}:0"], "30")
+    assert (columns, lag_offset) == (["c", "c:1", "out", "of", "sync", f"{epoch}:0"], "30")
     assert float(lag) > 0
     assert "c is not in sync" in group.ok("status", "--timeout", LIMIT)
-    assert "▲ learner" in group.ok("top", "--once", "--view", "replicas")
+    assert "▲ out of sync" in group.ok("top", "--once", "--view", "replicas")
 
     a, b, c = group.rows("REPLICAS")
     assert (a["is_primary"], b["is_primary"], b["log_offset"], b["lag_ms"]) == (True, False, 30, 0)
@@ -181,9 +179,8 @@ def test_position_and_lag_are_shown_everywhere(group):
 
 def test_new_group_is_not_in_sync_before_its_first_synchronization(group):
     for name in "abc":
-        group.start(name, is_paused=True, lag=4 * LIMIT)
-    with group.client.shards() as shards:
-        shards.execute(group="orders", replicas=["a", "b", "c"], mode="async")
+        group.start(name, is_paused=True)
+    group.client.groups.create("orders", ["a", "b", "c"], lease_ttl=LEASE_TTL, lag_limit=4 * LIMIT)
     wait_until(lambda: group.rows("REPLICAS")[0]["state"] == "primary")
     replicas = group.rows("REPLICAS")
     assert [(r["state"], r["in_sync"]) for r in replicas[1:]] == [("syncing", True)] * 2
@@ -240,7 +237,7 @@ def test_every_failover_states_its_loss(group):
 def test_group_is_administered_from_the_command_line(group):
     group.start("a", Position(0, 7))
     group.start("b")
-    group.ok("group", "create", "orders", "--replicas", "b,a", "--mode", "async")
+    group.ok("group", "create", "orders", "--replicas", "b,a", "--mode", "async", *PATIENT)
     wait_until(
         lambda: "name the first primary" in group.run("group", "status").stdout, "a has reported"
     )
@@ -279,7 +276,7 @@ def test_group_is_administered_from_the_command_line(group):
 
 @pytest.mark.parametrize("fault", ["lag", "promote"])
 def test_roll_does_not_restart_a_primary_whose_switchover_failed(group, tmp_path, fault):
-    group.create("ab", lag=scaled(20.0), switchover_timeout=0.5)
+    group.create("ab", "--lag-limit", scaled(20.0), "--switchover-timeout", 0.5)
     if fault == "lag":
         group.servers["b"].is_paused = True
         group.servers["a"].write(1)

@@ -295,17 +295,17 @@ def test_drain_requires_the_ops_token(tmp_path, token_file):
 def test_evacuated_or_decommissioned_server_is_not_ready(tmp_path):
     """A server learns its state from the routing table."""
     with two_groups(tmp_path) as db:
-        node, shards = db["s2"].node, db["s1"].shards
+        node, admin = db["s2"].node, db["s1"].node
 
         def readiness_is(state: str) -> bool:
             return node.ops("/health/ready").body.startswith(state)
 
         wait_until(lambda: readiness_is("ready"), "the server is ready")
-        shards.evacuate("s2")
+        admin.servers.evacuate("s2")
         wait_until(lambda: readiness_is("draining: "), "the server is evacuated")
-        shards.restore("s2")
+        admin.servers.restore("s2")
         wait_until(lambda: readiness_is("ready"), "the server is ready again")
-        shards.execute(decommission=["s2"])
+        admin.servers.decommission("s2")
         wait_until(lambda: readiness_is("decommissioned: "), "the server is decommissioned")
 
 

@@ -15,29 +15,22 @@ import pytest
 import tenure
 from native import built
 from paths import DEV_BUILD, ROOT
-from shell import tenure_command
 
 pytestmark = pytest.mark.suite("integration")
 
-EX_USAGE = 64
 ABI_VERSION = int(re.findall(r"ABI_VERSION (\d+)", (ROOT / "include/tenure/base.h").read_text())[0])
 SCHEDULE = '"id": "s", "scope": "singleton", "tasks": [{"kind": "t"}]'
 THEMIS = '"id": "s", "tasks": ["t"]'
 
 # For each kind of request: its text, and the field that the error must name.
 REQUESTS = {
-    "shard_command": [
-        ('{"define": 16, "evacuate": "x"}', "evacuate"),
-        ('{"define": 16, "to": "g1"}', "to"),
-        ('{"define": 16, "colour": 1}', "colour"),
-        ('{"balance": "now", "rev": 7}', "rev"),
-        ('{"define": 16, "define": 32}', "define"),
-    ],
     "shard_options": [
         ('{"colour": 1}', "colour"),
+        ('{"pause": 1, "pause_ms": 5}', "pause_ms"),
         ('{"max_groups": 1, "max_groups": 2}', "max_groups"),
         ('{"labels": {"zone": "a", "zone": "b"}}', "zone"),
     ],
+    "group_keywords": [('{"lease_ttl": 1, "lease_ttl_ms": 5}', "lease_ttl_ms")],
     "orchestrator_options": [
         ('{"ramp_starts": 1}', "ramp_starts"),
         ('{"drive": true, "drive": false}', "drive"),
@@ -57,9 +50,6 @@ REQUESTS = {
         (f'{{{THEMIS}, "task_dependencies": {{"t": []}}}}', "task_dependencies"),
     ],
     "schedule_statement": [('{"id": "other", "tasks": [{"kind": "t"}]}', "id")],
-    # Only Python accepts `pause`, in seconds.
-    "shard_json": [('{"migrate": "1", "to": "g", "pause": 1, "pause_ms": 5}', "pause")],
-    "shard_keywords": [('{"migrate": "1", "to": "g", "pause": 1, "pause_ms": 5}', "pause_ms")],
     "schedule_keywords": [('{"every": 1, "every_ms": 5}', "every_ms"), ('{"id": "other"}', "id")],
     "url": [
         ("GET /status?clutser", "clutser"),
@@ -116,16 +106,10 @@ class CApi:
 
 @pytest.fixture
 def api(member: tuple[tenure.Node, str]) -> Iterator[SimpleNamespace]:
-    node, address = member
-    with contextlib.closing(CApi()) as c, node.shards() as shards, node.orchestrator() as orch:
+    node, _ = member
+    with contextlib.closing(CApi()) as c, node.orchestrator() as orch:
         orch.put_themis(json.loads(f"{{{THEMIS}}}"))
-        yield SimpleNamespace(c=c, node=node, address=address, shards=shards, orch=orch)
-
-
-def cli(api: SimpleNamespace, action: str, text: str) -> None:
-    result = tenure_command("shard", action, text, "--connect", api.address)
-    if result.returncode == EX_USAGE:
-        raise tenure.InvalidArgumentError(result.stderr)
+        yield SimpleNamespace(c=c, node=node, orch=orch)
 
 
 def http(api: SimpleNamespace, request: str) -> None:
@@ -148,8 +132,6 @@ TEXT_ENTRY_POINTS: dict[str, tuple[str, Send]] = {
     "c_put_themis": ("themis", lambda a, t: a.c.write("put", t)),
     "c_replace_themis": ("themis", lambda a, t: a.c.update("replace", t)),
     "c_patch_themis": ("themis", lambda a, t: a.c.update("patch", t)),
-    "cli_execute": ("shard_command shard_json", lambda a, t: cli(a, "execute", t)),
-    "cli_plan": ("shard_command shard_json", lambda a, t: cli(a, "plan", t)),
     "sql": (
         "schedule schedule_statement",
         lambda a, t: a.node.admin.execute(f"ALTER SCHEDULE s AS '{t}'"),
@@ -158,8 +140,8 @@ TEXT_ENTRY_POINTS: dict[str, tuple[str, Send]] = {
 }
 # Entry points that take a dict, which cannot have duplicate keys.
 DICT_ENTRY_POINTS: dict[str, tuple[str, Send]] = {
-    "py_execute": ("shard_command shard_keywords", lambda a, d: a.shards.execute(**d)),
-    "py_plan": ("shard_command shard_keywords", lambda a, d: a.shards.plan(**d)),
+    "py_create": ("group_keywords", lambda a, d: a.node.groups.create("g", ["a"], **d)),
+    "py_alter": ("group_keywords", lambda a, d: a.node.groups.alter("g", **d)),
     "py_shards": ("shard_options", lambda a, d: a.node.shards(**d)),
     "py_schedule": ("schedule schedule_keywords", schedule),
     "py_put_themis": ("themis", lambda a, d: a.orch.put_themis(d)),
@@ -176,4 +158,4 @@ def test_ambiguous_request_is_rejected_and_names_the_field(api: SimpleNamespace,
             continue
         with pytest.raises(tenure.InvalidArgumentError, match=rf"\b{field}(: |`)"):
             send(api, json.loads(text) if takes_dict else text)
-    assert api.shards.ranges() == []
+    assert api.node.groups.list() == []

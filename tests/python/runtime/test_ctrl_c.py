@@ -67,7 +67,9 @@ CALLS = [
     "granter.resign()",
     "orch.run_now('s')",
     "orch.status()",
-    "shards.execute(evacuate='c')",
+    "shards.define(4)",
+    "node.groups.list()",
+    "node.servers.evacuate('c')",
     "grant.renew()",
     "grant.release()",
     "other.release_all()",
@@ -154,7 +156,7 @@ GROUP_WITH_TOO_FEW_REPLICAS = """
 from tenure.replica import EMPTY, Position
 
 class Host:
-    end = EMPTY
+    modes, end = ["sync"], EMPTY
     position = lambda self, group: self.end
     follow = lambda self, group, primary, epoch: None
 
@@ -162,17 +164,19 @@ class Host:
         self.end = Position(epoch, 0)
 
 with tenure.Node(node_id="a", gate_refresh_window=10.0, **LONG_TIMEOUTS) as node:
-    replica, shards = node.replica("g", Host(), lease_ttl=600), node.shards()
+    replica, shards = node.replica("g", Host()), node.shards()
     replica.start()
-    while not shards.nodes(): time.sleep(0.01)
-    shards.execute(group="g", replicas=["a"], size=2, min_in_sync=2)
+    while not node.servers.list(): time.sleep(0.01)
+    node.groups.create("g", ["a"], size=2, min_in_sync=2, lease_ttl=600)
     while not replica.check(): time.sleep(0.01)
     permit = replica.write()
     interrupted(lambda: permit.finish_at(1, timeout=600))
     interrupted(lambda: shards.wait_routing(1 << 60))
+    node.servers.evacuate("a")
+    interrupted(lambda: node.servers.wait("a"))
 """
 
 
 def test_ctrl_c_interrupts_the_wait_for_replicas(program):
     result = program(PROGRAM + GROUP_WITH_TOO_FEW_REPLICAS)
-    assert result.stdout == "interrupted\n" * 2, result.stderr
+    assert result.stdout == "interrupted\n" * 3, result.stderr

@@ -121,6 +121,7 @@ import tenure
 from tenure.replica import EMPTY, Position
 
 class Host:
+    modes = ["sync"]
     end, upstream = EMPTY, None
 
     def position(self, group):
@@ -135,11 +136,10 @@ class Host:
 settings = {"session_ttl": 600, "gate_refresh_window": 10, "request_timeout": 600}
 hosts = {"a": Host(), "b": Host()}
 nodes = [tenure.connect(sys.argv[1], node_id=name, **settings) for name in hosts]
-a, b = (node.replica("g", hosts[node.node_id], lease_ttl=600) for node in nodes)
+a, b = (node.replica("g", hosts[node.node_id]) for node in nodes)
 a.start(), b.start()
-shards = nodes[0].shards()
-wait_until(lambda: len(shards.nodes()) == 2)
-shards.execute(group="g", replicas=["a", "b"], min_in_sync=2)
+wait_until(lambda: len(nodes[0].servers.list()) == 2)
+nodes[0].groups.create("g", ["a", "b"], min_in_sync=2, lease_ttl=600)
 wait_until(lambda: (a.check() or b.check()) and (hosts["a"].upstream or hosts["b"].upstream))
 primary, upstream = a if a.check() else b, hosts["a"].upstream or hosts["b"].upstream
 with primary.write() as permit:

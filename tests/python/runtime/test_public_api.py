@@ -13,6 +13,7 @@ import pytest
 import tenure
 import tenure.aio
 from paths import ROOT
+from schemas import assert_matches
 from tenure import _aio_election, _election, enums, status
 
 MODULES = [
@@ -126,22 +127,6 @@ def test_both_apis_have_the_same_methods(blocking, asynchronous):
         assert hasattr(blocking, "__next__") == hasattr(asynchronous, "__anext__")
 
 
-def assert_matches(value, schema):
-    hints = typing.get_type_hints(schema)
-    assert schema.__required_keys__ <= value.keys() <= hints.keys()
-    for key, item in value.items():
-        for hint in (hints[key], *typing.get_args(hints[key])):
-            if typing.is_typeddict(hint) and item is not None:
-                for element in item if isinstance(item, list) else [item]:
-                    assert_matches(element, hint)
-        if (
-            inspect.isclass(hints[key])
-            and not typing.get_args(hints[key])
-            and not typing.is_typeddict(hints[key])
-        ):
-            assert isinstance(item, hints[key]), key
-
-
 def test_status_matches_its_type(member):
     node, address = member
     with (
@@ -173,12 +158,35 @@ def test_results_use_enums(node):
         (enums.DenialReason, r'(?:DenialReason|RouteDenial)::\w+ => "(\w+)"'),
         (enums.HeartbeatRejection, r'HeartbeatRe\w+::\w+ => "(\w+)"'),
         (enums.StopReason, r'\bStop::\w+ => "(\w+)"'),
+        (enums.ReplicaRole, r'ReplicaRole::\w+ => "(\w+)"'),
         (enums.GateMode, r'GateMode::\w+ => "([\w-]+)"'),
     ],
 )
 def test_enums_match_the_core(enum, pattern):
     source = "".join(path.read_text() for path in (ROOT / "src").rglob("*.rs"))
     assert set(re.findall(pattern, source)) == {member.value for member in enum}
+
+
+@pytest.mark.parametrize(
+    ("schema", "key", "enum"),
+    [
+        (tenure.replica.GroupStatus, "state", "GroupState"),
+        (tenure.replica.ReplicaStatus, "state", "ReplicaState"),
+        (tenure.replica.ReplicaStatus, "data", "ReplicaData"),
+        (tenure.replica.Problem, "code", "ProblemCode"),
+        (tenure.groups.ServerStatus, "state", "NodeState"),
+        (tenure.shards.MigrationStatus, "step", "MigrationStep"),
+        (tenure.shards.MigrationAbort, "aborted", "AbortReason"),
+        (tenure.shards.PlannedChange, "action", "PlannedChange"),
+    ],
+)
+def test_status_codes_match_the_core(schema, key, enum):
+    source = "".join(path.read_text() for path in (ROOT / "src").glob("**/replication/**/*.rs"))
+    (body,) = re.findall(rf"pub enum {enum} \{{(.*?)\n\}}", source, re.DOTALL)
+    codes = typing.get_args(typing.get_type_hints(schema)[key])
+    assert {code.title().replace("_", "") for code in codes} == set(
+        re.findall(r"\n    (\w+)", body)
+    )
 
 
 def test_event_kinds_match_the_extension():

@@ -119,6 +119,8 @@ OPERATIONS: dict[str, dict[str, Callable[[tenure.Node], object]]] = {
         "transfer_leader": lambda c: c.admin.transfer_leader("nobody"),
         "remove_member": lambda c: c.admin.remove_member("nobody"),
         "join_token_create": lambda c: c.admin.join_token_create("new"),
+        "groups.create": lambda c: c.groups.create("g", ["nobody"]),
+        "servers.evacuate": lambda c: c.servers.evacuate("nobody"),
         "set_acl": lambda c: c.admin.set_acl(ACL),
     },
     "read the ACL": {

@@ -10,11 +10,11 @@ import pytest
 
 import tenure
 from dictdb import (
+    PATIENT,
     Database,
     Log,
     Record,
     ReplicaDatabase,
-    group_status,
     in_sync,
     replica_status,
     wait_registered,
@@ -31,17 +31,17 @@ SLOW = pytest.mark.suite("slow")
 
 @pytest.fixture
 def admin(member):
-    """The operator's handle."""
-    return member[0].shards()
+    """The operator's node."""
+    return member[0]
 
 
 @pytest.fixture
 def servers(member, admin):
-    """``servers({name: disk}, **options)`` starts and registers servers that form no group."""
+    """``servers({name: disk})`` starts and registers servers that form no group."""
     with contextlib.ExitStack() as stack:
 
-        def start(disks, kind=ReplicaDatabase, **options):
-            db = stack.enter_context(kind([member[1]], [], **options))
+        def start(disks, kind=ReplicaDatabase):
+            db = stack.enter_context(kind([member[1]], []))
             for name, disk in disks.items():
                 db.start(name, disk)
             wait_registered(admin, *disks)
@@ -54,12 +54,12 @@ def servers(member, admin):
 def group(servers, admin):
     """``group(mode)`` starts an empty group, whose primary is ``a``."""
 
-    def start(mode, names=NAMES, **options):
-        db = servers(dict.fromkeys(names), **options)
-        admin.execute(group="g1", replicas=names, mode=mode)
+    def start(mode, names=NAMES, **settings):
+        db = servers(dict.fromkeys(names))
+        admin.groups.create("g1", names, mode=mode, **{**PATIENT, **settings})
         if wait_for_primary(admin) != "a":
             # On a slow machine, the first election can time out.
-            admin.switchover("g1", "a", timeout=LIMIT)
+            admin.groups.switchover("g1", "a", timeout=LIMIT)
         wait_until(lambda: all(db[name].roles[-1:] == ["a"] for name in names), "all follow a")
         for name in names:
             db[name].roles.clear()
@@ -82,14 +82,14 @@ def disk_with(values):
 
 
 def wait_for_primary(admin, other_than=None):
-    return wait_until(lambda: (p := group_status(admin)["primary"]) != other_than and p)
+    return wait_until(lambda: (p := admin.groups.status("g1")["primary"]) != other_than and p)
 
 
 def wait_for_problem(admin, *texts):
     """Waits until the group has no primary, for a reason that contains all of ``texts``."""
 
     def problem():
-        problems = " ".join(group_status(admin)["problems"])
+        problems = " ".join(p["message"] for p in admin.groups.status("g1")["problems"])
         return all(text in problems for text in ("no primary", *texts))
 
     wait_until(problem, f"a problem with {texts}")
@@ -97,7 +97,7 @@ def wait_for_problem(admin, *texts):
 
 def wait_for_floor(admin, db):
     end = db["a"].position("g1")._asdict()
-    wait_until(lambda: group_status(admin)["floor"] == end, "the floor covers all writes")
+    wait_until(lambda: admin.groups.status("g1")["floor"] == end, "the floor covers all writes")
 
 
 def assert_converges(admin, db, values):
@@ -124,7 +124,7 @@ def test_writes_confirmed_by_a_majority_survive_an_async_failover(
     db.lagging.add(behind)
     values |= fill(db, "new")
     assert db[ahead].values() == values != db[behind].values()
-    bound = group_status(admin)["max_loss_ms"]
+    bound = admin.groups.status("g1")["max_loss_ms"]
     db.crash("a")
     assert wait_for_primary(admin, other_than="a") == ahead
     db.catch_up(behind)
@@ -133,7 +133,7 @@ def test_writes_confirmed_by_a_majority_survive_an_async_failover(
 
 
 def test_switchover_waits_for_a_lagging_replica(admin, group):
-    db = group("async", switchover_timeout=scaled(1.0), lag=10 * scaled(5.0))
+    db = group("async", switchover_timeout=scaled(1.0), lag_limit=10 * scaled(5.0))
     db.lagging.add("b")
     values = fill(db, "key")
     with pytest.raises(tenure.CancelledError):
@@ -192,7 +192,7 @@ def test_replica_that_returns_first_with_a_bad_disk_is_not_elected(admin, group,
 def test_replica_that_never_connected_is_not_in_sync_at_offset_zero(admin, servers, mode):
     db = servers({"a": None, "b": None})
     db.lagging.add("b")
-    admin.execute(group="g1", replicas=["a", "b"], mode=mode, first_primary="a")
+    admin.groups.create("g1", ["a", "b"], mode=mode, primary="a", **PATIENT)
     wait_until(lambda: db["a"].replica.check() and db["b"].roles)
     wait_until(lambda: replica_status(admin, "a")["data"] == "known")
     assert Position(**replica_status(admin, "a")["position"]).offset == 0
@@ -223,15 +223,17 @@ def test_clone_under_a_running_name_is_rejected(admin, group, caplog):
 def test_server_with_its_own_data_is_not_taken_as_a_spare(admin, servers):
     own = {"theirs": 1}
     db = servers({"a": None, "b": None, "c": {"other": disk_with(own)["g1"]}}, Database)
-    admin.define()
-    admin.execute(group="g1", replicas=["a", "b"], shards="0-16383")
+    shards = db["a"].shards
+    shards.define()
+    admin.groups.create("g1", ["a", "b"], shards="0-16383", **PATIENT)
     values = fill(db, "key")
-    assert "has data but no group" in admin.explain("c")[0]["reason"]
+    assert "has data but no group" in shards.explain("c")[0]["message"]
     with pytest.raises(tenure.errors.UnsafeError, match="g1"):
-        admin.decommission("b")
+        admin.servers.decommission("b")
     db.start("d")
     wait_registered(admin, "d")
-    admin.decommission("b", timeout=LIMIT)
+    admin.servers.decommission("b")
+    admin.servers.wait("b", timeout=LIMIT)
     assert in_sync(admin, "g1") == {"a", "d"}
     assert db["d"].values() == values
     assert (db["c"].roles, db["c"].values("other")) == ([], own)
@@ -260,9 +262,9 @@ def test_primary_whose_storage_fails_steps_down(member, admin, group):
 def test_another_replica_is_elected_if_promote_fails(admin, servers, caplog):
     db = servers(dict.fromkeys(NAMES))
     db["a"].faults["promote"] = ValueError("a bug in the host")
-    admin.execute(group="g1", replicas=NAMES)
+    admin.groups.create("g1", NAMES, **PATIENT)
     assert_converges(admin, db, fill(db, "key"))
-    assert group_status(admin)["primary"] != "a"
+    assert admin.groups.status("g1")["primary"] != "a"
     (error,) = wait_until(lambda: replica_status(admin, "a")["errors"])
     assert (error["callback"], error["message"]) == ("promote", "ValueError('a bug in the host')")
     wait_until(lambda: "the host failed in promote\nTraceback" in caplog.text)
@@ -274,14 +276,14 @@ def test_group_behind_its_floor_waits_until_the_loss_is_accepted(member, admin, 
     backup = db["b"].snapshot()
     fill(db, "lost")
     with pytest.raises(tenure.errors.UnsafeError, match="has a primary"):
-        admin.execute(accept_loss="g1", node="b")
+        admin.groups.accept_loss("g1", "b", timeout=LIMIT)
     wait_for_floor(admin, db)
     db.crash("a", "b")
     db.start("a")
     db.start("b", backup)
     wait_for_problem(admin, "which the group once held", "accept the loss")
     assert not any(server.was_promoted() for server in db.servers.values())
-    admin.execute(accept_loss="g1", node="b")
+    admin.groups.accept_loss("g1", "b", timeout=LIMIT)
     assert_converges(admin, db, kept)
     event = failover_event(member)
     assert (event["max_loss_ms"], event["level"]) == (None, "critical")
@@ -291,7 +293,7 @@ def test_group_behind_its_floor_waits_until_the_loss_is_accepted(member, admin, 
 def test_one_command_adopts_a_primary_with_two_replicas(admin, servers, mode):
     values = {"x": 1, "y": 2}
     db = servers({"a": disk_with({"x": 1}), "b": disk_with(values), "c": disk_with({"x": 1})})
-    admin.execute(group="g1", replicas=NAMES, mode=mode, first_primary="b")
+    admin.groups.create("g1", NAMES, mode=mode, primary="b", **PATIENT)
     values |= fill(db, "key")
     assert_converges(admin, db, values)
     assert [set(db[name].roles) for name in NAMES] == [{"b"}] * 3
@@ -299,6 +301,6 @@ def test_one_command_adopts_a_primary_with_two_replicas(admin, servers, mode):
 
 def test_new_group_with_data_needs_a_first_primary(admin, servers):
     db = servers({"a": None, "b": disk_with({"x": 1})})
-    admin.execute(group="g1", replicas=["a", "b"])
+    admin.groups.create("g1", ["a", "b"], **PATIENT)
     wait_for_problem(admin, "there is data on b", "a no data")
     assert db["a"].roles == db["b"].roles == []

@@ -32,7 +32,7 @@ class LaggingReplica:
 
     def __init__(self, db: Database, key: str) -> None:
         self.db, self.key, self.shard = db, key, tenure.shards.key_slot(key)
-        primary = primaries(db["s1"].shards)["g1"]
+        primary = primaries(db["s1"].node)["g1"]
         (name,) = {"s1", "s2"} - {primary}
         self.server, self.primary = db[name], primary
         self.apply()

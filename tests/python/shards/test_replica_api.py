@@ -15,11 +15,13 @@ from tenure.replica import EMPTY, Position
 from waiting import LIMIT, wait_until, wait_until_async
 
 # The tests confirm writes by hand, so the replica must stay in the in-sync set without doing so.
-PAIR = {"group": "g", "replicas": ["a", "b"], "min_in_sync": 2}
+PAIR = {"group": "g", "replicas": ["a", "b"], "min_in_sync": 2, **PATIENT}
 
 
 class Host:
     """Host whose log has only the record that ``promote`` writes."""
+
+    modes = ("sync", "async")
 
     def __init__(self):
         self.end, self.upstream, self.reads = EMPTY, None, 0
@@ -70,12 +72,12 @@ def pair(member):
         replicas = []
         for name, host in hosts.items():
             node = stack.enter_context(tenure.connect(member[1], node_id=name, **NODE_SETTINGS))
-            replicas.append(node.replica("g", host, address=f"{name}:1", **PATIENT))
+            replicas.append(node.replica("g", host, address=f"{name}:1", callback_timeout=LIMIT))
             stack.callback(replicas[-1].close, timeout=0)
             replicas[-1].start()
-        shards = member[0].shards()
-        wait_registered(shards, *hosts)
-        shards.execute(**PAIR)
+        admin = member[0]
+        wait_registered(admin, *hosts)
+        admin.groups.create(**PAIR)
         primary, host, other = wait_until(lambda: elected(replicas, list(hosts.values())))
 
         def confirm(offset):
@@ -86,14 +88,14 @@ def pair(member):
 
 def test_no_callback_runs_before_start_or_after_close(solo):
     host, shards = Host(), solo.shards()
-    replica = solo.replica("g", host, **PATIENT)
+    replica = solo.replica("g", host, callback_timeout=LIMIT)
     shards.define(1)
-    assert (host.reads, shards.nodes(), replica.primary()) == (0, [], None)
+    assert (host.reads, solo.servers.list(), replica.primary()) == (0, [], None)
     with pytest.raises(tenure.errors.NotFoundError):
         replica.status()
     with replica:
-        wait_registered(shards, "a")
-        shards.execute(group="g", replicas=["a"])
+        wait_registered(solo, "a")
+        solo.groups.create("g", ["a"], **PATIENT)
         wait_until(replica.check)
         assert replica.primary().node == replica.status()["primary"] == "a"
     assert not replica._runner._running
@@ -111,7 +113,7 @@ def test_close_does_not_return_while_a_callback_runs(solo, owner):
             release.wait(LIMIT)
             return EMPTY
 
-    replica = solo.replica("g", StuckHost(), **PATIENT)
+    replica = solo.replica("g", StuckHost(), callback_timeout=LIMIT)
     replica.start()
     assert entered.wait(LIMIT)
     with pytest.raises(tenure.OperationTimeout, match="a callback is still running"):
@@ -128,12 +130,12 @@ def test_blocking_api_rejects_coroutine_callbacks(solo):
 
 def test_position_of_the_wrong_type_is_reported(solo):
     host, shards = Host(), solo.shards()
-    with solo.replica("g", host, **PATIENT) as replica:
-        wait_registered(shards, "a")
+    with solo.replica("g", host, callback_timeout=LIMIT) as replica:
+        wait_registered(solo, "a")
         host.end = 0
-        shards.execute(group="g", replicas=["a"])
+        solo.groups.create("g", ["a"], **PATIENT)
         wait_until(lambda: shards.explain("a") and replica.primary() is None)
-        assert "expected a Position" in shards.explain("a")[0]["reason"]
+        assert "expected a Position" in shards.explain("a")[0]["message"]
 
 
 @pytest.mark.suite("integration")
@@ -218,18 +220,18 @@ def test_recreated_group_waits_according_to_its_new_mode(member):
         replicas = {}
         for name, host in hosts.items():
             node = stack.enter_context(tenure.connect(member[1], node_id=name, **NODE_SETTINGS))
-            replicas[name] = node.replica("g", host, address=f"{name}:1", **PATIENT)
+            replicas[name] = node.replica("g", host, address=f"{name}:1", callback_timeout=LIMIT)
             stack.callback(replicas[name].close, timeout=0)
             replicas[name].start()
-        shards, primary = member[0].shards(), replicas["a"]
-        wait_registered(shards, *hosts)
-        shards.execute(group="g", replicas=["a"], mode="async")
+        admin, primary = member[0], replicas["a"]
+        wait_registered(admin, *hosts)
+        admin.groups.create("g", ["a"], mode="async", **PATIENT)
         wait_until(primary.check)
         primary.write().finish_at(1, timeout=0)
 
-        shards.execute(dissolve="g")
+        admin.groups.drop("g")
         wait_until(lambda: not primary.check())
-        shards.execute(**PAIR, mode="sync", first_primary="a")
+        admin.groups.create(**PAIR, mode="sync", primary="a")
         wait_until(primary.check)
         with pytest.raises(tenure.UncertainError):
             primary.write().finish_at(2, timeout=0.01)
@@ -243,13 +245,13 @@ async def test_asyncio_replica_host(member):
         for name, host in hosts.items():
             node = tenure.aio.connect(member[1], node_id=name, **NODE_SETTINGS)
             await stack.enter_async_context(node)
-            replica = await node.replica("g", host, address=f"{name}:1", **PATIENT)
+            replica = await node.replica("g", host, address=f"{name}:1", callback_timeout=LIMIT)
             stack.push_async_callback(replica.close, timeout=0)
             replica.start()
             replicas.append(replica)
-        shards = member[0].shards()
-        await wait_until_async(lambda: len(shards.nodes()) == 2)
-        shards.execute(**PAIR)
+        admin = member[0]
+        await wait_until_async(lambda: len(admin.servers.list()) == 2)
+        admin.groups.create(**PAIR)
         primary, host, other = await wait_until_async(
             lambda: elected(replicas, list(hosts.values()))
         )

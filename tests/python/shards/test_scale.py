@@ -11,7 +11,7 @@ import pytest
 
 import tenure
 from cluster import Cluster
-from dictdb import Database, Writers, in_sync, is_open, primaries, wait_registered
+from dictdb import PATIENT, Database, Writers, in_sync, is_open, primaries, wait_registered
 from shell import tenure_command
 from waiting import LIMIT, wait_until
 
@@ -27,12 +27,13 @@ def one_group(directory, names, **options):
         Cluster(directory / "ledger", 1) as cluster,
         Database(cluster.addresses, names, **options) as db,
     ):
+        admin = db[names[0]].node
         shards = db[names[0]].shards
         shards.define()
-        wait_registered(shards, *names)
-        shards.execute(group="g1", replicas=names, min_in_sync=1, shards="0-16383")
-        wait_until(lambda: in_sync(shards, "g1") == set(names), "all are in sync")
-        wait_until(lambda: primaries(shards)["g1"], "the group has a primary")
+        wait_registered(admin, *names)
+        admin.groups.create("g1", names, min_in_sync=1, shards="0-16383", **PATIENT)
+        wait_until(lambda: in_sync(admin, "g1") == set(names), "all are in sync")
+        wait_until(lambda: primaries(admin)["g1"], "the group has a primary")
         yield db
 
 
@@ -42,24 +43,27 @@ def test_all_groups_of_a_stopped_server_fail_over(tmp_path):
         Cluster(tmp_path / "ledger", 1) as cluster,
         Database(cluster.addresses, ["s1", "s2"]) as db,
     ):
+        admin = db["s2"].node
         shards = db["s2"].shards
         shards.define()
-        wait_registered(shards, *db.servers)
+        wait_registered(admin, *db.servers)
 
         def create_group(shard):
-            members = {"replicas": ["s1", "s2"], "min_in_sync": 1}
-            shards.execute(group=f"g{shard}", shards=str(shard), **members)
+            admin.groups.create(
+                f"g{shard}", ["s1", "s2"], shards=str(shard), min_in_sync=1, **PATIENT
+            )
 
         with concurrent.futures.ThreadPoolExecutor(16) as pool:
             list(pool.map(create_group, range(GROUPS)))
 
         def synced():
-            return all(m["in_sync"] for group in shards.groups() for m in group["replicas"])
+            return all(m["in_sync"] for group in admin.groups.list() for m in group["replicas"])
 
         wait_until(synced, "all are in sync")
-        shards.evacuate("s2", timeout=LIMIT)
-        wait_until(lambda: set(primaries(shards).values()) == {"s1"}, "s1 is every group's primary")
-        shards.restore("s2")
+        admin.servers.evacuate("s2")
+        admin.servers.wait("s2", timeout=LIMIT)
+        wait_until(lambda: set(primaries(admin).values()) == {"s1"}, "s1 is every group's primary")
+        admin.servers.restore("s2")
         db.crash("s1")
         for shard in range(GROUPS):
             wait_until(lambda shard=shard: is_open(shards, f"g{shard}"), "s2 writes")
@@ -69,14 +73,14 @@ def test_all_groups_of_a_stopped_server_fail_over(tmp_path):
 def test_second_concurrent_decommission_is_rejected(tmp_path):
     with one_group(tmp_path, ["s1", "s2"]) as db:
         db.start("s3")
-        shards = db["s1"].shards
-        wait_until(lambda: len(shards.nodes()) == 3, "the spare server is registered")
+        admin = db["s1"].node
+        wait_until(lambda: len(admin.servers.list()) == 3, "the spare server is registered")
         ready = threading.Barrier(2)
 
         def decommission(name):
             ready.wait(LIMIT)
             try:
-                return db[name].shards.execute(decommission=[name])
+                return db[name].node.servers.decommission(name)
             except tenure.errors.UnsafeError as error:
                 return str(error)
 
@@ -86,10 +90,9 @@ def test_second_concurrent_decommission_is_rejected(tmp_path):
         (rejection,) = [result for result in results if isinstance(result, str)]
         assert "other nodes are being decommissioned" in rejection
         decommissioned = "s2" if results[0] == rejection else "s1"
-        shards.wait_node(decommissioned, timeout=LIMIT)
-        # The routing table on s1 may not reflect the other node's command yet.
+        admin.servers.wait(decommissioned, timeout=LIMIT)
         remaining = {"s1", "s2", "s3"} - {decommissioned}
-        wait_until(lambda: in_sync(shards, "g1") == remaining, "the spare server has taken over")
+        wait_until(lambda: in_sync(admin, "g1") == remaining, "the spare server has taken over")
 
 
 @pytest.mark.suite("slow")
@@ -126,21 +129,21 @@ def test_roll_three_nodes_under_load(tmp_path):
 def test_replica_that_lost_its_disk_must_catch_up_before_promotion(tmp_path):
     with one_group(tmp_path, ["s1", "s2"]) as db:
         db.put("key", 7)
-        lost = primaries(db["s1"].shards)["g1"]
+        lost = primaries(db["s1"].node)["g1"]
         (other,) = {"s1", "s2"} - {lost}
         db.stop(lost)
-        wait_until(lambda: primaries(db[other].shards)["g1"] == other, "the failover")
+        wait_until(lambda: primaries(db[other].node)["g1"] == other, "the failover")
         disk = db.stop(other)
         db.start(lost)
-        shards = db[lost].shards
+        admin = db[lost].node
         wait_until(
-            lambda: any(n["name"] == lost and n["alive"] for n in shards.nodes()),
+            lambda: any(n["name"] == lost and n["alive"] for n in admin.servers.list()),
             "the server is registered",
         )
-        assert in_sync(shards, "g1") <= {other}
-        assert primaries(shards)["g1"] is None
+        assert in_sync(admin, "g1") <= {other}
+        assert primaries(admin)["g1"] is None
         db.start(other, disk)
         assert db.get("key") == 7
-        wait_until(lambda: in_sync(shards, "g1") == {"s1", "s2"}, "the replica catches up")
+        wait_until(lambda: in_sync(admin, "g1") == {"s1", "s2"}, "the replica catches up")
         db.stop(other)
         assert db.get("key") == 7

@@ -60,9 +60,10 @@ def test_key_slots_match_redis():
 
 
 def test_groups_elect_primaries_and_only_the_primary_admits_writes(db):
+    admin = db["s4"].node
     shards = db["s4"].shards
-    assert primaries(shards)["g1"] in ("s1", "s2")
-    assert primaries(shards)["g2"] in ("s3", "s4")
+    assert primaries(admin)["g1"] in ("s1", "s2")
+    assert primaries(admin)["g2"] in ("s3", "s4")
     key = next(keys(lambda slot: slot <= HALF))
     location = shards.locate(key)
     assert (location.group, location.address) == ("g1", f"{location.node}:1")
@@ -144,20 +145,21 @@ def test_stopped_primary_is_replaced(db):
     "db", ["sync", pytest.param("async", marks=pytest.mark.suite("slow"))], indirect=True
 )
 def test_migration_under_load_loses_no_write(db):
+    admin = db["s1"].node
     shards = db["s1"].shards
     events = []
-    source = db[primaries(shards)["g1"]]
+    source = db[primaries(admin)["g1"]]
     source.node.on_event(events.append)
     wanted = keys(lambda slot: slot <= HALF)
     names = [next(wanted) for _ in range(4)]
     slots = f"0-{HALF}"
     with Writers(db, names) as writers:
         writers.wait_for_progress()
-        migration = shards.execute(migrate=slots, to="g2")
+        migration = shards.migrate(slots, "g2")
         assert migration > 0
         shards.wait(migration, timeout=LIMIT)
         writers.wait_for_progress()
-        back = shards.execute(migrate=slots, to="g1")
+        back = shards.migrate(slots, "g1")
         shards.wait(back, timeout=LIMIT)
         writers.wait_for_progress()
     assert {name: db.get(name) for name in names} == writers.written
@@ -170,18 +172,18 @@ def test_migration_under_load_loses_no_write(db):
     )
     assert [r["group"] for r in shards.ranges()] == ["g1", "g2"]
     assert source.outcomes == [(migration, CopyOutcome.COMPLETED)]
-    assert db[primaries(shards)["g2"]].values("g2") == {}
+    assert db[primaries(admin)["g2"]].values("g2") == {}
     versions = [event.version for event in events if event.kind == "routing_changed"]
     assert len(versions) > 1
     assert versions == sorted(set(versions))
 
 
 def test_write_to_all_shards_is_rejected_during_a_migration(db):
-    source, target = (db[name] for name in primaries(db["s1"].shards).values())
+    source, target = (db[name] for name in primaries(db["s1"].node).values())
     with target.shards.enter_all("g2") as permit:
         permit.finish_at(target.append("g2", Record(permit.epoch)), timeout=LIMIT)
     source.copy_poll = lambda _: CopyProgress(copied=0, total=1)
-    migration = source.shards.execute(migrate="0", to="g2")
+    migration = source.shards.migrate("0", "g2")
     for server, group in ((source, "g1"), (target, "g2")):
         wait_until(lambda s=server.shards: s.migrations()["open"], "the migration is visible")
         with pytest.raises(tenure.DeniedError) as denied:
@@ -193,7 +195,7 @@ def test_write_to_all_shards_is_rejected_during_a_migration(db):
     # The deletion on the source fails, and the status shows why.
     source.faults["drop_shards"] = OSError(errno.EIO, "Input/output error")
     del source.copy_poll
-    (error,) = wait_until(lambda: replica_status(target.shards, source.name)["errors"])
+    (error,) = wait_until(lambda: replica_status(target.node, source.name)["errors"])
     assert (error["callback"], error["is_failing"]) == ("drop_shards", True)
     assert "Input/output error" in error["message"]
     source.faults.clear()
@@ -202,7 +204,7 @@ def test_write_to_all_shards_is_rejected_during_a_migration(db):
 
 
 def test_switchover_waits_for_nested_writes(db):
-    name = primaries(db["s1"].shards)["g1"]
+    name = primaries(db["s1"].node)["g1"]
     server, shards = db[name], db[name].shards
     version = shards.routing_version()
     with concurrent.futures.ThreadPoolExecutor(2) as pool:
@@ -219,67 +221,63 @@ def test_switchover_waits_for_nested_writes(db):
         successor = switchover.result(LIMIT)
     assert db[successor].values() == {"half": 2}
     assert shards.wait_routing(version, timeout=LIMIT) > version
-    wait_until(lambda: in_sync(shards, "g1") == {"s1", "s2"})
-    assert db["s3"].shards.switchover("g1", name, timeout=LIMIT) == name
+    wait_until(lambda: in_sync(server.node, "g1") == {"s1", "s2"})
+    assert db["s3"].node.groups.switchover("g1", name, timeout=LIMIT) == name
 
 
 def test_evacuated_server_has_no_primaries_until_restored(db):
+    admin = db["s3"].node
     shards = db["s3"].shards
     name = next(keys(lambda slot: slot <= HALF))
     first = shards.locate(name).node
     (other,) = {"s1", "s2"} - {first}
     with Writers(db, [name]) as writers:
         writers.wait_for_progress()
-        shards.evacuate(first, timeout=LIMIT)
+        admin.servers.evacuate(first)
+        admin.servers.wait(first, timeout=LIMIT)
         wait_until(lambda: shards.locate(name).node == other, "the other replica is primary")
         writers.wait_for_progress()
+        admin.servers.evacuate(other)
         with pytest.raises(tenure.OperationTimeout, match="primary of group g1"):
-            shards.evacuate(other, timeout=0.1)
-        shards.restore(other)
-        shards.restore(first)
-        assert shards.switchover("g1", first, timeout=LIMIT) == first
+            admin.servers.wait(other, timeout=0.1)
+        admin.servers.restore(other)
+        admin.servers.restore(first)
+        assert admin.groups.switchover("g1", first, timeout=LIMIT) == first
         writers.wait_for_progress()
     assert db.get(name) == writers.written[name]
-    assert {node["state"] for node in shards.nodes()} == {"active"}
+    assert {node["state"] for node in admin.servers.list()} == {"active"}
 
 
 def test_decommissioned_server_is_replaced(db):
-    shards = db["s3"].shards
+    admin = db["s3"].node
     name = next(keys(lambda slot: slot <= HALF))
     with Writers(db, [name]) as writers:
         writers.wait_for_progress()
-        shards.decommission("s1", timeout=LIMIT)
-        assert in_sync(shards, "g1") & {"s3", "s4"}
+        admin.servers.decommission("s1")
+        admin.servers.wait("s1", timeout=LIMIT)
+        assert in_sync(admin, "g1") & {"s3", "s4"}
         db.stop("s1")
         writers.wait_for_progress()
     assert db.get(name) == writers.written[name]
-    assert "s1" not in {m["node"] for group in shards.groups() for m in group["replicas"]}
+    assert "s1" not in {m["node"] for group in admin.groups.list() for m in group["replicas"]}
 
 
 def test_rejected_decommission_names_the_groups(db):
+    admin = db["s1"].node
     shards = db["s1"].shards
     with pytest.raises(tenure.errors.UnsafeError, match=r"g1.*g2|g2.*g1"):
-        shards.decommission(["s1", "s2", "s3"])
+        admin.servers.decommission(["s1", "s2", "s3"])
     assert "g1" in " ".join(shards.plan(decommission=["s1", "s2", "s3"])["rejections"])
     assert shards.plan(decommission=["s1"])["rejections"] == []
-    assert {node["state"] for node in shards.nodes()} == {"active"}
-
-
-def test_dry_run_checks_the_revision(db):
-    shards = db["s1"].shards
-    (rejection,) = shards.plan(decommission=["s1"], rev=0)["rejections"]
-    assert "changed at revision" in rejection
-    with pytest.raises(tenure.errors.ConflictError, match="changed at revision"):
-        shards.execute(decommission=["s1"], rev=0)
-    assert shards.plan(decommission=["s1"], rev=2**40)["rejections"] == []
+    assert {node["state"] for node in admin.servers.list()} == {"active"}
 
 
 def test_invalid_commands_are_rejected_by_name(db):
     shards = db["s1"].shards
-    with pytest.raises(tenure.InvalidArgumentError, match="migarte"):
-        shards.execute(migarte="1", to="g1")
+    with pytest.raises(tenure.InvalidArgumentError, match="shards"):
+        shards.migrate("one", "g1")
     with pytest.raises(tenure.InvalidArgumentError, match="group"):
-        shards.execute(migrate="1", to="g9")
+        shards.migrate("1", "g9")
     with pytest.raises(tenure.MisuseError, match="16384"):
         shards.define(17)
     with pytest.raises(tenure.MisuseError, match="already has a replica host or a shard host"):
@@ -296,6 +294,8 @@ def test_invalid_commands_are_rejected_by_name(db):
 
 class EmptyHost:
     """Host without data, for a server that is the only replica of its groups."""
+
+    modes = ("sync", "async")
 
     def __init__(self):
         self.ends = {}
@@ -330,18 +330,18 @@ def test_slow_callbacks_do_not_delay_others(count):
                 release.wait(2 * LIMIT)
             super().promote(group, epoch)
 
-    options = {**PATIENT, "max_groups": 0, "callback_timeout": 2 * LIMIT}
+    options = {"max_groups": None, "callback_timeout": 2 * LIMIT}
     with (
         tenure.Node(node_id="solo", **NODE_SETTINGS) as node,
         node.shards(SlowHost(), **options) as shards,
     ):
         try:
-            wait_until(shards.nodes, "the node is registered")
+            wait_until(node.servers.list, "the node is registered")
             for number in range(count):
-                shards.execute(group=f"g{number}", replicas=["solo"])
+                node.groups.create(f"g{number}", ["solo"], **PATIENT)
             wait_until(lambda: len(stuck) == count)
-            shards.execute(group="quick", replicas=["solo"])
-            wait_until(lambda: primaries(shards)["quick"] and is_open(shards, "quick"))
+            node.groups.create("quick", ["solo"], **PATIENT)
+            wait_until(lambda: primaries(node)["quick"] and is_open(shards, "quick"))
         finally:
             release.set()
 
@@ -350,13 +350,13 @@ def test_each_target_schedules_target_groups():
     ran = []
     with (
         tenure.Node(node_id="solo", **NODE_SETTINGS) as node,
-        node.shards(EmptyHost(), address="here:1", max_groups=2, **PATIENT) as shards,
+        node.shards(EmptyHost(), address="here:1", max_groups=2, callback_timeout=LIMIT) as shards,
         node.orchestrator(ramp_up=0) as orch,
     ):
         shards.define(16)
-        wait_until(shards.nodes, "the node is registered")
+        wait_until(node.servers.list, "the node is registered")
         for group, slots in (("g1", "0-7"), ("g2", "8-15")):
-            shards.execute(group=group, replicas=["solo"], shards=slots)
+            node.groups.create(group, ["solo"], shards=slots, **PATIENT)
         orch.task("compact")(lambda task: ran.append(task.target))
         orch.schedule("s", "compact", scope={"each_target": {}}, every=1)
         wait_until(lambda: set(ran) == {"g1", "g2"}, "the task runs for both groups")
@@ -397,17 +397,17 @@ async def test_host_with_coroutine_callbacks():
 async def _served_by_coroutines(host):
     async with (
         tenure.aio.Node(node_id="solo", **NODE_SETTINGS) as node,
-        await node.shards(host, address="here:1", **PATIENT) as shards,
+        await node.shards(host, address="here:1", callback_timeout=LIMIT) as shards,
     ):
         await shards.define(16)
-        await wait_until_async(node._sync.shards().nodes, "the registration")
+        await wait_until_async(node._sync.servers.list, "the registration")
         version = shards.routing_version()
         changed = asyncio.create_task(shards.wait_routing(version))
-        await shards.execute(group="g", replicas=["solo"], shards="0-15")
+        await node.groups.create("g", ["solo"], shards="0-15", **PATIENT)
         assert await changed > version
         with await wait_for_permit(shards, 3) as permit:
             assert permit.epoch == (await shards.locate(3)).epoch
             await permit.finish_at(0)
         assert host.promotions == 2
-        assert (await shards.groups())[0]["replicas"][0]["errors"] == []
+        assert (await node.groups.list())[0]["replicas"][0]["errors"] == []
         assert await shards.wait_routing(1 << 60, timeout=0.01) < 1 << 60

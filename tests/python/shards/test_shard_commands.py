@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from cluster import Cluster
-from dictdb import HALF, Database, Server, primaries, two_groups
+from dictdb import HALF, PATIENT, Database, Server, primaries, two_groups
 from shell import COMMAND, LONG_TIMEOUTS, start, tenure_command, values
 from waiting import LIMIT, wait_until
 
@@ -41,7 +41,7 @@ def test_shards_command_lists_groups(db, run):
     shown = run("shard", "list")
     assert shown.returncode == 0, shown.stderr
     rows = [line.split() for line in shown.stdout.splitlines()[:3]]
-    primary_of = primaries(db["s1"].shards)
+    primary_of = primaries(db["s1"].node)
     assert rows == [
         ["GROUP", "PRIMARY", "REPLICAS", "SHARDS", "RANGES"],
         ["g1", primary_of["g1"], "s1", "s2", "8192", f"0-{HALF}"],
@@ -71,13 +71,13 @@ def test_shards_are_migrated(db, run):
 
 def test_switchover_changes_the_primary_of_a_group(db, run):
     """For a group, switchover is a shard command, so it considers only in-sync replicas."""
-    first = primaries(db["s1"].shards)["g1"]
+    first = primaries(db["s1"].node)["g1"]
     (other,) = {"s1", "s2"} - {first}
     switched = run("gate", "switchover", "tenure/group/g1", "--json")
     assert switched.returncode == 0, switched.stderr
     (value,) = values(switched.stdout)
     assert value["primary"] == other
-    wait_until(lambda: primaries(db["s1"].shards)["g1"] == other, "the routing table is updated")
+    wait_until(lambda: primaries(db["s1"].node)["g1"] == other, "the routing table is updated")
     back = run("gate", "switchover", "tenure/group/g1", "--to", first)
     assert back.stdout.startswith(f"{first} is the primary of g1, epoch "), back.stderr
     assert int(back.stdout.split()[-1]) > value["epoch"]
@@ -87,14 +87,14 @@ def test_switchover_changes_the_primary_of_a_group(db, run):
 
 
 def test_node_is_evacuated_and_restored(db, run):
-    first = primaries(db["s1"].shards)["g1"]
+    first = primaries(db["s1"].node)["g1"]
     (other,) = {"s1", "s2"} - {first}
     evacuated = run("server", "evacuate", first)
     assert (evacuated.returncode, evacuated.stdout) == (0, f"{first} is evacuated\n"), (
         evacuated.stderr
     )
     assert f"{first} is evacuating" in run("shard", "list").stdout
-    wait_until(lambda: primaries(db["s1"].shards)["g1"] == other, "the other replica is primary")
+    wait_until(lambda: primaries(db["s1"].node)["g1"] == other, "the other replica is primary")
     stuck = run("server", "evacuate", other, "--timeout", "0.1")
     assert stuck.returncode == 1
     assert "primary of group g1, which has no available in-sync replica" in stuck.stderr
@@ -107,7 +107,7 @@ def test_decommission_names_the_groups_that_need_the_node(run):
     assert (rejected.returncode, rejected.stdout) == (1, "")
     assert "g1" in rejected.stderr
     assert "g2" in rejected.stderr
-    planned = run("shard", "plan", '{"decommission": ["s1", "s2", "s3"]}')
+    planned = run("shard", "plan", "--decommission", "s1,s2,s3")
     assert planned.returncode == 1
     assert "rejected: " in planned.stdout
     assert run("shard", "plan").returncode == 0
@@ -119,7 +119,9 @@ def test_roll_restarts_all_nodes_in_turn(db, run, tmp_path):
     show_shards = " ".join([*COMMAND, "shard", "list", "--json", "--connect", db.addresses[0]])
     script = f"echo '\"{{node}}\"' >> {seen}; {show_shards} >> {seen}"
     script += f"; cd {tmp_path}; touch {{node}}"
-    wait_until(lambda: not any(g["problems"] for g in db["s1"].shards.groups()), "all are in sync")
+    wait_until(
+        lambda: not any(g["problems"] for g in db["s1"].node.groups.list()), "all are in sync"
+    )
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
         rolling = pool.submit(
             run, "server", "roll", "--settle", "0.1", "--json", "--", "sh", "-c", script
@@ -136,7 +138,7 @@ def test_roll_restarts_all_nodes_in_turn(db, run, tmp_path):
         assert (node["state"], node["primary_of"]) == ("evacuating", [])
     assert values(rolled.stdout)[-1] == {"node": "s4", "step": "restored"}
     wait_until(
-        lambda: {n["state"] for n in db["s1"].shards.nodes()} == {"active"}, "all are active"
+        lambda: {n["state"] for n in db["s1"].node.servers.list()} == {"active"}, "all are active"
     )
 
 
@@ -156,7 +158,9 @@ def test_roll_stops_at_the_first_failure(db, run):
 
 
 def test_interrupted_roll_names_the_evacuated_node(db, run, tmp_path):
-    wait_until(lambda: not any(g["problems"] for g in db["s1"].shards.groups()), "all are in sync")
+    wait_until(
+        lambda: not any(g["problems"] for g in db["s1"].node.groups.list()), "all are in sync"
+    )
     script = f"cd {tmp_path}; touch {{node}}; until [ -e stop ]; do sleep 0.05; done"
     at = ["--connect", db.addresses[0], *LONG_TIMEOUTS]
     with start("server", "roll", *at, "--nodes", "s4", "sh", "-c", script) as rolling:
@@ -184,10 +188,10 @@ def test_printed_names_can_be_pasted_back(tmp_path):
             assert result.returncode == 0, result
             return result.stdout
 
-        shards = db[node].shards
-        wait_until(shards.nodes, "the server is registered")
-        shards.execute(group=group, replicas=[node])
-        wait_until(lambda: shards.groups()[0]["primary"], "the group has a primary")
+        admin = db[node].node
+        wait_until(admin.servers.list, "the server is registered")
+        admin.groups.create(group, [node], **PATIENT)
+        wait_until(lambda: admin.groups.list()[0]["primary"], "the group has a primary")
         shown_group, shown_node, *_ = ok("shard", "list").splitlines()[1].split()
         (listed,) = values(ok("shard", "list", "--json"))
         assert (listed["nodes"][0]["name"], listed["nodes"][0]["groups"]) == (
@@ -215,15 +219,12 @@ def test_sharding_is_set_up_from_the_cli(tmp_path):
         assert "no groups; create one with `tenure group create`" in empty.stdout, empty.stderr
         assert tenure_command("shard", "define", "16384", *options).returncode == 0
         assert "unassigned shards: 0-16383" in tenure_command("shard", "list", *options).stdout
-        wait_until(db["s1"].shards.nodes, "the server is registered")
+        wait_until(db["s1"].node.servers.list, "the server is registered")
         created = tenure_command(
             "group", "create", "g1", "--replicas", "s1", "--shards", "0-16383", *options
         )
         assert created.returncode == 0, created.stderr
         db.put("key", 1)
-        executed = tenure_command("shard", "execute", '{"primary": "s9", "group": "g1"}', *options)
-        assert executed.returncode == 64
-        assert "replica" in executed.stderr
 
 
 @pytest.mark.suite("slow")

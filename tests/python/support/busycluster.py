@@ -9,7 +9,7 @@ from pathlib import Path
 
 import tenure
 from cluster import Member, free_address
-from dictdb import Database, Server, both_have_primaries, wait_registered
+from dictdb import PATIENT, Database, Server, both_have_primaries, wait_registered
 from waiting import LIMIT, wait_until
 
 NAMES = ("db-1", "db-2", "db-3")
@@ -29,13 +29,14 @@ class SlowDatabase(Database):
 
     def __init__(self, addresses: list[str]) -> None:
         super().__init__(addresses, ["cache-1", "cache-2"])
+        admin = self["cache-1"].node
         shards = self["cache-1"].shards
         shards.define(24)
-        wait_registered(shards, *self.servers)
-        shards.execute(group="g1", replicas=["cache-1"], shards="0-23")
-        shards.execute(group="g2", replicas=["cache-2"])
-        wait_until(lambda: both_have_primaries(shards), "both groups have a primary")
-        shards.execute(migrate="0-7", to="g2")
+        wait_registered(admin, *self.servers)
+        admin.groups.create("g1", ["cache-1"], shards="0-23", **PATIENT)
+        admin.groups.create("g2", ["cache-2"], **PATIENT)
+        wait_until(lambda: both_have_primaries(admin), "both groups have a primary")
+        shards.migrate("0-7", "g2")
 
 
 def wait_for(node: tenure.Node, key: str, metadata: bytes) -> None:

@@ -21,7 +21,7 @@ from typing import Any
 
 import tenure
 from cluster import Cluster
-from tenure.replica import EMPTY, UNKNOWN, GroupStatus, Position, ReplicaStatus, Upstream
+from tenure.replica import EMPTY, UNKNOWN, Position, ReplicaStatus, Upstream
 from tenure.shards import CopyProgress, ShardCopy, key_slot
 from waiting import LIMIT, scaled, wait_until
 
@@ -30,14 +30,10 @@ NODE_SETTINGS: dict[str, Any] = {
     "session_ttl": scaled(10.0),
     "request_timeout": LIMIT,
 }
-"""Settings of a node whose host uses ``PATIENT``. A lease's TTL cannot exceed its session's."""
+"""Settings of a node whose group is ``PATIENT``. A lease's TTL cannot exceed its session's."""
 
-PATIENT: dict[str, Any] = {
-    "lease_ttl": NODE_SETTINGS["session_ttl"],
-    "lag": scaled(5.0),
-    "callback_timeout": LIMIT,
-}
-"""Options under which a server keeps its leases through a stall of a second."""
+PATIENT: dict[str, Any] = {"lease_ttl": NODE_SETTINGS["session_ttl"], "lag_limit": scaled(5.0)}
+"""Group settings under which a server keeps its leases through a stall of a second."""
 
 HALF = 8191
 """Last slot of the first group."""
@@ -92,6 +88,8 @@ Disk = dict[str, Log]
 class ReplicaServer:
     """Database server that stores one group, ``g1``. Implements the replica host callbacks."""
 
+    modes = ("sync", "async")
+
     def __init__(self, db: Database, name: str, disk: Disk, **options: Any) -> None:
         self.db, self.name, self.disk = db, name, disk
         self.upstreams: dict[str, tuple[Upstream, int]] = {}
@@ -103,10 +101,9 @@ class ReplicaServer:
         self.has_crashed = False
         self.node = tenure.connect(db.addresses, node_id=name, **NODE_SETTINGS)
         self.node.wait_ready(timeout=LIMIT)
-        self.service = self.open(address=f"{name}:1", **{**PATIENT, **options})
+        self.service = self.open(address=f"{name}:1", **{"callback_timeout": LIMIT, **options})
 
     def open(self, **options: Any) -> Any:
-        self.shards = self.node.shards()
         self.replica = self.node.replica("g1", self, **options)
         return self.replica
 
@@ -211,7 +208,7 @@ class Server(ReplicaServer):
         """The values that the target has confirmed, by migration."""
         self.outcomes: list[tuple[int, str]] = []
         """The ID and outcome of each copy that has ended."""
-        self.shards = self.node.shards(self, **{"max_groups": 0, **options})
+        self.shards = self.node.shards(self, **{"max_groups": None, **options})
         return self.shards
 
     def confirmed(self, group: str, replica_id: int, position: Position) -> None:
@@ -406,27 +403,33 @@ class Writers:
         )
 
 
-def primaries(shards: tenure.shards.Shards) -> dict[str, str | None]:
+def primaries(node: tenure.Node) -> dict[str, str | None]:
     """Returns each group's primary, by group name."""
-    return {group["name"]: group["primary"] for group in shards.groups()}
+    return {group["name"]: group["primary"] for group in node.groups.list()}
 
 
-def group_status(shards: tenure.shards.Shards, group: str = "g1") -> GroupStatus:
-    return wait_until(lambda: next((g for g in shards.groups() if g["name"] == group), None))
+def replica_status(node: tenure.Node, name: str, group: str = "g1") -> ReplicaStatus:
+    return next(r for r in node.groups.status(group)["replicas"] if r["node"] == name)
 
 
-def replica_status(shards: tenure.shards.Shards, node: str, group: str = "g1") -> ReplicaStatus:
-    return next(r for r in group_status(shards, group)["replicas"] if r["node"] == node)
-
-
-def in_sync(shards: tenure.shards.Shards, group: str) -> set[str]:
+def in_sync(node: tenure.Node, group: str) -> set[str]:
     """Returns the replicas of a group that are in sync and proven."""
-    replicas = group_status(shards, group)["replicas"]
+    replicas = node.groups.status(group)["replicas"]
     return {replica["node"] for replica in replicas if replica["in_sync"] and replica["proven"]}
 
 
-def wait_registered(shards: tenure.shards.Shards, *names: str) -> None:
-    wait_until(lambda: {n["name"] for n in shards.nodes() if n["alive"]} >= set(names))
+def wait_healthy(node: tenure.Node, group: str = "g1") -> str:
+    """Waits until a group has no problems, and returns its primary."""
+
+    def primary() -> str | None:
+        status = node.groups.status(group)
+        return None if status["problems"] else status["primary"]
+
+    return wait_until(primary, f"{group} is healthy")
+
+
+def wait_registered(node: tenure.Node, *names: str) -> None:
+    wait_until(lambda: {n["name"] for n in node.servers.list() if n["alive"]} >= set(names))
 
 
 @contextlib.contextmanager
@@ -436,20 +439,15 @@ def two_groups(root: Path, mode: str = "sync") -> Iterator[Database]:
         Cluster(root / "ledger", 1) as cluster,
         Database(cluster.addresses, ["s1", "s2", "s3", "s4"]) as db,
     ):
-        shards = db["s1"].shards
-        shards.define()
-        wait_registered(shards, *db.servers)
-        for group, replicas, slots in (
-            ("g1", ["s1", "s2"], f"0-{HALF}"),
-            ("g2", ["s3", "s4"], f"{HALF + 1}-16383"),
-        ):
-            shards.execute(group=group, replicas=replicas, mode=mode, shards=slots)
+        node = db["s1"].node
+        db["s1"].shards.define()
+        wait_registered(node, *db.servers)
+        node.groups.create("g1", ["s1", "s2"], mode=mode, shards=f"0-{HALF}", **PATIENT)
+        node.groups.create("g2", ["s3", "s4"], mode=mode, shards=f"{HALF + 1}-16383", **PATIENT)
         # Each server has its own copy of the routing table.
         for server in db.servers.values():
-            wait_until(lambda s=server.shards: both_have_primaries(s), "both groups have a primary")
-            wait_until(lambda s=server.shards: in_sync(s, "g1") == {"s1", "s2"}, "g1 is in sync")
-            wait_until(lambda s=server.shards: in_sync(s, "g2") == {"s3", "s4"}, "g2 is in sync")
-        for group, primary in primaries(shards).items():
+            wait_until(lambda s=server.shards: both_are_healthy(s), "both groups are healthy")
+        for group, primary in primaries(node).items():
             wait_until(lambda g=group, s=db[primary].shards: is_open(s, g), "the gate is open")
         yield db
 
@@ -462,7 +460,15 @@ def is_open(shards: tenure.shards.Shards, group: str) -> bool:
     return False
 
 
-def both_have_primaries(shards: tenure.shards.Shards) -> bool:
+def both_are_healthy(shards: tenure.shards.Shards) -> bool:
+    """Returns whether this server sees two groups, each with a primary and in-sync replicas."""
+    groups = shards.routing().groups
+    return len(groups) == 2 and all(
+        g.primary and all(r.in_sync for r in g.replicas) for g in groups
+    )
+
+
+def both_have_primaries(node: tenure.Node) -> bool:
     """Returns whether both groups have a primary."""
-    found = primaries(shards)
+    found = primaries(node)
     return len(found) == 2 and all(found.values())

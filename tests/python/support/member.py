@@ -94,6 +94,15 @@ class Calls:
     def granter_heartbeat(self, key: str, ttl: float, nonce: int) -> Any:
         return self.granter.heartbeat(key, ttl=ttl, nonce=nonce)
 
+    def start_replica(self, group: str) -> None:
+        from idlehost import IdleHost
+
+        self.node.replica(group, IdleHost(), address=f"{self.node.node_id}:1").start()
+
+    def group(self, method: str, *args: Any, **kwargs: Any) -> Any:
+        """Calls a method of ``node.groups``."""
+        return getattr(self.node.groups, method)(*args, **kwargs)
+
     def received_events(self) -> list[dict[str, Any]]:
         return list(self.events)
 

@@ -1,0 +1,200 @@
+"""Every operation on groups, servers and shards, in the blocking and the asyncio API."""
+
+from __future__ import annotations
+
+import contextlib
+
+import pytest
+
+import tenure
+import tenure.aio
+from dictdb import (
+    Log,
+    Record,
+    ReplicaDatabase,
+    replica_status,
+    wait_healthy,
+    wait_registered,
+)
+from idlehost import IdleHost
+from schemas import assert_matches
+from shell import LONG_TIMEOUTS, tenure_command
+from tenure.errors import AgainError, UnsafeError
+from tenure.groups import ServerStatus
+from tenure.replica import GroupStatus, ReplicaRole
+from tenure.shards import CopyProgress, Explanation, Migrations, RangeStatus, ShardPlan
+from waiting import LIMIT, wait_until
+
+pytestmark = pytest.mark.suite("integration")
+
+
+def members(admin):
+    return {replica["node"] for replica in admin.groups.status("g1")["replicas"]}
+
+
+async def test_group_operations(api, client, admin, db):
+    groups = client.groups
+    assert await api(groups.list()) == []
+    await api(groups.create("g1", ["a", "b"], primary="b"))
+    wait_healthy(admin)
+    assert db["b"].roles[0] == "b"
+    assert_matches(await api(groups.list()), list[GroupStatus])
+    assert await api(groups.switchover("g1", "a", timeout=LIMIT)) == "a"
+    wait_healthy(admin)
+
+    await api(groups.wait(await api(groups.add("g1", "c", replaces="b")), timeout=LIMIT))
+    assert members(admin) == {"a", "c"}
+    assert await api(groups.add("g1", "c", replaces="b")) is None
+    await api(groups.wait(None))
+    await api(groups.alter("g1", size=1))
+    await api(groups.wait(await api(groups.remove("g1", "c")), timeout=LIMIT))
+    assert members(admin) == {"a"}
+    assert_matches(db["a"].shards.migrations(), Migrations)
+
+    await api(groups.drop("g1"))
+    with pytest.raises(tenure.InvalidArgumentError, match="does not exist"):
+        await api(groups.status("g1"))
+
+
+async def test_loss_is_accepted_only_in_a_blocked_group(api, client, admin, db):
+    admin.groups.create("g1", ["a", "b"], shards="0-16383")
+    db.put("key", 1)
+    with pytest.raises(UnsafeError):
+        await api(client.groups.accept_loss("g1", "b"))
+    db.crash("a", "b")
+    db.start("b")
+    wait_until(lambda: replica_status(admin, "b")["data"] == "empty")
+    status = await api(client.groups.status("g1"))
+    assert_matches(status, GroupStatus)
+    assert (status["state"], status["primary"]) == ("blocked", None)
+    assert await api(client.groups.accept_loss("g1", "b", timeout=LIMIT)) == "b"
+
+
+async def test_server_operations(api, client, admin, db):
+    servers = client.servers
+    admin.groups.create("g1", ["a", "b"], primary="a")
+    wait_healthy(admin)
+    await api(servers.evacuate("a"))
+    await api(servers.wait("a", timeout=LIMIT))
+    listed = await api(servers.list())
+    assert_matches(listed, list[ServerStatus])
+    assert (listed[0]["state"], listed[0]["primary_of"]) == ("evacuating", [])
+    await api(servers.restore("a"))
+    assert {server["state"] for server in admin.servers.list()} == {"active"}
+    await api(servers.decommission(["a"]))
+    await api(servers.wait("a", timeout=LIMIT))
+    assert members(admin) == {"b", "c"}
+
+
+async def test_shard_operations(api, client, admin, db):
+    shards = await api(client.shards())
+    await api(shards.define(16384))
+    admin.groups.create("g1", ["a"], shards="0-99")
+    admin.groups.create("g2", ["b"])
+    wait_healthy(admin, "g1")
+    wait_healthy(admin, "g2")
+
+    db["a"].copy_poll = lambda _: CopyProgress(copied=0, total=1)
+    stuck = await api(shards.migrate("0-9", "g2"))
+    explanations = await api(shards.explain(stuck))
+    assert_matches(explanations, list[Explanation])
+    assert [explanation["code"] for explanation in explanations] == ["migrating"]
+    assert_matches(await api(shards.ranges()), list[RangeStatus])
+    await api(shards.abort(stuck))
+    with pytest.raises(tenure.CancelledError, match="requested"):
+        await api(shards.wait(stuck, timeout=LIMIT))
+
+    del db["a"].copy_poll
+    await api(shards.wait(await api(shards.migrate("0-9", "g2", max_pause=5)), timeout=LIMIT))
+    assert [row["group"] for row in await api(shards.ranges())] == ["g2", "g1", None]
+    assert await api(shards.migrate("0-9", "g2")) is None
+    await api(shards.wait(None))
+    migrations = await api(shards.migrations())
+    assert_matches(migrations, Migrations)
+    assert [row["end"] for row in migrations["ended"]] == [{"aborted": "requested"}, "done"]
+
+    plan = await api(shards.plan(decommission=["a"]))
+    assert_matches(plan, ShardPlan)
+    assert {"action": "add", "group": "g1", "node": "c", "replaces": "a"} in plan["changes"]
+    with pytest.raises(tenure.MisuseError, match="not frozen"):
+        await api(shards.assign("0-9", "g1"))
+    with pytest.raises(tenure.MisuseError, match="not frozen"):
+        await api(shards.confirm())
+    for mode in ("on", "off", "now"):
+        await api(shards.balance(mode))
+
+
+async def test_host_reads_its_role_and_its_peers(api, client, admin, db):
+    replica = await api(client.replica("g1", IdleHost(), address=f"{client.node_id}:1"))
+    replica.start()
+    wait_registered(admin, client.node_id)
+    assert (replica.role(), replica.peers()) == (ReplicaRole.UNASSIGNED, [])
+    admin.groups.create("g1", [client.node_id, "a"], primary="a")
+    wait_until(lambda: replica.role() is ReplicaRole.REPLICA)
+    wait_until(lambda: replica.peers() == [("a", "a:1", True, True)])
+    wait_until(lambda: db["a"].shards.role("g1") is ReplicaRole.PRIMARY)
+    assert [peer.node for peer in db["a"].shards.peers("g1")] == [client.node_id]
+    assert db["b"].shards.role("g1") is ReplicaRole.UNASSIGNED
+    db.stop("a")
+    wait_until(lambda: replica.role() is ReplicaRole.PRIMARY)
+
+
+def test_invalid_argument_never_selects_another_operation(admin, db):
+    """For example, a replacement by a server with an empty name must not become a removal."""
+    groups, shards = admin.groups, db["a"].shards
+    groups.create("g1", ["a", "b"], shards="0-9")
+    wait_healthy(admin)
+    for call in (
+        lambda: groups.add("g1", "", replaces="b"),
+        lambda: groups.add("g1", "c", replaces=""),
+        lambda: groups.remove("g1", ""),
+        lambda: groups.switchover("g1", ""),
+        lambda: groups.accept_loss("g1", ""),
+        lambda: groups.create("", ["c"]),
+        lambda: groups.create("g2", []),
+        lambda: groups.create("g2", ["c"], primary=""),
+        lambda: groups.create("g2", ["c"], shards=""),
+        lambda: groups.create("g2", ["c"], mode=""),
+        lambda: groups.create("g2", ["c"], size=0),
+        lambda: groups.alter("g1"),
+        lambda: groups.drop(""),
+        lambda: groups.wait(0, timeout=LIMIT),
+        lambda: groups.wait(-1),
+        lambda: admin.servers.evacuate(""),
+        lambda: admin.servers.decommission([]),
+        lambda: admin.servers.wait("", timeout=LIMIT),
+        lambda: shards.define(-1),
+        lambda: shards.migrate("", "g1"),
+        lambda: shards.migrate("0", ""),
+        lambda: shards.migrate("0", "g1", max_pause=0),
+        lambda: shards.balance(""),
+        lambda: shards.explain(""),
+        lambda: shards.plan(decommission=""),
+    ):
+        with pytest.raises(tenure.InvalidArgumentError):
+            call()
+    assert (len(groups.list()), members(admin)) == (1, {"a", "b"})
+    assert shards.migrations() == {"open": [], "ended": []}
+
+
+def test_creation_with_a_corrected_primary_is_not_a_retry(member, admin):
+    with ReplicaDatabase([member[1]], []) as db:
+        db.start("a", {"g1": Log(Record(0, {"x": 1}))})
+        db.start("b", {"g1": Log(Record(0, {"x": 1}), Record(0, {"y": 2}))})
+        wait_registered(admin, "a", "b")
+        # A slow start-up keeps the group in its first election.
+        db["a"].faults["position"] = AgainError()
+        for _ in range(2):
+            admin.groups.create("g1", ["a", "b"], primary="a")
+        with pytest.raises(tenure.MisuseError, match="primary"):
+            admin.groups.create("g1", ["a", "b"], primary="b")
+        create = ["group", "create", "g1", "--replicas", "a,b", "--primary", "b"]
+        corrected = tenure_command(*create, "--connect", member[1], *LONG_TIMEOUTS)
+        assert (corrected.returncode != 0, corrected.stdout) == (True, "")
+        assert "switchover" in corrected.stderr
+
+        with contextlib.suppress(tenure.OperationTimeout):
+            admin.groups.switchover("g1", "b", timeout=0)
+        db["a"].faults.clear()
+        wait_healthy(admin)
+        assert db["a"].values() == db["b"].values() == {"x": 1, "y": 2}
