@@ -346,7 +346,8 @@ impl ReplicaMachine {
         let is_serving = group.is_serving_in(epoch);
         match &self.lease {
             LeaseRole::Winner { .. } if is_serving => {
-                self.lease = LeaseRole::Primary(Box::new(PrimaryMachine::new(epoch, context.now)));
+                self.lease =
+                    LeaseRole::Primary(Box::new(PrimaryMachine::new(group, epoch, context.now)));
             }
             LeaseRole::Winner { since, .. } => {
                 let timeout = context.options.callback_timeout;

@@ -58,6 +58,10 @@ pub(crate) struct InSyncSet {
     history: PositionHistory<LocalTime>,
     /// No replica is excluded for lag in `sync` mode before this time.
     tolerant_until: LocalTime,
+    /// The lag limit that exclusions use. See [`InSyncSet::update_lag_limit`].
+    lag_limit: Duration,
+    /// A lower lag limit, and the time from which it applies.
+    lower_limit: Option<(Duration, LocalTime)>,
     admissions: BTreeMap<String, ReplicaAdmission>,
     /// Earliest time of each replica's next admission.
     next_admission: BTreeMap<String, LocalTime>,
@@ -93,13 +97,15 @@ pub(crate) fn reached(
 }
 
 impl InSyncSet {
-    pub(crate) fn new(epoch: Token, now: LocalTime) -> InSyncSet {
+    pub(crate) fn new(epoch: Token, lag_limit: Duration, now: LocalTime) -> InSyncSet {
         InSyncSet {
             epoch,
             pacer: CallPacer::default(),
             promoted_at: now,
             history: PositionHistory::default(),
             tolerant_until: LocalTime::default(),
+            lag_limit,
+            lower_limit: None,
             admissions: BTreeMap::new(),
             next_admission: BTreeMap::new(),
             membership_change: None,
@@ -143,8 +149,7 @@ impl InSyncSet {
             self.tolerant_until = context.now + interval;
         }
         self.history.push(sample.issued_at, position);
-        let lag = group.settings.lag_limit;
-        self.history.forget_older_than(2 * lag, context.now);
+        self.history.forget_older_than(2 * self.lag_limit, context.now);
         self.admissions.values_mut().for_each(|admission| admission.required.observe(sample));
         self.membership_change.iter_mut().for_each(|(_, mark)| mark.observe(sample));
 
@@ -163,6 +168,7 @@ impl InSyncSet {
 
     /// Proposes the next change.
     pub(crate) fn step(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
+        self.update_lag_limit(group.settings.lag_limit, context);
         self.update_admissions(group, context);
         let change = self.confirm_membership(group, context);
         if !context.can_call(&self.pacer) {
@@ -182,13 +188,26 @@ impl InSyncSet {
         }
     }
 
+    /// Adopts the group's lag limit. A lower limit applies only after it has been set for that
+    /// long. Earlier positions were read at a longer interval, so healthy replicas would appear to
+    /// exceed it. The ledger's loss bound still covers the higher limit.
+    fn update_lag_limit(&mut self, limit: Duration, context: &mut PollContext<'_>) {
+        let pending = self.lower_limit.take().filter(|(lower, _)| *lower == limit);
+        let start = pending.map_or(context.now + limit, |(_, start)| start);
+        if limit >= self.lag_limit || context.is_due(start) {
+            self.lag_limit = limit;
+        } else {
+            self.lower_limit = Some((limit, start));
+        }
+    }
+
     /// Returns an in-sync replica that has no session or has exceeded the lag limit. Returns `None`
     /// if the set is already at its minimum size.
     fn laggard(&self, group: &GroupRow, context: &mut PollContext<'_>) -> Option<String> {
         if group.in_sync() <= group.settings.min_in_sync as usize && !mutant!("too-few-in-sync") {
             return None;
         }
-        let lag = group.settings.lag_limit;
+        let lag = self.lag_limit;
         let exclude_at = |replica: &GroupReplica| {
             let position = reached(group, replica, context);
             match group.settings.mode {

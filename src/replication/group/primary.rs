@@ -25,11 +25,11 @@ pub(crate) struct PrimaryMachine {
 }
 
 impl PrimaryMachine {
-    pub(crate) fn new(epoch: Token, now: LocalTime) -> PrimaryMachine {
+    pub(crate) fn new(group: &GroupRow, epoch: Token, now: LocalTime) -> PrimaryMachine {
         PrimaryMachine {
             epoch,
             is_open: false,
-            in_sync: InSyncSet::new(epoch, now),
+            in_sync: InSyncSet::new(epoch, group.settings.lag_limit, now),
             switchover: SwitchoverMachine::new(epoch),
             sample: None,
         }

@@ -645,3 +645,21 @@ fn altered_lease_ttl_applies_from_the_next_promotion() {
         c.run_for(SECOND);
     }
 }
+
+#[test]
+fn lowering_the_lag_limit_excludes_only_replicas_that_lag() {
+    let mut c = one_group(3, Async);
+    c.alter(GroupConfig::new().lag_limit(Duration::from_secs(60)));
+    c.start_writers(50_000);
+    c.cut_replication(2);
+    c.run_for(20 * SECOND);
+    assert_eq!(c.group().in_sync(), 3);
+    c.alter(GroupConfig::new().lag_limit(Duration::from_secs(1)));
+    c.run_until("the exclusion", 2 * SECOND, |c| {
+        assert!(c.group().replicas[1].in_sync);
+        !c.group().replicas[2].in_sync
+    });
+    let rev = c.group().rev;
+    c.run_for(5 * SECOND);
+    assert_eq!(c.group().rev, rev);
+}

@@ -20,7 +20,8 @@ use crate::ledger::replication::{REPLICAS_MAX, ReplicationMode};
 const TEXT_MAX: usize = 64;
 const MODE: SettingType = SettingType::Choice(&["sync", "async"]);
 const REPLICAS: SettingType = SettingType::Number(1, REPLICAS_MAX as u64);
-const TIMEOUT: SettingType = SettingType::Number(1, u32::MAX as u64);
+/// Below the minimum, ordinary round trips to the ledger would count as failures.
+const TIMEOUT: SettingType = SettingType::Number(100, u32::MAX as u64);
 
 /// How a group setting may be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -171,7 +172,7 @@ group_settings! {
     }
     lease_ttl: Duration {
         name: "lease_ttl_ms",
-        values: SettingType::Number(100, 172_800_000),
+        values: SettingType::Number(100, 86_400_000),
         default: "2000",
         kind: Alterable,
         level: FeatureLevel::FIRST,
@@ -294,7 +295,7 @@ impl GroupSettings {
     /// therefore overestimate a replica's lag by up to three intervals.
     pub(crate) fn report_interval(&self) -> Duration {
         let reports_per_limit = if self.mode == ReplicationMode::Sync { 4 } else { 20 };
-        (self.lag_limit / reports_per_limit).max(Duration::from_millis(1))
+        self.lag_limit / reports_per_limit
     }
 }
 
