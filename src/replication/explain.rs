@@ -37,6 +37,15 @@ impl ExplainSubject<'_> {
             .contains(&self)
     }
 
+    /// Returns whether the subject depends on who the primary of `group` is.
+    pub(super) fn involves(self, table: &RouteTable, group: &GroupRow) -> bool {
+        if let ExplainSubject::Migration(id) = self {
+            let row = table.migrations.get(&id);
+            return row.is_some_and(|row| [row.group(), row.target()].contains(&group.id));
+        }
+        self.covers_group(&group.name) || group.replicas.iter().any(|r| self.covers_server(&r.node))
+    }
+
     /// Returns the groups whose positions the explanation needs.
     pub(super) fn groups(self, table: &RouteTable) -> Vec<GroupId> {
         table.groups.values().filter(|g| self.covers_group(&g.name)).map(|g| g.id).collect()

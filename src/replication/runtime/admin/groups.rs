@@ -32,8 +32,8 @@ impl Groups {
     ///
     /// # Errors
     /// [`Status::Misuse`] if the group exists, unless the call repeats the one that created it and
-    /// the group still matches it; [`Status::InvalidArgument`] if a server has not registered yet,
-    /// or does not support the mode or the lease TTL.
+    /// the group's replicas and settings still match it; [`Status::InvalidArgument`] if a server
+    /// has not registered yet, or does not support the mode or the lease TTL.
     pub fn create(&self, spec: GroupSpec) -> Result<()> {
         self.0.execute(RouteCommand::CreateGroup(spec)).map(drop)
     }
@@ -102,7 +102,7 @@ impl Groups {
     pub fn switchover(&self, group: &str, to: Option<&str>, timeout: Duration) -> Result<String> {
         let node = match to {
             Some(node) => node.to_owned(),
-            None => choose_successor(&self.0.read()?.table, group)?,
+            None => choose_successor(&self.0.read(ExplainSubject::Group(group))?.table, group)?,
         };
         self.0.execute(RouteCommand::Switchover { group: group.to_owned(), node: node.clone() })?;
         let subject = ExplainSubject::Group(group);
@@ -132,7 +132,7 @@ impl Groups {
     /// # Errors
     /// See [`Groups`].
     pub fn status(&self, group: &str) -> Result<GroupStatus> {
-        let snapshot = self.0.read()?;
+        let snapshot = self.0.read(ExplainSubject::Group(group))?;
         let found = snapshot.groups(self.0.engine()?, snapshot.table.group(group))?.pop();
         found.ok_or_else(|| unknown_group_error(group, &snapshot.table))
     }
@@ -142,7 +142,7 @@ impl Groups {
     /// # Errors
     /// See [`Groups`].
     pub fn list(&self) -> Result<Vec<GroupStatus>> {
-        let snapshot = self.0.read()?;
+        let snapshot = self.0.read(ExplainSubject::All)?;
         snapshot.groups(self.0.engine()?, snapshot.table.groups.values())
     }
 }

@@ -13,7 +13,7 @@ pub(super) use self::groups::{choose_successor, switchover_result};
 pub use self::servers::Servers;
 pub use self::shards::{BalanceMode, PlanScenario, PlannedChange, ShardPlan};
 use super::core::outcome;
-use super::snapshot::RoutingSnapshot;
+use super::snapshot::{RoutingSnapshot, refresh_table};
 use crate::base::{Error, Result, SessionId, Status, interrupt, thread};
 use crate::engine::Engine;
 use crate::ledger::replication::{
@@ -42,8 +42,8 @@ impl Administrator {
         Ok(&context.engine)
     }
 
-    fn read(&self) -> Result<RoutingSnapshot> {
-        RoutingSnapshot::read(&self.0, self.engine()?)
+    fn read(&self, subject: ExplainSubject<'_>) -> Result<RoutingSnapshot> {
+        RoutingSnapshot::read_for(&self.0, self.engine()?, subject)
     }
 
     /// Executes a command. Returns the ID of the migration that it has started.
@@ -52,7 +52,9 @@ impl Administrator {
             RouteOutcome::Done { .. } => Ok(None),
             RouteOutcome::Migrating { id } => Ok(Some(id)),
             RouteOutcome::Rejected(reason) => {
-                Err(errors::rejection_error(reason, Some(&command), &self.read()?.table))
+                // The table only adds detail. A failed read must not hide that nothing has changed.
+                let (table, _) = refresh_table(&self.0, self.engine()?).unwrap_or_default();
+                Err(errors::rejection_error(reason, Some(&command), &table))
             }
         }
     }
@@ -67,7 +69,7 @@ impl Administrator {
         let deadline = Deadline::after(timeout);
         let mut interval = FIRST_POLL_INTERVAL;
         loop {
-            match self.read() {
+            match self.read(subject) {
                 Ok(snapshot) => {
                     if let Some(result) = result(snapshot.view()) {
                         return result;

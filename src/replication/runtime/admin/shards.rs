@@ -182,13 +182,13 @@ impl Shards {
     /// # Errors
     /// See [`super::Groups::wait`].
     pub fn wait(&self, migration: u64, timeout: Duration) -> Result<()> {
-        self.0.core.wait_for_result(ExplainSubject::Migration(migration), timeout, |view| {
-            if view.table.last_migration_id() < Some(migration) {
-                // This node has not seen the migration yet.
-                return None;
-            }
-            migration_result(view.table, migration)
-        })
+        let core = &self.0.core;
+        if core.with_state(|state| state.view().table.last_migration_id())? < Some(migration) {
+            // Either this node has not seen the migration yet, or it does not exist.
+            core.catch_up()?;
+        }
+        let subject = ExplainSubject::Migration(migration);
+        core.wait_for_result(subject, timeout, |view| migration_result(view.table, migration))
     }
 
     /// Returns what the rebalancer would do in a scenario. Changes nothing.
