@@ -25,6 +25,7 @@ const MAGIC: u16 = 0x4e54;
 /// Envelope format version written by this build.
 pub const VERSION: u8 = 1;
 /// Maximum memory that decoding one value may allocate, in bytes, regardless of the caller's limit.
+/// A tagged part counts with its encoded length, to which its memory is proportional.
 const DECODE_LIMIT: usize = 64 << 20;
 /// Allocation limit for [`decode_large`], in bytes. The factor is 8 because a decoded integer can
 /// be up to eight times the size of its varint encoding.

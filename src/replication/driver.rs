@@ -139,9 +139,9 @@ impl ReplicationDriver {
     }
 
     /// Starts a graceful shutdown of the node (the node is then *closing*), which should be
-    /// complete by `now + timeout`. The node transfers its primary roles and then
-    /// unregisters. If a role cannot be transferred, the node makes sure that no replica is elected
-    /// without this node's last writes (see the `switchover` module).
+    /// complete by `now + timeout`. The node transfers its primary roles and then unregisters. If a
+    /// role cannot be transferred, the node makes sure that no replica is elected without this
+    /// node's last writes (see the `switchover` module).
     pub fn close(&mut self, now: LocalTime, timeout: Duration) {
         let at = |quarters: u32| now + timeout / 4 * quarters;
         let limits =
@@ -171,8 +171,8 @@ impl ReplicationDriver {
         self.clock.map(|(clock, read_at)| clock + (now - read_at)).unwrap_or_default()
     }
 
-    /// Replaces the local table with one that was read at `now`. Ignores a table that is older
-    /// than the current one.
+    /// Replaces the local table with one that was read at `now`. Ignores a table that is older than
+    /// the current one.
     pub fn replace(&mut self, table: RouteTable, clock: LedgerTime, now: LocalTime) {
         if table.rev >= self.table.rev {
             self.table = table;

@@ -54,8 +54,8 @@ pub struct ShardOptions {
     /// Maximum write pause of the first cutover attempt.
     #[serde(rename = "pause_ms", with = "millis")]
     pub pause: Duration,
-    /// Maximum write pause of later cutover attempts. The allowed pause starts at `pause`
-    /// and doubles after every three failed attempts, up to this value.
+    /// Maximum write pause of later cutover attempts. The allowed pause starts at `pause` and
+    /// doubles after every three failed attempts, up to this value.
     #[serde(rename = "pause_max_ms", with = "millis")]
     pub pause_max: Duration,
     /// A shard migration is aborted after this long without progress.
@@ -118,8 +118,7 @@ impl From<ReplicaOptions> for ShardOptions {
 }
 
 impl ShardOptions {
-    /// Returns the maximum write pause of any cutover attempt. The result is never below
-    /// `pause`.
+    /// Returns the maximum write pause of any cutover attempt. The result is never below `pause`.
     pub(super) fn max_pause(&self) -> Duration {
         self.pause_max.max(self.pause)
     }

@@ -151,8 +151,8 @@ pub struct Migration {
     /// Estimated total amount of existing data, in the same unit.
     #[n(8)]
     pub total: u64,
-    /// Maximum write pause of the first cutover attempt. `None` selects the `pause` option of
-    /// the source group's primary.
+    /// Maximum write pause of the first cutover attempt. `None` selects the `pause` option of the
+    /// source group's primary.
     #[n(9)]
     pub max_pause: Option<Duration>,
     /// Duration of the write pause at cutover.

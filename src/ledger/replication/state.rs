@@ -176,9 +176,8 @@ impl RouteChange<'_> {
     }
 
     /// Records that a migration moves `ranges` into or out of a group. The row's revision does not
-    /// change, because the rebalancer bases several commands on
-    /// one table revision. A newer row revision would make the ledger reject the remaining
-    /// commands.
+    /// change, because the rebalancer bases several commands on one table revision. A newer row
+    /// revision would make the ledger reject the remaining commands.
     pub(super) fn record_migrated(&mut self, id: GroupId, ranges: &[ShardRange]) {
         let Some(mut group) = self.table().groups.get(&id).cloned() else { return };
         let span = |a: ShardRange, b: ShardRange| ShardRange {

@@ -20,8 +20,8 @@ pub struct AckRule {
     /// The group's mode.
     pub mode: ReplicationMode,
     /// The *acknowledgement set* in `sync` mode: the other in-sync replicas, and the replicas that
-    /// are being admitted to the in-sync set. `None` if too few replicas are in sync to acknowledge
-    /// any write.
+    /// are being admitted to the in-sync set. `None` if no write can be acknowledged, because too
+    /// few replicas are in sync or one of them is down.
     pub replicas: Option<Vec<SessionId>>,
     /// The group's *floor*, as last seen by this node: no replica behind this position is elected
     /// automatically, so the writes up to it survive a failover.

@@ -1,11 +1,10 @@
 //! [`InSyncSet`]: how a primary maintains its group's in-sync set and membership.
 //!
 //! The primary *admits* a replica to the set, or *excludes* a replica, by proposing the change to
-//! the ledger. The primary learns a
-//! replica's position from the host's confirmations in `sync` mode, and from the replica's reports
-//! to the ledger in `async` mode. A replica is *unproven* after a restart, a resynchronization or a
-//! rollback, until the primary admits it again. This admission is needed even if the replica is
-//! still in the set.
+//! the ledger. The primary learns a replica's position from the host's confirmations in `sync`
+//! mode, and from the replica's reports to the ledger in `async` mode. A replica is *unproven*
+//! after a restart, a resynchronization or a rollback, until the primary admits it again. This
+//! admission is needed even if the replica is still in the set.
 //!
 //! # Why it is safe
 //! - Writes keep waiting for a lagging replica until the ledger has committed its exclusion.

@@ -157,9 +157,8 @@ impl PositionSampler {
             detached_in: is_voting.then_some(group.round),
             has_regressed: self.regressions != self.recorded_regressions,
         };
-        // Report after a migration's cutover even if the position is
-        // unchanged: the primary deletes migrated shards only after the replicas have seen the
-        // cutover.
+        // Report after a migration's cutover even if the position is unchanged: the primary deletes
+        // migrated shards only after the replicas have seen the cutover.
         let has_news = context.table.migrations.values().any(|row| {
             !row.is_abortable() && row.group() == group.id && Some(row.rev) > self.recorded_rev
         });

@@ -2,8 +2,8 @@
 //! polls the driver, and publishes the routing entries (each shard's gate and state) that the
 //! host's writers read.
 //!
-//! One thread, `tenure-shards`, calls [`ReplicationCore::round`] in a loop; each call is a
-//! *round*. The `execute` module runs the driver's commands. Commands that may block run on the
+//! One thread, `tenure-shards`, calls [`ReplicationCore::round`] in a loop; each call is a *round*.
+//! The `execute` module runs the driver's commands. Commands that may block run on the
 //! `tenure-replica` worker pool.
 
 use std::collections::BTreeMap;

@@ -25,10 +25,10 @@ use crate::replication::{
 /// `callback_timeout`. Any error other than `Again` is logged and shown in the status. A failed
 /// call is retried after a backoff, unless the callback's documentation says otherwise.
 ///
-/// A callback that has not returned within `callback_timeout` is also logged and shown as an
-/// error, but is not retried until it returns. A late result of `position`, `promote`,
-/// `copy_begin`, `copy_poll` or `copy_finish` is discarded, and the call counts as failed. A late
-/// result of any other callback is accepted.
+/// A callback that has not returned within `callback_timeout` is also logged and shown as an error,
+/// but is not retried until it returns. A late result of `position`, `promote`, `copy_begin`,
+/// `copy_poll` or `copy_finish` is discarded, and the call counts as failed. A late result of any
+/// other callback is accepted.
 pub trait ReplicaHost: Send + Sync {
     /// Returns the replication modes that the host supports. `sync` mode requires a primary that
     /// passes its replicas' confirmations to [`super::Replica::confirmed`]. The host cannot join a

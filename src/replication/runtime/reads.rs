@@ -1,8 +1,7 @@
 //! The API for reads on replicas. `replication::shard::reads` describes the protocol. The host
 //! carries the read-index requests and responses over its own replication connections.
 //!
-//! A *closed timestamp* is a time T such that all
-//! writes that started before T have finished.
+//! A *closed timestamp* is a time T such that all writes that started before T have finished.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,9 +2,8 @@
 //!
 //! # Problem
 //!
-//! Shards must move from a source group
-//! to a target group without losing an acknowledged write and with only a short write pause. Either
-//! group may fail over at any time.
+//! Shards must move from a source group to a target group without losing an acknowledged write and
+//! with only a short write pause. Either group may fail over at any time.
 //!
 //! # Algorithm
 //!

@@ -117,8 +117,8 @@ impl ReadIndexCache {
         }
     }
 
-    /// Decides whether to serve a read. The replica has applied the
-    /// log up to `applied`, and its routing table is at revision `rev`.
+    /// Decides whether to serve a read. The replica has applied the log up to `applied`, and its
+    /// routing table is at revision `rev`.
     ///
     /// `gained_at` is when the replica last saw the group gain shards. Responses to earlier
     /// requests are ignored, because their positions may not cover the migrated data.

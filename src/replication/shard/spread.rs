@@ -1,7 +1,6 @@
 //! [`LoadSpreader`]: plans the commands that balance load across nodes.
 //!
-//! A *bin* is a node or a group whose
-//! load is compared with the load of the other nodes or groups.
+//! A *bin* is a node or a group whose load is compared with the load of the other nodes or groups.
 //!
 //! Load is balanced at three levels, cheapest first, each with the algorithm in [`super::bins`]:
 //! 1. Primary roles among the replicas of a group.

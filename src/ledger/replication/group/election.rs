@@ -67,8 +67,8 @@ use crate::ledger::replication::{
 
 /// How long an election that has enough reports waits for the remaining ones.
 pub const REPORT_WAIT: Duration = Duration::from_millis(200);
-/// How long an election waits for enough reports before an unsafe option takes effect. The
-/// wait starts with the first report.
+/// How long an election waits for enough reports before an unsafe option takes effect. The wait
+/// starts with the first report.
 pub const UNSAFE_WAIT: Duration = Duration::from_secs(10);
 
 /// The reason why an election cannot choose a primary.

@@ -76,8 +76,8 @@ impl GroupProgress {
         self.replicas.get(node)?.position
     }
 
-    /// Returns how long a replica has been behind the primary at ledger time `now`; `None` if
-    /// the replica or the primary has not reported. The result is accurate to about one reporting
+    /// Returns how long a replica has been behind the primary at ledger time `now`; `None` if the
+    /// replica or the primary has not reported. The result is accurate to about one reporting
     /// interval (250 ms by default).
     pub fn lag(&self, node: &str, now: LedgerTime) -> Option<Duration> {
         self.history.last()?;

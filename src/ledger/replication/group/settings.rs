@@ -338,8 +338,8 @@ impl GroupConfig {
     /// Sets a setting by its name in [`GROUP_SETTINGS`].
     ///
     /// # Errors
-    /// [`crate::base::Status::InvalidArgument`] for an unknown name, an invalid value, or a
-    /// setting that is already set.
+    /// [`crate::base::Status::InvalidArgument`] for an unknown name, an invalid value, or a setting
+    /// that is already set.
     pub fn set(&mut self, name: &str, value: &str) -> Result<&mut GroupConfig> {
         checked_row(name, value)?;
         if self.0.contains_key(name) {

@@ -123,8 +123,8 @@ fn migration_result(table: &RouteTable, id: u64) -> Option<Result<()>> {
         let message = format_args!("no active or recent migration with ID {id}");
         return Some(Err(Error::invalid("migration", message)));
     };
-    // Also wait until the group's membership change is complete. Until then, the group would
-    // reject the caller's next replica migration.
+    // Also wait until the group's membership change is complete. Until then, the group would reject
+    // the caller's next replica migration.
     if table.groups.get(&finished.row.group()).is_some_and(|g| g.previous_members.is_some()) {
         return None;
     }
