@@ -213,9 +213,9 @@ class GroupScope {
   /// scope. Without any shard, the scope behaves like an empty batch().
   inline GroupScope(RouteRef routes, const uint32_t* shards, size_t count) noexcept;
   /// Like `GroupScope(gate)`, for a batch or a transaction that may be empty or read-only. If
-  /// `writes` is 0, the scope is admitted even on a replica, and always ends as
-  /// ScopeVerdict::NothingWritten. It then has no permit to share, so a nested scope takes its own
-  /// permit and waits for the replicas itself.
+  /// `writes` is 0, the scope is admitted even on a replica, and must end with
+  /// nothing_written(). It then has no permit to share, so a nested scope takes its own permit and
+  /// waits for the replicas itself.
   static GroupScope batch(GroupGate gate, size_t writes) noexcept {
     return writes != 0 ? GroupScope(gate) : GroupScope();
   }
@@ -242,7 +242,8 @@ class GroupScope {
   /// the offsets of its nested scopes. A nested scope does not wait, and never returns
   /// ScopeVerdict::Held.
   [[nodiscard]] ScopeVerdict finish_at(uint64_t offset, milliseconds timeout) noexcept {
-    if (is_empty_) return ScopeVerdict::NothingWritten;
+    // An offset means that something was written, but an empty scope had no right to write.
+    if (is_empty_) return ScopeVerdict::Uncertain;
     record(offset);
     if (nested()) return end_nested(ScopeVerdict::Deferred);
     end_outermost();

@@ -132,7 +132,8 @@ static void switchover_waits_for_scripts_and_replicas(Server& from, Server& to) 
 static void replica_admits_only_empty_batches(Server& server) {
   GroupScope reads = GroupScope::batch(server.gate, 0);
   CHECK(reads && !GroupScope(server.gate) && !GroupScope::batch(server.gate, 1));
-  CHECK(reads.finish_at(0, 0ms) == ScopeVerdict::NothingWritten);
+  CHECK(reads.finish_at(0, 0ms) == ScopeVerdict::Uncertain);
+  CHECK(reads.nothing_written() == ScopeVerdict::NothingWritten);
   CHECK(server.gate.enter().finish_at(0, 0ms) == Verdict::Uncertain);
 }
 
@@ -190,7 +191,7 @@ static void no_scope_acknowledges_an_unconfirmed_write(tenure::GroupGate gate) {
 
   GroupScope reads = GroupScope::batch(gate, 0);
   CHECK(GroupScope(gate).finish_at(6, 10ms) == ScopeVerdict::Uncertain);
-  CHECK(reads.finish_at(6, 10ms) == ScopeVerdict::NothingWritten);
+  CHECK(reads.finish_at(6, 10ms) == ScopeVerdict::Uncertain);
 
   GroupScope unaware(gate);
   store(6);

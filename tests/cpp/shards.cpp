@@ -180,7 +180,8 @@ static void nested_scopes_share_one_permit(const tenure::Shards& shards) {
   // A read-only transaction needs no shard here, and admits no write.
   GroupScope reads(tenure::RouteRef(), nullptr, 0);
   CHECK(reads && !GroupScope(tenure::RouteRef(), 3));
-  CHECK(reads.finish_at(0, 0ms) == ScopeVerdict::NothingWritten);
+  CHECK(reads.finish_at(0, 0ms) == ScopeVerdict::Uncertain);
+  CHECK(reads.nothing_written() == ScopeVerdict::NothingWritten);
 }
 
 // Shards 0 to 3 are fenced between two writes of a script.
