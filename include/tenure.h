@@ -3,7 +3,7 @@
  * @file
  * The complete C API. tenure/base.h describes its conventions.
  *
- * The orchestrator, ThemisDB, replica, shards and catalog headers are experimental.
+ * The orchestrator, ThemisDB, groups, replica, shards and catalog headers are experimental.
  * All others are stable.
  */
 #ifndef TENURE_H
@@ -23,6 +23,7 @@
 #include "tenure/cluster.h"
 #include "tenure/orchestrator.h"
 #include "tenure/themis.h"
+#include "tenure/groups.h"
 #include "tenure/replica.h"
 #include "tenure/shards.h"
 #include "tenure/catalog.h"

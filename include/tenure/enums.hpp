@@ -250,17 +250,18 @@ enum class StopReason : int32_t {
   Halted = 6,
 };
 
-/// See #tenure_replication_mode in tenure/replica.h.
-enum class ReplicationMode : int32_t {
-  Sync = 0,
-  Async = 1,
+/// See #tenure_replica_role in tenure/replica.h.
+enum class ReplicaRole : int32_t {
+  Unassigned = 0,
+  Detached = 1,
+  Replica = 2,
+  Primary = 3,
 };
 
-/// See #tenure_toggle in tenure/replica.h.
-enum class Toggle : int32_t {
-  Default = 0,
-  On = 1,
-  Off = 2,
+/// See #tenure_replication_mode in tenure/replica.h.
+enum class ReplicationMode : int32_t {
+  Sync = 1,
+  Async = 2,
 };
 
 /// See #tenure_position_kind in tenure/replica.h.
@@ -271,25 +272,11 @@ enum class PositionKind : int32_t {
   Unknown = 4,
 };
 
-/// See #tenure_shard_action in tenure/shards.h.
-enum class ShardAction : int32_t {
-  Define = 1,
-  CreateGroup = 2,
-  Dissolve = 3,
-  Migrate = 4,
-  ChangeReplica = 5,
-  SetPrimary = 6,
-  Evacuate = 7,
-  Restore = 8,
-  Decommission = 9,
-  Abort = 10,
-  AcceptLoss = 11,
-  BalanceOn = 12,
-  BalanceOff = 13,
-  BalanceNow = 14,
-  Assign = 15,
-  Confirm = 16,
-  AlterGroup = 17,
+/// See #tenure_balance_mode in tenure/shards.h.
+enum class BalanceMode : int32_t {
+  On = 1,
+  Off = 2,
+  Now = 3,
 };
 
 /// See #tenure_copy_outcome in tenure/shards.h.

@@ -961,8 +961,8 @@ int32_t tenure_orchestrator_pause(struct tenure_orchestrator orchestrator,
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_orchestrator_resume(struct tenure_orchestrator orchestrator,
-                                    tenure_bytes schedule,
-                                    tenure_error *err);
+                                   tenure_bytes schedule,
+                                   tenure_error *err);
 
 /**
  * Restarts a schedule from the current time. Use it after correcting a wall clock that was ahead.

@@ -11,7 +11,7 @@
  *   tenure_replica_open(node, group, &host, &opts, &replica, &err);
  *   tenure_replica_gate(replica, &gate, &err);
  *   tenure_replica_start(replica, &err);
- *   // Once per group: tenure_replica_create_group(), or the command `tenure group create`.
+ *   // Once per group: tenure_groups_create(), or the command `tenure group create`.
  *
  *   if (tenure_group_enter(gate, &permit) != TENURE_REASON_NONE) return redirect(client);
  *   uint64_t offset = write(batch, permit.epoch);
@@ -20,8 +20,7 @@
  *   else report_unknown_outcome(client);
  * @endcode
  *
- * For other commands, such as adding a replica, use the API in tenure/shards.h, and open that
- * API's handle without host callbacks.
+ * tenure/groups.h creates and administers groups.
  *
  * @warning Experimental: this API may change in any release.
  */
@@ -29,10 +28,43 @@
 #define TENURE_REPLICA_H
 
 #include "group_permit.h"
-#include "node.h"
+#include "groups.h"
 
 /**
- * When a group acknowledges a write.
+ * The role that this node's host currently has in a group.
+ */
+enum tenure_replica_role
+#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+  : int32_t
+#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
+ {
+  /**
+   * The group does not exist, or has no replica on this node.
+   */
+  TENURE_REPLICA_ROLE_UNASSIGNED = 0,
+  /**
+   * The host neither follows a primary nor is one.
+   */
+  TENURE_REPLICA_ROLE_DETACHED = 1,
+  /**
+   * The host follows a primary.
+   */
+  TENURE_REPLICA_ROLE_REPLICA = 2,
+  /**
+   * The host is the primary. Only a permit shows that it may write.
+   */
+  TENURE_REPLICA_ROLE_PRIMARY = 3,
+};
+#ifndef __cplusplus
+#if __STDC_VERSION__ >= 202311L
+typedef enum tenure_replica_role tenure_replica_role;
+#else
+typedef int32_t tenure_replica_role;
+#endif // __STDC_VERSION__ >= 202311L
+#endif // __cplusplus
+
+/**
+ * When a group acknowledges a write. Each mode is one bit.
  */
 enum tenure_replication_mode
 #if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
@@ -43,47 +75,18 @@ enum tenure_replication_mode
    * A write is acknowledged once all in-sync replicas have it. A failover loses no acknowledged
    * write.
    */
-  TENURE_REPLICATION_MODE_SYNC = 0,
+  TENURE_REPLICATION_MODE_SYNC = 1,
   /**
    * A write is acknowledged immediately. A switchover loses nothing. A failover can lose the
    * latest writes, over a period of at most the lag limit plus one lease TTL.
    */
-  TENURE_REPLICATION_MODE_ASYNC = 1,
+  TENURE_REPLICATION_MODE_ASYNC = 2,
 };
 #ifndef __cplusplus
 #if __STDC_VERSION__ >= 202311L
 typedef enum tenure_replication_mode tenure_replication_mode;
 #else
 typedef int32_t tenure_replication_mode;
-#endif // __STDC_VERSION__ >= 202311L
-#endif // __cplusplus
-
-/**
- * An optional boolean.
- */
-enum tenure_toggle
-#if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
-  : int32_t
-#endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
- {
-  /**
-   * Use the default, or keep the current value.
-   */
-  TENURE_TOGGLE_DEFAULT = 0,
-  /**
-   * True.
-   */
-  TENURE_TOGGLE_ON = 1,
-  /**
-   * False.
-   */
-  TENURE_TOGGLE_OFF = 2,
-};
-#ifndef __cplusplus
-#if __STDC_VERSION__ >= 202311L
-typedef enum tenure_toggle tenure_toggle;
-#else
-typedef int32_t tenure_toggle;
 #endif // __STDC_VERSION__ >= 202311L
 #endif // __cplusplus
 
@@ -232,9 +235,10 @@ typedef struct tenure_replica_host {
    */
   uint32_t struct_size;
   /**
-   * Must be 0.
+   * Required: the #tenure_replication_mode values that the host supports, combined with `|`.
+   * Only a host that calls tenure_replica_confirmed() supports #TENURE_REPLICATION_MODE_SYNC.
    */
-  uint32_t reserved0;
+  uint32_t modes;
   /**
    * Passed to every callback.
    */
@@ -263,7 +267,8 @@ typedef struct tenure_replica_host {
 } tenure_replica_host;
 
 /**
- * Options of a replica. Durations are in ms.
+ * Options of a replica. Durations are in ms. What all servers must agree on is a setting of the
+ * group; see #tenure_group_spec.
  */
 typedef struct tenure_replica_opts {
   /**
@@ -287,35 +292,15 @@ typedef struct tenure_replica_opts {
    */
   size_t label_count;
   /**
-   * TTL of a primary's lease, at most `session_ttl_ms`. Default: 2000.
-   */
-  uint64_t lease_ttl_ms;
-  /**
-   * The lag limit: how long a replica may be behind the primary before it is removed from the
-   * in-sync set. 0 selects 1000 in `sync` mode and 5000 in `async` mode. In `sync` mode, a
-   * lagging replica can delay writes for this long.
-   */
-  uint64_t lag_ms;
-  /**
    * Time within which a callback must succeed, including its retries after #TENURE_ERR_AGAIN.
    * Default: 10000.
    */
   uint64_t callback_timeout_ms;
   /**
-   * A switchover is cancelled if the successor has not caught up within this time. Default:
-   * 5000.
-   */
-  uint64_t switchover_timeout_ms;
-  /**
    * The addition of a replica is aborted if the new replica has been unreachable for this long.
    * Default: 30000.
    */
   uint64_t unreachable_ms;
-  /**
-   * A replica is replaced once its node has been without a session for this long.
-   * Default: 300000.
-   */
-  uint64_t replace_after_ms;
 } tenure_replica_opts;
 
 /**
@@ -327,52 +312,6 @@ typedef struct tenure_replica {
    */
   uint64_t id;
 } tenure_replica;
-
-/**
- * Definition of a new group.
- */
-typedef struct tenure_group_opts {
-  /**
-   * Size of this struct in bytes.
-   */
-  uint32_t struct_size;
-  /**
-   * A #tenure_replication_mode.
-   */
-  int32_t mode;
-  /**
-   * Node IDs of the replicas, including the primary, in order of preference.
-   */
-  const tenure_bytes *replicas;
-  /**
-   * Number of replicas.
-   */
-  size_t replica_count;
-  /**
-   * The replica that has the existing data. The other replicas replace their data with a copy of
-   * this replica's data. If this field is empty, the group starts only once all replicas have
-   * reported that they have no data.
-   */
-  tenure_bytes first_primary;
-  /**
-   * Target number of replicas; 0 for `replica_count`.
-   */
-  uint32_t size;
-  /**
-   * Minimum number of in-sync replicas for writes in `sync` mode; 0 for half of `size`, rounded
-   * up.
-   */
-  uint32_t min_in_sync;
-  /**
-   * A #tenure_toggle: whether replicas confirm and report only what they have persisted. The
-   * default is on in `sync` mode and off in `async` mode.
-   */
-  int32_t durable;
-  /**
-   * Must be 0.
-   */
-  uint32_t reserved;
-} tenure_group_opts;
 
 /**
  * The primary of a group.
@@ -395,6 +334,29 @@ typedef struct tenure_location {
    */
   uint64_t epoch;
 } tenure_location;
+
+/**
+ * A replica of a group, and how to reach it.
+ */
+typedef struct tenure_route_replica {
+  /**
+   * Node ID.
+   */
+  tenure_bytes node;
+  /**
+   * Address at which clients reach the replica.
+   */
+  tenure_bytes address;
+  /**
+   * Whether the replica is in the in-sync set, and has caught up since its last restart,
+   * resynchronization or rollback. Such a replica may serve reads.
+   */
+  bool in_sync;
+  /**
+   * Whether the replica's node has a session and gossip does not report the node as unreachable.
+   */
+  bool is_reachable;
+} tenure_route_replica;
 
 /**
  * A position in the host's log. Positions are ordered by epoch, then by offset.
@@ -447,22 +409,6 @@ int32_t tenure_replica_open(tenure_node node,
 int32_t tenure_replica_start(struct tenure_replica replica, tenure_error *err);
 
 /**
- * Creates the replica's group. This needs the `admin` permission. Repeating the call with the same
- * options succeeds, unless the group's replicas or settings have changed since.
- *
- * @param replica Replica handle.
- * @param opts Definition of the group.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_INVALID_ARGUMENT if one of the replicas has not yet registered (see
- *   tenure_replica_start()); the errors of tenure_shards_execute(). Otherwise #TENURE_OK or a
- *   common error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_replica_create_group(struct tenure_replica replica,
-                                    const struct tenure_group_opts *opts,
-                                    tenure_error *err);
-
-/**
  * Returns the group's gate, for the inline functions of tenure/group_permit.h. The gate admits
  * writes only while this node is the primary.
  *
@@ -495,6 +441,34 @@ int32_t tenure_replica_primary(struct tenure_replica replica,
                                tenure_error *err);
 
 /**
+ * Returns this node's role in the group, for display. To decide whether a write may proceed,
+ * request a permit instead.
+ *
+ * @param replica Replica handle.
+ * @param out_role Receives a #tenure_replica_role.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_replica_role_of(struct tenure_replica replica, int32_t *out_role, tenure_error *err);
+
+/**
+ * Returns the group's other replicas. The result comes from a local copy of the group's state that
+ * may be stale.
+ *
+ * @param replica Replica handle.
+ * @param out_peers Receives the array, or NULL if it is empty. Free it with tenure_free().
+ * @param out_count Receives the number of elements.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_replica_peers(struct tenure_replica replica,
+                             struct tenure_route_replica **out_peers,
+                             size_t *out_count,
+                             tenure_error *err);
+
+/**
  * Reports the group's status as a JSON object, with each replica's position, lag and errors.
  *
  * @param replica Replica handle.
@@ -515,7 +489,7 @@ int32_t tenure_replica_status(struct tenure_replica replica,
  * lost.
  *
  * @param replica Replica handle.
- * @param to Node ID of the successor, or empty for any in-sync replica.
+ * @param to Node ID of the successor, or `{NULL, 0}` for any in-sync replica.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param out_text Receives the new primary's node ID. Free it with tenure_free(). May be NULL.
  * @param out_len Receives its length in bytes, without the NUL. May be NULL.
@@ -588,13 +562,7 @@ int32_t tenure_replica_confirmed(struct tenure_replica replica,
 
 /** The defaults of #tenure_replica_opts. */
 #define TENURE_REPLICA_OPTS_INIT \
-  {sizeof(tenure_replica_opts), 0, {NULL, 0}, NULL, 0, 2000, 0, \
-   10000, 5000, 30000, 300000}
-
-/** The defaults of #tenure_group_opts. */
-#define TENURE_GROUP_OPTS_INIT \
-  {sizeof(tenure_group_opts), 0, NULL, 0, {NULL, 0}, 0, 0, \
-   0, 0}
+  {sizeof(tenure_replica_opts), 0, {NULL, 0}, NULL, 0, 10000, 30000}
 
 /** The defaults of #tenure_replica_host. */
 #define TENURE_REPLICA_HOST_INIT \

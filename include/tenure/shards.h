@@ -3,7 +3,8 @@
  * @file
  * Shards that migrate between replica groups: host callbacks, commands, routing and replica reads.
  * See docs/guides/shards.md. The write path is in tenure/route.h, and failover without shards in
- * tenure/replica.h.
+ * tenure/replica.h. tenure/groups.h administers the groups, and its rules also apply to the
+ * functions that administer shards.
  *
  * A shard is a subset of the keys. A group is a primary and its replicas. A migration copies
  * shards to another group, and ends with a cutover, which makes that group the owner. Writes to
@@ -23,92 +24,31 @@
 #define TENURE_UNKNOWN UINT64_MAX
 
 /**
- * Action of a command. Each action lists the fields of #tenure_shard_command that it uses. Other
- * fields must keep their defaults.
+ * The argument of tenure_shards_balance().
  */
-enum tenure_shard_action
+enum tenure_balance_mode
 #if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
   : int32_t
 #endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
  {
   /**
-   * Sets the number of shards: count. The number can be set only once.
+   * Balance the load automatically.
    */
-  TENURE_SHARD_ACTION_DEFINE = 1,
+  TENURE_BALANCE_MODE_ON = 1,
   /**
-   * Creates a group: group, nodes (its replicas), count (its size), min_in_sync, mode, durable,
-   * first_primary, shards. See #tenure_group_opts.
+   * Do not balance the load. Lost replicas are still replaced.
    */
-  TENURE_SHARD_ACTION_CREATE_GROUP = 2,
+  TENURE_BALANCE_MODE_OFF = 2,
   /**
-   * Deletes a group that owns no shards: group.
+   * Run one round, and keep the current mode.
    */
-  TENURE_SHARD_ACTION_DISSOLVE = 3,
-  /**
-   * Migrates shards to a group: shards, group, pause_ms.
-   */
-  TENURE_SHARD_ACTION_MIGRATE = 4,
-  /**
-   * Adds, removes or replaces a replica: group, node (to add), replaces (to remove).
-   */
-  TENURE_SHARD_ACTION_CHANGE_REPLICA = 5,
-  /**
-   * Requests a switchover without waiting for it: group, node. See tenure_shards_switchover().
-   */
-  TENURE_SHARD_ACTION_SET_PRIMARY = 6,
-  /**
-   * Moves the primaries off a node: node.
-   */
-  TENURE_SHARD_ACTION_EVACUATE = 7,
-  /**
-   * Makes an evacuated or decommissioned node active again: node.
-   */
-  TENURE_SHARD_ACTION_RESTORE = 8,
-  /**
-   * Moves all replicas off the given nodes, and then removes those nodes: nodes.
-   */
-  TENURE_SHARD_ACTION_DECOMMISSION = 9,
-  /**
-   * Aborts a migration: migration.
-   */
-  TENURE_SHARD_ACTION_ABORT = 10,
-  /**
-   * Promotes a replica that may lack acknowledged writes: group, node.
-   */
-  TENURE_SHARD_ACTION_ACCEPT_LOSS = 11,
-  /**
-   * Enables the rebalancer.
-   */
-  TENURE_SHARD_ACTION_BALANCE_ON = 12,
-  /**
-   * Disables the rebalancer.
-   */
-  TENURE_SHARD_ACTION_BALANCE_OFF = 13,
-  /**
-   * Runs one rebalancing round. `revision` must keep its default.
-   */
-  TENURE_SHARD_ACTION_BALANCE_NOW = 14,
-  /**
-   * Corrects the routing table after cluster recovery, by assigning shards to a group without
-   * copying data: shards, group.
-   */
-  TENURE_SHARD_ACTION_ASSIGN = 15,
-  /**
-   * Confirms the routing table after cluster recovery. Until the table is confirmed, all other
-   * actions except assign fail with #TENURE_ERR_UNSAFE.
-   */
-  TENURE_SHARD_ACTION_CONFIRM = 16,
-  /**
-   * Changes a group's settings: group, count (its size), min_in_sync, unclean_election,
-   * trust_restarted_disks. A field that is 0 keeps the current value.
-   */
-  TENURE_SHARD_ACTION_ALTER_GROUP = 17,
+  TENURE_BALANCE_MODE_NOW = 3,
 };
 #ifndef __cplusplus
 #if __STDC_VERSION__ >= 202311L
-typedef enum tenure_shard_action tenure_shard_action;
+typedef enum tenure_balance_mode tenure_balance_mode;
 #else
-typedef int32_t tenure_shard_action;
+typedef int32_t tenure_balance_mode;
 #endif // __STDC_VERSION__ >= 202311L
 #endif // __cplusplus
 
@@ -318,9 +258,9 @@ typedef struct tenure_shard_host {
    */
   uint32_t struct_size;
   /**
-   * Must be 0.
+   * As in #tenure_replica_host.
    */
-  uint32_t reserved0;
+  uint32_t modes;
   /**
    * Passed to every callback.
    */
@@ -429,10 +369,6 @@ typedef struct tenure_shards_opts {
    */
   size_t label_count;
   /**
-   * TTL of a primary's lease, at most `session_ttl_ms`. Default: 2000.
-   */
-  uint64_t lease_ttl_ms;
-  /**
    * Maximum write pause of the first cutover attempt. Default: 200.
    */
   uint64_t pause_ms;
@@ -450,22 +386,9 @@ typedef struct tenure_shards_opts {
    */
   uint64_t unreachable_ms;
   /**
-   * See #tenure_replica_opts.
-   */
-  uint64_t lag_ms;
-  /**
    * See #tenure_replica_opts. Default: 10000.
    */
   uint64_t callback_timeout_ms;
-  /**
-   * See #tenure_replica_opts. Default: 5000.
-   */
-  uint64_t switchover_timeout_ms;
-  /**
-   * A node's replicas are replaced once the node has been without a session for this long.
-   * Default: 300000.
-   */
-  uint64_t replace_after_ms;
   /**
    * Interval of load reports and rebalancing. Default: 30000.
    */
@@ -532,92 +455,6 @@ typedef struct tenure_shards {
 } tenure_shards;
 
 /**
- * A command that changes the routing table.
- */
-typedef struct tenure_shard_command {
-  /**
-   * Size of this struct in bytes.
-   */
-  uint32_t struct_size;
-  /**
-   * A #tenure_shard_action.
-   */
-  int32_t action;
-  /**
-   * Group name.
-   */
-  tenure_bytes group;
-  /**
-   * Node ID.
-   */
-  tenure_bytes node;
-  /**
-   * Node ID of the replica to remove.
-   */
-  tenure_bytes replaces;
-  /**
-   * Node ID of the replica that has a new group's existing data.
-   */
-  tenure_bytes first_primary;
-  /**
-   * Node IDs.
-   */
-  const tenure_bytes *nodes;
-  /**
-   * Number of elements in `nodes`.
-   */
-  size_t node_count;
-  /**
-   * Shard ranges, such as `0-100,200`.
-   */
-  tenure_bytes shards;
-  /**
-   * Migration ID.
-   */
-  uint64_t migration;
-  /**
-   * Revision of the routing table on which the command is based, or UINT64_MAX for any. Default:
-   * UINT64_MAX.
-   */
-  uint64_t revision;
-  /**
-   * Number of shards, or the group size; 0 for the default size.
-   */
-  uint32_t count;
-  /**
-   * Minimum number of in-sync replicas; 0 for the default.
-   */
-  uint32_t min_in_sync;
-  /**
-   * Maximum write pause of the cutover, in ms; 0 for the default.
-   */
-  uint32_t pause_ms;
-  /**
-   * A #tenure_replication_mode.
-   */
-  int32_t mode;
-  /**
-   * A #tenure_toggle. See #tenure_group_opts.
-   */
-  int32_t durable;
-  /**
-   * A #tenure_toggle. Unsafe option: if no safe election is possible for 10 s, elect the
-   * furthest replica anyway.
-   */
-  int32_t unclean_election;
-  /**
-   * A #tenure_toggle. Unsafe option for durable groups: if no safe election is possible for 10
-   * s, assume that restarted replicas still have every write that they confirmed. A disk that
-   * has lost its latest writes can then go undetected.
-   */
-  int32_t trust_restarted_disks;
-  /**
-   * Must be 0.
-   */
-  uint32_t reserved;
-} tenure_shard_command;
-
-/**
  * Permission to write one batch of copied data on the target of a migration. Until the permit is
  * finished or freed, no other batch for the same shards is admitted, and those shards are not
  * deleted.
@@ -648,29 +485,6 @@ typedef struct tenure_route_range {
 } tenure_route_range;
 
 /**
- * A replica, in a #tenure_routing.
- */
-typedef struct tenure_route_replica {
-  /**
-   * Node ID.
-   */
-  tenure_bytes node;
-  /**
-   * Address at which clients reach the replica.
-   */
-  tenure_bytes address;
-  /**
-   * Whether the replica is in the in-sync set, and has caught up since its last restart,
-   * resynchronization or rollback. Such a replica may serve reads.
-   */
-  bool in_sync;
-  /**
-   * Whether the replica's node has a session and gossip does not report the node as unreachable.
-   */
-  bool is_reachable;
-} tenure_route_replica;
-
-/**
  * A group, in a #tenure_routing.
  */
 typedef struct tenure_route_group {
@@ -689,7 +503,7 @@ typedef struct tenure_route_group {
   /**
    * The replicas, including the primary.
    */
-  const struct tenure_route_replica *replicas;
+  const tenure_route_replica *replicas;
   /**
    * Number of replicas.
    */
@@ -743,7 +557,7 @@ extern "C" {
 /**
  * Opens the node's shards. If `host` is given, the node can store replicas after you call
  * tenure_shards_start(). No callback runs before tenure_shards_start(). If `host` is NULL, the
- * handle can only execute commands and queries.
+ * handle can only administer shards and read the routing table.
  *
  * @param node Node handle.
  * @param host The callbacks, or NULL. On success the library owns `host->user` until it calls
@@ -837,11 +651,80 @@ int32_t tenure_shards_gate_abi(uint64_t gate_layout,
                                tenure_error *err);
 
 /**
- * Waits until this node sees that a migration has ended.
+ * Like tenure_groups_switchover(), but must be called on the primary. The primary only gives up
+ * its own lease, so the call needs no `admin` permission.
  *
  * @param shards Shards handle.
- * @param id Migration ID from tenure_shards_execute(). If the ID is 0, the call succeeds
- *   immediately.
+ * @param group Group name.
+ * @param to Node ID of the successor, or `{NULL, 0}` for any in-sync replica.
+ * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+ * @param out_text Receives the new primary's node ID. Free it with tenure_free(). May be NULL.
+ * @param out_len Receives the length of the node ID in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_NOT_HOLDER if this node is not the group's primary; the errors of
+ *   tenure_groups_switchover(). Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_shards_resign(struct tenure_shards shards,
+                             tenure_bytes group,
+                             tenure_bytes to,
+                             uint64_t timeout_ms,
+                             char **out_text,
+                             size_t *out_len,
+                             tenure_error *err);
+
+/**
+ * Sets the number of shards, which cannot be changed later.
+ *
+ * @param shards Shards handle.
+ * @param count Number of shards, 1 to 1048576.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_MISUSE if another number is already defined. Otherwise #TENURE_OK or a
+ *   common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_shards_define(struct tenure_shards shards, uint32_t count, tenure_error *err);
+
+/**
+ * Starts migrating shards of one group to another group.
+ *
+ * @param shards Shards handle.
+ * @param ranges Shard ranges, such as `0-4095,5000`.
+ * @param group Name of the target group.
+ * @param max_pause_ms Maximum write pause of the first cutover attempt in ms, or NULL for the
+ *   `pause_ms` of the source's primary.
+ * @param out_migration Receives the migration ID for tenure_shards_wait(), or 0 if no data has to
+ *   move. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_UNSAFE if the target has no primary or too few in-sync replicas;
+ *   #TENURE_ERR_BUSY if another migration conflicts, with its ID in `err->token`. Otherwise
+ *   #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_shards_migrate(struct tenure_shards shards,
+                              tenure_bytes ranges,
+                              tenure_bytes group,
+                              const uint64_t *max_pause_ms,
+                              uint64_t *out_migration,
+                              tenure_error *err);
+
+/**
+ * Rolls back a migration.
+ *
+ * @param shards Shards handle.
+ * @param migration Migration ID.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_MISUSE if the migration has cut over or completed. Otherwise #TENURE_OK or a
+ *   common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_shards_abort(struct tenure_shards shards, uint64_t migration, tenure_error *err);
+
+/**
+ * Like tenure_groups_wait(). Afterwards, this handle's routing includes the result.
+ *
+ * @param shards Shards handle.
+ * @param migration Migration ID. If it is 0, the call succeeds immediately.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_ERR_CANCELLED if the migration was aborted; #TENURE_ERR_TIMEOUT, with the
@@ -849,43 +732,107 @@ int32_t tenure_shards_gate_abi(uint64_t gate_layout,
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_shards_wait(struct tenure_shards shards,
-                           uint64_t id,
+                           uint64_t migration,
                            uint64_t timeout_ms,
                            tenure_error *err);
 
 /**
- * Waits until an evacuated node has no primaries, or until a node's decommission is complete.
+ * Turns automatic load balancing on or off, or balances once.
  *
  * @param shards Shards handle.
- * @param node Node ID.
- * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_TIMEOUT, with the remaining groups in the message. Otherwise #TENURE_OK or a
- *   common error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_shards_wait_node(struct tenure_shards shards,
-                                tenure_bytes node,
-                                uint64_t timeout_ms,
-                                tenure_error *err);
-
-/**
- * Reports the groups as a JSON array, with each replica's position, lag and errors.
- *
- * @param shards Shards handle.
- * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
- * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param mode A #tenure_balance_mode.
  * @param err Receives error details. May be NULL.
  * @return #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
-int32_t tenure_shards_groups(struct tenure_shards shards,
-                             char **out_text,
-                             size_t *out_len,
+int32_t tenure_shards_balance(struct tenure_shards shards, int32_t mode, tenure_error *err);
+
+/**
+ * After a forced recovery, assigns shards to the group that has their data. Copies nothing.
+ *
+ * @param shards Shards handle.
+ * @param ranges Shard ranges, such as `0-4095,5000`.
+ * @param group Group name.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_MISUSE if the routing table is not frozen. Otherwise #TENURE_OK or a common
+ *   error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_shards_assign(struct tenure_shards shards,
+                             tenure_bytes ranges,
+                             tenure_bytes group,
                              tenure_error *err);
 
 /**
- * Reports the nodes as a JSON array.
+ * After a forced recovery, confirms and unfreezes the routing table.
+ *
+ * @param shards Shards handle.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_MISUSE if the routing table is not frozen. Otherwise #TENURE_OK or a common
+ *   error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_shards_confirm(struct tenure_shards shards, tenure_error *err);
+
+/**
+ * Reports what the rebalancer would do in a scenario, as a JSON object with `changes`, `notes`,
+ * and the `rejections` that the scenario would meet. Changes nothing.
+ *
+ * @param shards Shards handle.
+ * @param balance Whether to assume that automatic balancing is on.
+ * @param decommission Node IDs of the servers whose decommission to assume. May be NULL.
+ * @param decommission_count Number of elements in `decommission`.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_shards_plan(struct tenure_shards shards,
+                           bool balance,
+                           const tenure_bytes *decommission,
+                           size_t decommission_count,
+                           char **out_text,
+                           size_t *out_len,
+                           tenure_error *err);
+
+/**
+ * Reports what groups, servers and migrations are waiting for, as a JSON array.
+ *
+ * @param shards Shards handle.
+ * @param name A group or a server, or `{NULL, 0}` for everything.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_shards_explain(struct tenure_shards shards,
+                              tenure_bytes name,
+                              char **out_text,
+                              size_t *out_len,
+                              tenure_error *err);
+
+/**
+ * Like tenure_shards_explain(), for one migration.
+ *
+ * @param shards Shards handle.
+ * @param migration Migration ID.
+ * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
+ * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_shards_explain_migration(struct tenure_shards shards,
+                                        uint64_t migration,
+                                        char **out_text,
+                                        size_t *out_len,
+                                        tenure_error *err);
+
+/**
+ * Reports all shards with their owners, as a JSON array of ranges in ascending order. To route
+ * requests, use tenure_shards_routing() instead.
  *
  * @param shards Shards handle.
  * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
@@ -894,10 +841,10 @@ int32_t tenure_shards_groups(struct tenure_shards shards,
  * @return #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
-int32_t tenure_shards_nodes(struct tenure_shards shards,
-                            char **out_text,
-                            size_t *out_len,
-                            tenure_error *err);
+int32_t tenure_shards_ranges(struct tenure_shards shards,
+                             char **out_text,
+                             size_t *out_len,
+                             tenure_error *err);
 
 /**
  * Reports the active and recently ended migrations as a JSON object.
@@ -913,107 +860,6 @@ int32_t tenure_shards_migrations(struct tenure_shards shards,
                                  char **out_text,
                                  size_t *out_len,
                                  tenure_error *err);
-
-/**
- * Reports why groups, nodes or migrations are not making progress, as a JSON array.
- *
- * @param shards Shards handle.
- * @param name A group or node, or empty for all.
- * @param migration A migration ID, or 0 for all.
- * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
- * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_shards_explain(struct tenure_shards shards,
-                              tenure_bytes name,
-                              uint64_t migration,
-                              char **out_text,
-                              size_t *out_len,
-                              tenure_error *err);
-
-/**
- * Executes a command.
- *
- * @param shards Shards handle.
- * @param command The command.
- * @param out_id Receives the ID of the migration that started, or 0. May be NULL.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_UNSAFE if data or availability would be lost; #TENURE_ERR_BUSY if a
- *   migration in progress conflicts, with its ID in `err->token`; #TENURE_ERR_CONFLICT if an
- *   affected row of the routing table changed after `revision`; #TENURE_ERR_MISUSE;
- *   #TENURE_ERR_REFUSED. Otherwise #TENURE_OK or a common error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_shards_execute(struct tenure_shards shards,
-                              const struct tenure_shard_command *command,
-                              uint64_t *out_id,
-                              tenure_error *err);
-
-/**
- * Switches a group's primary over, and waits for the result. No acknowledged write is lost.
- *
- * @param shards Shards handle.
- * @param group Group name.
- * @param to Node ID of the successor, or empty for any in-sync replica.
- * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
- * @param out_text Receives the new primary's node ID. Free it with tenure_free(). May be NULL.
- * @param out_len Receives the length of the node ID in bytes, without the NUL. May be NULL.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_UNSAFE if the group has no primary or the successor is not in sync;
- *   #TENURE_ERR_CANCELLED if the successor did not catch up, in which case the primary keeps its
- *   lease; #TENURE_ERR_TIMEOUT. Otherwise #TENURE_OK or a common error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_shards_switchover(struct tenure_shards shards,
-                                 tenure_bytes group,
-                                 tenure_bytes to,
-                                 uint64_t timeout_ms,
-                                 char **out_text,
-                                 size_t *out_len,
-                                 tenure_error *err);
-
-/**
- * Like tenure_shards_switchover(), but must be called on the primary. The primary only gives up
- * its own lease, so the call needs no `admin` permission.
- *
- * @param shards Shards handle.
- * @param group Group name.
- * @param to Node ID of the successor, or empty for any in-sync replica.
- * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
- * @param out_text Receives the new primary's node ID. Free it with tenure_free(). May be NULL.
- * @param out_len Receives the length of the node ID in bytes, without the NUL. May be NULL.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_NOT_HOLDER if this node is not the group's primary. Otherwise as
- *   tenure_shards_switchover().
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_shards_resign(struct tenure_shards shards,
-                             tenure_bytes group,
-                             tenure_bytes to,
-                             uint64_t timeout_ms,
-                             char **out_text,
-                             size_t *out_len,
-                             tenure_error *err);
-
-/**
- * Dry-runs a command. The result is a JSON object. If the command would be rejected, the result
- * gives the reason. The result also lists the commands that the rebalancer would issue afterwards.
- *
- * @param shards Shards handle.
- * @param command The command, or NULL for the rebalancer's current plan.
- * @param out_text Receives the NUL-terminated result. Free it with tenure_free().
- * @param out_len Receives the length of the result in bytes, without the NUL. May be NULL.
- * @param err Receives error details. May be NULL.
- * @return #TENURE_OK, even if the command would be rejected; or a common error.
- * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
- */
-int32_t tenure_shards_plan(struct tenure_shards shards,
-                           const struct tenure_shard_command *command,
-                           char **out_text,
-                           size_t *out_len,
-                           tenure_error *err);
 
 /**
  * Reports that a replica has confirmed the primary's log up to `position`. This is
@@ -1243,6 +1089,38 @@ int32_t tenure_shards_wait_routing(struct tenure_shards shards,
                                    tenure_error *err);
 
 /**
+ * Like tenure_replica_role_of(), for one of this node's groups.
+ *
+ * @param shards Shards handle.
+ * @param group Group name.
+ * @param out_role Receives a #tenure_replica_role.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_shards_role_of(struct tenure_shards shards,
+                              tenure_bytes group,
+                              int32_t *out_role,
+                              tenure_error *err);
+
+/**
+ * Like tenure_replica_peers(), for one of this node's groups.
+ *
+ * @param shards Shards handle.
+ * @param group Group name.
+ * @param out_peers Receives the array, or NULL if it is empty. Free it with tenure_free().
+ * @param out_count Receives the number of elements.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_shards_peers(struct tenure_shards shards,
+                            tenure_bytes group,
+                            tenure_route_replica **out_peers,
+                            size_t *out_count,
+                            tenure_error *err);
+
+/**
  * Starts a read on any replica.
  *
  * @param shards Shards handle.
@@ -1361,16 +1239,10 @@ int32_t tenure_shards_closed_time(struct tenure_shards shards,
 
 /** The defaults of #tenure_shards_opts. */
 #define TENURE_SHARDS_OPTS_INIT \
-  {sizeof(tenure_shards_opts), 1000, {NULL, 0}, NULL, 0, 2000, 200, \
-   2000, 3600000, 30000, 0, 10000, 5000, 300000, \
-   30000, 0.2, 0.1, 1, 0, 2, 4, \
-   10, 0.8f, 0.3f, 0.3f, 0.3f, 0.1f}
-
-/** The defaults of #tenure_shard_command. */
-#define TENURE_SHARD_COMMAND_INIT \
-  {sizeof(tenure_shard_command), 0, {NULL, 0}, {NULL, 0}, {NULL, 0}, {NULL, 0}, NULL, \
-   0, {NULL, 0}, 0, UINT64_MAX, 0, 0, 0, \
-   0, 0, 0, 0, 0}
+  {sizeof(tenure_shards_opts), 1000, {NULL, 0}, NULL, 0, 200, 2000, \
+   3600000, 30000, 10000, 30000, 0.2, 0.1, 1, \
+   0, 2, 4, 10, 0.8f, 0.3f, 0.3f, \
+   0.3f, 0.1f}
 
 /** The defaults of #tenure_shard_host. */
 #define TENURE_SHARD_HOST_INIT \

@@ -78,6 +78,16 @@
     <elf-symbol name='abi_tenure_group_finish_at_async_slow_v2' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_group_finish_at_slow_v2' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_group_storage_failed_slow_v2' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_groups_accept_loss' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_groups_add' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_groups_alter' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_groups_create' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_groups_drop' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_groups_list' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_groups_remove' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_groups_status' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_groups_switchover' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_groups_wait' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_log_set' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_log_warn' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_node_acl' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -129,6 +139,7 @@
     <elf-symbol name='abi_tenure_orchestrator_pause' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_remove' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_reset' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_orchestrator_resume' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_run' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_run_now' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_runs' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -139,18 +150,23 @@
     <elf-symbol name='abi_tenure_orchestrator_set_topology' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_status' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_orchestrator_task' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_orchestrator_unpause' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_reason_name' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_close' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_confirmed' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_replica_create_group' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_gate_abi' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_open' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_replica_peers' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_primary' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_resign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_replica_role_of' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_start' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_status' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_servers_decommission' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_servers_evacuate' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_servers_list' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_servers_restore' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_servers_wait' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_session_acquire' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_session_acquire_all' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_session_acquire_async' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -175,35 +191,40 @@
     <elf-symbol name='abi_tenure_session_revoke' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_session_secret' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_session_try_acquire' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_shards_abort' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_shards_assign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_shards_balance' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_begin_read' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_close' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_closed_time' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_shards_confirm' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_confirmed' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_shards_define' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_enter_all' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_enter_copy' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_execute' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_explain' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_shards_explain_migration' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_free' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_gate_abi' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_groups' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_locate' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_may_read' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_shards_migrate' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_migrations' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_nodes' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_open' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_shards_peers' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_plan' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_shards_ranges' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_read_index_receive' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_read_index_request' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_read_index_respond' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_redirect' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_resign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_shards_role_of' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_routes_abi' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_routing' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_routing_version' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_start' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_switchover' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_wait' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_tenure_shards_wait_node' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_wait_routing' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shared_gate_enter_slow_v2' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shared_gate_init' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -264,8 +285,8 @@
     <elf-symbol name='abi_type_tenure_grant' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_granter' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_group_gate' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_group_opts' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_group_permit' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_type_tenure_group_spec' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_heartbeat' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_heartbeat_reply' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_holder' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -302,7 +323,6 @@
     <elf-symbol name='abi_type_tenure_run_opts' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_schedule' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_session' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
-    <elf-symbol name='abi_type_tenure_shard_command' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_shard_copy' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_shard_host' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_type_tenure_shard_range' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -822,35 +842,6 @@
         <var-decl name='private_cell' type-id='e268e1b2' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_group_opts' size-in-bits='448' is-struct='yes' visibility='default' id='e82cfa59'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='mode' type-id='3ff5601b' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='replicas' type-id='118aea5b' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='128'>
-        <var-decl name='replica_count' type-id='b59d7dce' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='first_primary' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='320'>
-        <var-decl name='size' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='352'>
-        <var-decl name='min_in_sync' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='384'>
-        <var-decl name='durable' type-id='3ff5601b' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='416'>
-        <var-decl name='reserved' type-id='8f92235e' visibility='default'/>
-      </data-member>
-    </class-decl>
     <class-decl name='tenure_group_permit' size-in-bits='384' is-struct='yes' visibility='default' id='3b074a30'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='epoch' type-id='9c313c2d' visibility='default'/>
@@ -860,6 +851,35 @@
       </data-member>
       <data-member access='public' layout-offset-in-bits='192'>
         <var-decl name='private_lease' type-id='caebad63' visibility='default'/>
+      </data-member>
+    </class-decl>
+    <class-decl name='tenure_group_spec' size-in-bits='704' is-struct='yes' visibility='default' id='ed9854ac'>
+      <data-member access='public' layout-offset-in-bits='0'>
+        <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='32'>
+        <var-decl name='reserved0' type-id='8f92235e' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='64'>
+        <var-decl name='name' type-id='f5c976c3' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='192'>
+        <var-decl name='replicas' type-id='118aea5b' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='256'>
+        <var-decl name='replica_count' type-id='b59d7dce' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='320'>
+        <var-decl name='primary' type-id='f5c976c3' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='448'>
+        <var-decl name='shards' type-id='f5c976c3' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='576'>
+        <var-decl name='settings' type-id='9241b8a2' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='640'>
+        <var-decl name='setting_count' type-id='b59d7dce' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_heartbeat' size-in-bits='512' is-struct='yes' visibility='default' id='ff5c85b5'>
@@ -1283,7 +1303,7 @@
         <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='reserved0' type-id='8f92235e' visibility='default'/>
+        <var-decl name='modes' type-id='8f92235e' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='64'>
         <var-decl name='user' type-id='eaa32e2f' visibility='default'/>
@@ -1304,7 +1324,7 @@
         <var-decl name='reserved' type-id='85c64d26' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_replica_opts' size-in-bits='704' is-struct='yes' visibility='default' id='ac2597e4'>
+    <class-decl name='tenure_replica_opts' size-in-bits='448' is-struct='yes' visibility='default' id='ac2597e4'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
       </data-member>
@@ -1321,22 +1341,10 @@
         <var-decl name='label_count' type-id='b59d7dce' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='320'>
-        <var-decl name='lease_ttl_ms' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='384'>
-        <var-decl name='lag_ms' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='448'>
         <var-decl name='callback_timeout_ms' type-id='9c313c2d' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='512'>
-        <var-decl name='switchover_timeout_ms' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='576'>
+      <data-member access='public' layout-offset-in-bits='384'>
         <var-decl name='unreachable_ms' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='640'>
-        <var-decl name='replace_after_ms' type-id='9c313c2d' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_route_group' size-in-bits='384' is-struct='yes' visibility='default' id='4d4b27b8'>
@@ -1591,65 +1599,6 @@
         <var-decl name='id' type-id='9c313c2d' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_shard_command' size-in-bits='1216' is-struct='yes' visibility='default' id='0c8b3bc3'>
-      <data-member access='public' layout-offset-in-bits='0'>
-        <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='action' type-id='3ff5601b' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='64'>
-        <var-decl name='group' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='192'>
-        <var-decl name='node' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='320'>
-        <var-decl name='replaces' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='448'>
-        <var-decl name='first_primary' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='576'>
-        <var-decl name='nodes' type-id='118aea5b' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='640'>
-        <var-decl name='node_count' type-id='b59d7dce' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='704'>
-        <var-decl name='shards' type-id='f5c976c3' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='832'>
-        <var-decl name='migration' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='896'>
-        <var-decl name='revision' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='960'>
-        <var-decl name='count' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='992'>
-        <var-decl name='min_in_sync' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='1024'>
-        <var-decl name='pause_ms' type-id='8f92235e' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='1056'>
-        <var-decl name='mode' type-id='3ff5601b' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='1088'>
-        <var-decl name='durable' type-id='3ff5601b' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='1120'>
-        <var-decl name='unclean_election' type-id='3ff5601b' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='1152'>
-        <var-decl name='trust_restarted_disks' type-id='3ff5601b' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='1184'>
-        <var-decl name='reserved' type-id='8f92235e' visibility='default'/>
-      </data-member>
-    </class-decl>
     <class-decl name='tenure_shard_copy' size-in-bits='896' is-struct='yes' visibility='default' id='b8ece0cf'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
@@ -1690,7 +1639,7 @@
         <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='reserved0' type-id='8f92235e' visibility='default'/>
+        <var-decl name='modes' type-id='8f92235e' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='64'>
         <var-decl name='user' type-id='eaa32e2f' visibility='default'/>
@@ -1745,7 +1694,7 @@
         <var-decl name='id' type-id='9c313c2d' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_shards_opts' size-in-bits='1408' is-struct='yes' visibility='default' id='5fca2331'>
+    <class-decl name='tenure_shards_opts' size-in-bits='1152' is-struct='yes' visibility='default' id='5fca2331'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
       </data-member>
@@ -1762,69 +1711,57 @@
         <var-decl name='label_count' type-id='b59d7dce' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='320'>
-        <var-decl name='lease_ttl_ms' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='384'>
         <var-decl name='pause_ms' type-id='9c313c2d' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='448'>
+      <data-member access='public' layout-offset-in-bits='384'>
         <var-decl name='pause_max_ms' type-id='9c313c2d' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='512'>
+      <data-member access='public' layout-offset-in-bits='448'>
         <var-decl name='abort_after_ms' type-id='9c313c2d' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='576'>
+      <data-member access='public' layout-offset-in-bits='512'>
         <var-decl name='unreachable_ms' type-id='9c313c2d' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='640'>
-        <var-decl name='lag_ms' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='704'>
+      <data-member access='public' layout-offset-in-bits='576'>
         <var-decl name='callback_timeout_ms' type-id='9c313c2d' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='768'>
-        <var-decl name='switchover_timeout_ms' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='832'>
-        <var-decl name='replace_after_ms' type-id='9c313c2d' visibility='default'/>
-      </data-member>
-      <data-member access='public' layout-offset-in-bits='896'>
+      <data-member access='public' layout-offset-in-bits='640'>
         <var-decl name='balance_ms' type-id='9c313c2d' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='960'>
+      <data-member access='public' layout-offset-in-bits='704'>
         <var-decl name='balance_start' type-id='a0eb0f08' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1024'>
+      <data-member access='public' layout-offset-in-bits='768'>
         <var-decl name='balance_stop' type-id='a0eb0f08' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1088'>
+      <data-member access='public' layout-offset-in-bits='832'>
         <var-decl name='max_groups' type-id='8f92235e' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1120'>
+      <data-member access='public' layout-offset-in-bits='864'>
         <var-decl name='max_ranges' type-id='8f92235e' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1152'>
+      <data-member access='public' layout-offset-in-bits='896'>
         <var-decl name='copies' type-id='8f92235e' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1184'>
+      <data-member access='public' layout-offset-in-bits='928'>
         <var-decl name='balance_max_migrations' type-id='8f92235e' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1216'>
+      <data-member access='public' layout-offset-in-bits='960'>
         <var-decl name='balance_cooldown' type-id='8f92235e' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1248'>
+      <data-member access='public' layout-offset-in-bits='992'>
         <var-decl name='balance_cpu' type-id='a6c45d85' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1280'>
+      <data-member access='public' layout-offset-in-bits='1024'>
         <var-decl name='balance_weight_bytes' type-id='a6c45d85' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1312'>
+      <data-member access='public' layout-offset-in-bits='1056'>
         <var-decl name='balance_weight_requests' type-id='a6c45d85' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1344'>
+      <data-member access='public' layout-offset-in-bits='1088'>
         <var-decl name='balance_weight_cpu' type-id='a6c45d85' visibility='default'/>
       </data-member>
-      <data-member access='public' layout-offset-in-bits='1376'>
+      <data-member access='public' layout-offset-in-bits='1120'>
         <var-decl name='balance_weight_count' type-id='a6c45d85' visibility='default'/>
       </data-member>
     </class-decl>
@@ -2020,8 +1957,8 @@
     <typedef-decl name='tenure_grant' type-id='fc1cc0c7' id='ee715f1e'/>
     <typedef-decl name='tenure_granter' type-id='16dce39c' id='06f71629'/>
     <typedef-decl name='tenure_group_gate' type-id='ae70f10c' id='565805ab'/>
-    <typedef-decl name='tenure_group_opts' type-id='e82cfa59' id='7192611a'/>
     <typedef-decl name='tenure_group_permit' type-id='3b074a30' id='48c935b7'/>
+    <typedef-decl name='tenure_group_spec' type-id='ed9854ac' id='13309bbf'/>
     <typedef-decl name='tenure_heartbeat' type-id='ff5c85b5' id='e4aed968'/>
     <typedef-decl name='tenure_heartbeat_reply' type-id='3c832e82' id='aec891b7'/>
     <typedef-decl name='tenure_holder' type-id='1803de71' id='028d9246'/>
@@ -2063,7 +2000,6 @@
     <typedef-decl name='tenure_run_opts' type-id='3c12364b' id='f7409864'/>
     <typedef-decl name='tenure_schedule' type-id='30bb629e' id='48d56705'/>
     <typedef-decl name='tenure_session' type-id='c9d5e909' id='f3431fe4'/>
-    <typedef-decl name='tenure_shard_command' type-id='0c8b3bc3' id='ade83e3a'/>
     <typedef-decl name='tenure_shard_copy' type-id='b8ece0cf' id='50ad9f3c'/>
     <typedef-decl name='tenure_shard_host' type-id='a2e06acc' id='c36f5767'/>
     <typedef-decl name='tenure_shard_load_fn' type-id='3a0b4ecf' id='73121ece'/>
@@ -2144,8 +2080,8 @@
     <pointer-type-def type-id='615ff87e' size-in-bits='64' id='9e13ec3c'/>
     <qualified-type-def type-id='caebad63' const='yes' id='0e65c113'/>
     <pointer-type-def type-id='0e65c113' size-in-bits='64' id='e32f2cbb'/>
-    <qualified-type-def type-id='e82cfa59' const='yes' id='200012ea'/>
-    <pointer-type-def type-id='200012ea' size-in-bits='64' id='201d8440'/>
+    <qualified-type-def type-id='ed9854ac' const='yes' id='5fa014ef'/>
+    <pointer-type-def type-id='5fa014ef' size-in-bits='64' id='4e00b21f'/>
     <qualified-type-def type-id='ff5c85b5' const='yes' id='0b978f98'/>
     <pointer-type-def type-id='0b978f98' size-in-bits='64' id='f1973536'/>
     <qualified-type-def type-id='1803de71' const='yes' id='62765996'/>
@@ -2174,7 +2110,7 @@
     <pointer-type-def type-id='16878611' size-in-bits='64' id='b2584ee1'/>
     <qualified-type-def type-id='667e406e' const='yes' id='e96b4c2b'/>
     <pointer-type-def type-id='e96b4c2b' size-in-bits='64' id='74e8a593'/>
-    <qualified-type-def type-id='3de584eb' const='yes' id='e4607366'/>
+    <qualified-type-def type-id='2a694956' const='yes' id='e4607366'/>
     <pointer-type-def type-id='e4607366' size-in-bits='64' id='cfd580a4'/>
     <qualified-type-def type-id='62d24cc2' const='yes' id='6c2da532'/>
     <pointer-type-def type-id='6c2da532' size-in-bits='64' id='63dae4c8'/>
@@ -2183,8 +2119,6 @@
     <pointer-type-def type-id='aacbcc14' size-in-bits='64' id='1cd2859a'/>
     <qualified-type-def type-id='30bb629e' const='yes' id='f21cd035'/>
     <pointer-type-def type-id='f21cd035' size-in-bits='64' id='425ba0cd'/>
-    <qualified-type-def type-id='0c8b3bc3' const='yes' id='6fe231ea'/>
-    <pointer-type-def type-id='6fe231ea' size-in-bits='64' id='e1145140'/>
     <qualified-type-def type-id='b8ece0cf' const='yes' id='9aa7b40c'/>
     <pointer-type-def type-id='9aa7b40c' size-in-bits='64' id='9c0097d2'/>
     <qualified-type-def type-id='a2e06acc' const='yes' id='5f24f5f7'/>
@@ -2258,8 +2192,8 @@
     <pointer-type-def type-id='16dce39c' size-in-bits='64' id='54cd204a'/>
     <pointer-type-def type-id='06f71629' size-in-bits='64' id='54cd204b'/>
     <pointer-type-def type-id='565805ab' size-in-bits='64' id='5b3defba'/>
-    <pointer-type-def type-id='7192611a' size-in-bits='64' id='1e2ba241'/>
     <pointer-type-def type-id='48c935b7' size-in-bits='64' id='c0555c96'/>
+    <pointer-type-def type-id='13309bbf' size-in-bits='64' id='630f4f5a'/>
     <pointer-type-def type-id='e4aed968' size-in-bits='64' id='ff7be975'/>
     <pointer-type-def type-id='3c832e82' size-in-bits='64' id='c36dc4d0'/>
     <pointer-type-def type-id='aec891b7' size-in-bits='64' id='c36dc4d1'/>
@@ -2317,7 +2251,10 @@
     <pointer-type-def type-id='2c7681a1' size-in-bits='64' id='876492be'/>
     <pointer-type-def type-id='46d33a6d' size-in-bits='64' id='47353b28'/>
     <pointer-type-def type-id='d824527b' size-in-bits='64' id='eaac66d4'/>
-    <pointer-type-def type-id='2a694956' size-in-bits='64' id='02cba46b'/>
+    <pointer-type-def type-id='3de584eb' size-in-bits='64' id='02cba46b'/>
+    <pointer-type-def type-id='2a694956' size-in-bits='64' id='02cba46c'/>
+    <pointer-type-def type-id='02cba46b' size-in-bits='64' id='a7939253'/>
+    <pointer-type-def type-id='02cba46c' size-in-bits='64' id='a7939254'/>
     <pointer-type-def type-id='62d24cc2' size-in-bits='64' id='414c3045'/>
     <pointer-type-def type-id='e1245e77' size-in-bits='64' id='e1adde4f'/>
     <pointer-type-def type-id='f8652c7e' size-in-bits='64' id='e1adde50'/>
@@ -2326,7 +2263,6 @@
     <pointer-type-def type-id='48d56705' size-in-bits='64' id='213bfa44'/>
     <pointer-type-def type-id='c9d5e909' size-in-bits='64' id='66d89641'/>
     <pointer-type-def type-id='f3431fe4' size-in-bits='64' id='66d89642'/>
-    <pointer-type-def type-id='ade83e3a' size-in-bits='64' id='b72a4223'/>
     <pointer-type-def type-id='50ad9f3c' size-in-bits='64' id='440225a7'/>
     <pointer-type-def type-id='c36f5767' size-in-bits='64' id='131368fa'/>
     <pointer-type-def type-id='84d0ba0a' size-in-bits='64' id='b3a9cb47'/>
@@ -2408,32 +2344,37 @@
     <pointer-type-def type-id='509c09cb' size-in-bits='64' id='5d757997'/>
     <pointer-type-def type-id='eec4d768' size-in-bits='64' id='f2c523ea'/>
     <pointer-type-def type-id='8df3e025' size-in-bits='64' id='06e7e709'/>
-    <pointer-type-def type-id='d864dc24' size-in-bits='64' id='c25c7776'/>
+    <pointer-type-def type-id='7530d172' size-in-bits='64' id='dbaec48c'/>
     <pointer-type-def type-id='a4a295e1' size-in-bits='64' id='6bd7ddfd'/>
     <pointer-type-def type-id='be591972' size-in-bits='64' id='106b3a9c'/>
+    <pointer-type-def type-id='e6393a6f' size-in-bits='64' id='6571bfe3'/>
     <pointer-type-def type-id='67750cd6' size-in-bits='64' id='172556e8'/>
     <pointer-type-def type-id='1836e29b' size-in-bits='64' id='8a3b213f'/>
     <pointer-type-def type-id='8c9724c7' size-in-bits='64' id='7ecb9e3b'/>
     <pointer-type-def type-id='4b62d2cd' size-in-bits='64' id='a1577f89'/>
     <pointer-type-def type-id='aa7c4ebb' size-in-bits='64' id='fc5ae9af'/>
     <pointer-type-def type-id='4b373baa' size-in-bits='64' id='17e9e244'/>
+    <pointer-type-def type-id='d90a0596' size-in-bits='64' id='76efc270'/>
     <pointer-type-def type-id='b1514dee' size-in-bits='64' id='3395fc98'/>
-    <pointer-type-def type-id='9361ddb5' size-in-bits='64' id='40df45d9'/>
-    <pointer-type-def type-id='eeca2644' size-in-bits='64' id='6ecfb4ee'/>
     <pointer-type-def type-id='b2802f03' size-in-bits='64' id='df504cdf'/>
     <pointer-type-def type-id='d95753c0' size-in-bits='64' id='b8fc5a6a'/>
     <pointer-type-def type-id='2f30ac4a' size-in-bits='64' id='23896aac'/>
+    <pointer-type-def type-id='3e74b31b' size-in-bits='64' id='9b5f80ff'/>
     <pointer-type-def type-id='46ee77ff' size-in-bits='64' id='f592caeb'/>
+    <pointer-type-def type-id='bd727ec4' size-in-bits='64' id='6f6c2e7e'/>
     <pointer-type-def type-id='651bb197' size-in-bits='64' id='ed8466d3'/>
     <pointer-type-def type-id='816e5c53' size-in-bits='64' id='c5015f4f'/>
     <pointer-type-def type-id='e5a21f89' size-in-bits='64' id='1ecafd3d'/>
+    <pointer-type-def type-id='46dfe441' size-in-bits='64' id='6c6357a5'/>
+    <pointer-type-def type-id='d549582b' size-in-bits='64' id='76a93f67'/>
+    <pointer-type-def type-id='087e96f4' size-in-bits='64' id='6eb2cfc6'/>
     <pointer-type-def type-id='c0773eec' size-in-bits='64' id='cb20b056'/>
-    <pointer-type-def type-id='83019e1d' size-in-bits='64' id='bb82cdd9'/>
-    <pointer-type-def type-id='228b56b9' size-in-bits='64' id='57608a4d'/>
     <pointer-type-def type-id='ce88d8a5' size-in-bits='64' id='3c3a48f9'/>
     <pointer-type-def type-id='73291e0e' size-in-bits='64' id='3dedf350'/>
-    <pointer-type-def type-id='f22d49d7' size-in-bits='64' id='a45d72a3'/>
     <pointer-type-def type-id='7e93d956' size-in-bits='64' id='944f80c8'/>
+    <pointer-type-def type-id='f22d49d7' size-in-bits='64' id='a45d72a3'/>
+    <pointer-type-def type-id='885008f0' size-in-bits='64' id='c587e802'/>
+    <pointer-type-def type-id='7e93d957' size-in-bits='64' id='944f80c9'/>
     <pointer-type-def type-id='71b9e808' size-in-bits='64' id='76d65242'/>
     <pointer-type-def type-id='fcd5ab94' size-in-bits='64' id='d235878e'/>
     <pointer-type-def type-id='cf751df7' size-in-bits='64' id='26500a9b'/>
@@ -2455,7 +2396,9 @@
     <pointer-type-def type-id='d124d56d' size-in-bits='64' id='dc958e91'/>
     <pointer-type-def type-id='83e1a442' size-in-bits='64' id='ea11d1ec'/>
     <pointer-type-def type-id='faadf62c' size-in-bits='64' id='6a8b46d6'/>
+    <pointer-type-def type-id='5e01df77' size-in-bits='64' id='109a390b'/>
     <pointer-type-def type-id='0f2a04a9' size-in-bits='64' id='bc35ba25'/>
+    <pointer-type-def type-id='3eeeed47' size-in-bits='64' id='19cc6263'/>
     <pointer-type-def type-id='5a04f78f' size-in-bits='64' id='ae4c1f8b'/>
     <pointer-type-def type-id='27e1029f' size-in-bits='64' id='23c1a81b'/>
     <pointer-type-def type-id='fabbc43f' size-in-bits='64' id='579ff95b'/>
@@ -2464,19 +2407,25 @@
     <pointer-type-def type-id='b9053ab9' size-in-bits='64' id='07186f8d'/>
     <pointer-type-def type-id='9d1c3630' size-in-bits='64' id='ab760912'/>
     <pointer-type-def type-id='c9792a54' size-in-bits='64' id='93de0236'/>
+    <pointer-type-def type-id='f19a9297' size-in-bits='64' id='cd50fa63'/>
     <pointer-type-def type-id='33582412' size-in-bits='64' id='a76ce46c'/>
     <pointer-type-def type-id='dc2905aa' size-in-bits='64' id='0b0cce44'/>
     <pointer-type-def type-id='5d5b4b2a' size-in-bits='64' id='816bae24'/>
     <pointer-type-def type-id='c4851ed0' size-in-bits='64' id='9325781a'/>
     <pointer-type-def type-id='9b565a7b' size-in-bits='64' id='b738b52f'/>
     <pointer-type-def type-id='4b688cd8' size-in-bits='64' id='67e3a20a'/>
+    <pointer-type-def type-id='8d92a171' size-in-bits='64' id='a8169b8d'/>
+    <pointer-type-def type-id='38cd5807' size-in-bits='64' id='60096183'/>
     <pointer-type-def type-id='36917d29' size-in-bits='64' id='d26cd305'/>
+    <pointer-type-def type-id='f634668c' size-in-bits='64' id='b10a0b6e'/>
     <pointer-type-def type-id='e8b58474' size-in-bits='64' id='9c83baf6'/>
     <pointer-type-def type-id='72568f52' size-in-bits='64' id='c2026384'/>
+    <pointer-type-def type-id='e8b58475' size-in-bits='64' id='9c83baf7'/>
     <pointer-type-def type-id='2d9fe1ec' size-in-bits='64' id='d9876906'/>
     <pointer-type-def type-id='91161751' size-in-bits='64' id='ab15d715'/>
     <pointer-type-def type-id='91082eb1' size-in-bits='64' id='34100c35'/>
     <pointer-type-def type-id='cf52545f' size-in-bits='64' id='dc98148b'/>
+    <pointer-type-def type-id='8658cd3d' size-in-bits='64' id='73222f69'/>
     <pointer-type-def type-id='4a1b8ca1' size-in-bits='64' id='39c67aad'/>
     <pointer-type-def type-id='114dfb44' size-in-bits='64' id='4c8ea97e'/>
     <pointer-type-def type-id='0d2c5b33' size-in-bits='64' id='2a3d8047'/>
@@ -2663,6 +2612,21 @@
     <var-decl name='abi_tenure_group_finish_at_slow_v2' type-id='86cac4e2' mangled-name='abi_tenure_group_finish_at_slow_v2' visibility='default' elf-symbol-id='abi_tenure_group_finish_at_slow_v2'/>
     <var-decl name='abi_tenure_group_finish_at_async_slow_v2' type-id='7f6b871f' mangled-name='abi_tenure_group_finish_at_async_slow_v2' visibility='default' elf-symbol-id='abi_tenure_group_finish_at_async_slow_v2'/>
     <var-decl name='abi_tenure_group_storage_failed_slow_v2' type-id='550b694f' mangled-name='abi_tenure_group_storage_failed_slow_v2' visibility='default' elf-symbol-id='abi_tenure_group_storage_failed_slow_v2'/>
+    <var-decl name='abi_tenure_groups_create' type-id='19cc6263' mangled-name='abi_tenure_groups_create' visibility='default' elf-symbol-id='abi_tenure_groups_create'/>
+    <var-decl name='abi_tenure_groups_alter' type-id='cd50fa63' mangled-name='abi_tenure_groups_alter' visibility='default' elf-symbol-id='abi_tenure_groups_alter'/>
+    <var-decl name='abi_tenure_groups_drop' type-id='0b0cce44' mangled-name='abi_tenure_groups_drop' visibility='default' elf-symbol-id='abi_tenure_groups_drop'/>
+    <var-decl name='abi_tenure_groups_add' type-id='a8169b8d' mangled-name='abi_tenure_groups_add' visibility='default' elf-symbol-id='abi_tenure_groups_add'/>
+    <var-decl name='abi_tenure_groups_remove' type-id='b10a0b6e' mangled-name='abi_tenure_groups_remove' visibility='default' elf-symbol-id='abi_tenure_groups_remove'/>
+    <var-decl name='abi_tenure_groups_wait' type-id='73222f69' mangled-name='abi_tenure_groups_wait' visibility='default' elf-symbol-id='abi_tenure_groups_wait'/>
+    <var-decl name='abi_tenure_groups_switchover' type-id='60096183' mangled-name='abi_tenure_groups_switchover' visibility='default' elf-symbol-id='abi_tenure_groups_switchover'/>
+    <var-decl name='abi_tenure_groups_accept_loss' type-id='60096183' mangled-name='abi_tenure_groups_accept_loss' visibility='default' elf-symbol-id='abi_tenure_groups_accept_loss'/>
+    <var-decl name='abi_tenure_groups_status' type-id='ac274dfe' mangled-name='abi_tenure_groups_status' visibility='default' elf-symbol-id='abi_tenure_groups_status'/>
+    <var-decl name='abi_tenure_groups_list' type-id='07a327ad' mangled-name='abi_tenure_groups_list' visibility='default' elf-symbol-id='abi_tenure_groups_list'/>
+    <var-decl name='abi_tenure_servers_evacuate' type-id='0b0cce44' mangled-name='abi_tenure_servers_evacuate' visibility='default' elf-symbol-id='abi_tenure_servers_evacuate'/>
+    <var-decl name='abi_tenure_servers_restore' type-id='0b0cce44' mangled-name='abi_tenure_servers_restore' visibility='default' elf-symbol-id='abi_tenure_servers_restore'/>
+    <var-decl name='abi_tenure_servers_decommission' type-id='109a390b' mangled-name='abi_tenure_servers_decommission' visibility='default' elf-symbol-id='abi_tenure_servers_decommission'/>
+    <var-decl name='abi_tenure_servers_wait' type-id='9c83baf7' mangled-name='abi_tenure_servers_wait' visibility='default' elf-symbol-id='abi_tenure_servers_wait'/>
+    <var-decl name='abi_tenure_servers_list' type-id='07a327ad' mangled-name='abi_tenure_servers_list' visibility='default' elf-symbol-id='abi_tenure_servers_list'/>
     <var-decl name='abi_tenure_gate_campaign' type-id='e642636a' mangled-name='abi_tenure_gate_campaign' visibility='default' elf-symbol-id='abi_tenure_gate_campaign'/>
     <var-decl name='abi_tenure_gate_wait_for_grant' type-id='ea11d1ec' mangled-name='abi_tenure_gate_wait_for_grant' visibility='default' elf-symbol-id='abi_tenure_gate_wait_for_grant'/>
     <var-decl name='abi_tenure_gate_accept' type-id='a25d3a4b' mangled-name='abi_tenure_gate_accept' visibility='default' elf-symbol-id='abi_tenure_gate_accept'/>
@@ -2711,7 +2675,7 @@
     <var-decl name='abi_tenure_orchestrator_remove' type-id='a54246a7' mangled-name='abi_tenure_orchestrator_remove' visibility='default' elf-symbol-id='abi_tenure_orchestrator_remove'/>
     <var-decl name='abi_tenure_orchestrator_enable' type-id='220fb830' mangled-name='abi_tenure_orchestrator_enable' visibility='default' elf-symbol-id='abi_tenure_orchestrator_enable'/>
     <var-decl name='abi_tenure_orchestrator_pause' type-id='b0691d7a' mangled-name='abi_tenure_orchestrator_pause' visibility='default' elf-symbol-id='abi_tenure_orchestrator_pause'/>
-    <var-decl name='abi_tenure_orchestrator_unpause' type-id='b6c76fd4' mangled-name='abi_tenure_orchestrator_unpause' visibility='default' elf-symbol-id='abi_tenure_orchestrator_unpause'/>
+    <var-decl name='abi_tenure_orchestrator_resume' type-id='b6c76fd4' mangled-name='abi_tenure_orchestrator_resume' visibility='default' elf-symbol-id='abi_tenure_orchestrator_resume'/>
     <var-decl name='abi_tenure_orchestrator_reset' type-id='b6c76fd4' mangled-name='abi_tenure_orchestrator_reset' visibility='default' elf-symbol-id='abi_tenure_orchestrator_reset'/>
     <var-decl name='abi_tenure_orchestrator_set_budget' type-id='a54246a6' mangled-name='abi_tenure_orchestrator_set_budget' visibility='default' elf-symbol-id='abi_tenure_orchestrator_set_budget'/>
     <var-decl name='abi_tenure_orchestrator_run_now' type-id='928644c6' mangled-name='abi_tenure_orchestrator_run_now' visibility='default' elf-symbol-id='abi_tenure_orchestrator_run_now'/>
@@ -2741,9 +2705,10 @@
     <var-decl name='abi_tenure_task_free' type-id='cf7cf50f' mangled-name='abi_tenure_task_free' visibility='default' elf-symbol-id='abi_tenure_task_free'/>
     <var-decl name='abi_tenure_replica_open' type-id='a76ce46c' mangled-name='abi_tenure_replica_open' visibility='default' elf-symbol-id='abi_tenure_replica_open'/>
     <var-decl name='abi_tenure_replica_start' type-id='6bd7ddfd' mangled-name='abi_tenure_replica_start' visibility='default' elf-symbol-id='abi_tenure_replica_start'/>
-    <var-decl name='abi_tenure_replica_create_group' type-id='c25c7776' mangled-name='abi_tenure_replica_create_group' visibility='default' elf-symbol-id='abi_tenure_replica_create_group'/>
     <var-decl name='abi_tenure_replica_gate_abi' type-id='04be8966' mangled-name='abi_tenure_replica_gate_abi' visibility='default' elf-symbol-id='abi_tenure_replica_gate_abi'/>
     <var-decl name='abi_tenure_replica_primary' type-id='106b3a9c' mangled-name='abi_tenure_replica_primary' visibility='default' elf-symbol-id='abi_tenure_replica_primary'/>
+    <var-decl name='abi_tenure_replica_role_of' type-id='dbaec48c' mangled-name='abi_tenure_replica_role_of' visibility='default' elf-symbol-id='abi_tenure_replica_role_of'/>
+    <var-decl name='abi_tenure_replica_peers' type-id='6571bfe3' mangled-name='abi_tenure_replica_peers' visibility='default' elf-symbol-id='abi_tenure_replica_peers'/>
     <var-decl name='abi_tenure_replica_status' type-id='06e7e709' mangled-name='abi_tenure_replica_status' visibility='default' elf-symbol-id='abi_tenure_replica_status'/>
     <var-decl name='abi_tenure_replica_resign' type-id='172556e8' mangled-name='abi_tenure_replica_resign' visibility='default' elf-symbol-id='abi_tenure_replica_resign'/>
     <var-decl name='abi_tenure_replica_close' type-id='7ecb9e3b' mangled-name='abi_tenure_replica_close' visibility='default' elf-symbol-id='abi_tenure_replica_close'/>
@@ -2751,20 +2716,23 @@
     <var-decl name='abi_tenure_replica_confirmed' type-id='8a3b213f' mangled-name='abi_tenure_replica_confirmed' visibility='default' elf-symbol-id='abi_tenure_replica_confirmed'/>
     <var-decl name='abi_tenure_shards_open' type-id='23c1a81b' mangled-name='abi_tenure_shards_open' visibility='default' elf-symbol-id='abi_tenure_shards_open'/>
     <var-decl name='abi_tenure_shards_start' type-id='b8fc5a6a' mangled-name='abi_tenure_shards_start' visibility='default' elf-symbol-id='abi_tenure_shards_start'/>
-    <var-decl name='abi_tenure_shards_close' type-id='944f80c8' mangled-name='abi_tenure_shards_close' visibility='default' elf-symbol-id='abi_tenure_shards_close'/>
+    <var-decl name='abi_tenure_shards_close' type-id='944f80c9' mangled-name='abi_tenure_shards_close' visibility='default' elf-symbol-id='abi_tenure_shards_close'/>
     <var-decl name='abi_tenure_shards_free' type-id='4e297fdb' mangled-name='abi_tenure_shards_free' visibility='default' elf-symbol-id='abi_tenure_shards_free'/>
     <var-decl name='abi_tenure_shards_routes_abi' type-id='0c87930d' mangled-name='abi_tenure_shards_routes_abi' visibility='default' elf-symbol-id='abi_tenure_shards_routes_abi'/>
     <var-decl name='abi_tenure_shards_gate_abi' type-id='1fd71f88' mangled-name='abi_tenure_shards_gate_abi' visibility='default' elf-symbol-id='abi_tenure_shards_gate_abi'/>
-    <var-decl name='abi_tenure_shards_wait' type-id='76d65242' mangled-name='abi_tenure_shards_wait' visibility='default' elf-symbol-id='abi_tenure_shards_wait'/>
-    <var-decl name='abi_tenure_shards_wait_node' type-id='57608a4d' mangled-name='abi_tenure_shards_wait_node' visibility='default' elf-symbol-id='abi_tenure_shards_wait_node'/>
-    <var-decl name='abi_tenure_shards_groups' type-id='3395fc98' mangled-name='abi_tenure_shards_groups' visibility='default' elf-symbol-id='abi_tenure_shards_groups'/>
-    <var-decl name='abi_tenure_shards_nodes' type-id='3395fc98' mangled-name='abi_tenure_shards_nodes' visibility='default' elf-symbol-id='abi_tenure_shards_nodes'/>
-    <var-decl name='abi_tenure_shards_migrations' type-id='3395fc98' mangled-name='abi_tenure_shards_migrations' visibility='default' elf-symbol-id='abi_tenure_shards_migrations'/>
-    <var-decl name='abi_tenure_shards_explain' type-id='bb82cdd9' mangled-name='abi_tenure_shards_explain' visibility='default' elf-symbol-id='abi_tenure_shards_explain'/>
-    <var-decl name='abi_tenure_shards_execute' type-id='6ecfb4ee' mangled-name='abi_tenure_shards_execute' visibility='default' elf-symbol-id='abi_tenure_shards_execute'/>
-    <var-decl name='abi_tenure_shards_switchover' type-id='cb20b056' mangled-name='abi_tenure_shards_switchover' visibility='default' elf-symbol-id='abi_tenure_shards_switchover'/>
     <var-decl name='abi_tenure_shards_resign' type-id='cb20b056' mangled-name='abi_tenure_shards_resign' visibility='default' elf-symbol-id='abi_tenure_shards_resign'/>
-    <var-decl name='abi_tenure_shards_plan' type-id='40df45d9' mangled-name='abi_tenure_shards_plan' visibility='default' elf-symbol-id='abi_tenure_shards_plan'/>
+    <var-decl name='abi_tenure_shards_define' type-id='944f80c8' mangled-name='abi_tenure_shards_define' visibility='default' elf-symbol-id='abi_tenure_shards_define'/>
+    <var-decl name='abi_tenure_shards_migrate' type-id='76a93f67' mangled-name='abi_tenure_shards_migrate' visibility='default' elf-symbol-id='abi_tenure_shards_migrate'/>
+    <var-decl name='abi_tenure_shards_abort' type-id='944f80c9' mangled-name='abi_tenure_shards_abort' visibility='default' elf-symbol-id='abi_tenure_shards_abort'/>
+    <var-decl name='abi_tenure_shards_wait' type-id='76d65242' mangled-name='abi_tenure_shards_wait' visibility='default' elf-symbol-id='abi_tenure_shards_wait'/>
+    <var-decl name='abi_tenure_shards_balance' type-id='9b5f80ff' mangled-name='abi_tenure_shards_balance' visibility='default' elf-symbol-id='abi_tenure_shards_balance'/>
+    <var-decl name='abi_tenure_shards_assign' type-id='6eb2cfc6' mangled-name='abi_tenure_shards_assign' visibility='default' elf-symbol-id='abi_tenure_shards_assign'/>
+    <var-decl name='abi_tenure_shards_confirm' type-id='b8fc5a6a' mangled-name='abi_tenure_shards_confirm' visibility='default' elf-symbol-id='abi_tenure_shards_confirm'/>
+    <var-decl name='abi_tenure_shards_plan' type-id='76efc270' mangled-name='abi_tenure_shards_plan' visibility='default' elf-symbol-id='abi_tenure_shards_plan'/>
+    <var-decl name='abi_tenure_shards_explain' type-id='f592caeb' mangled-name='abi_tenure_shards_explain' visibility='default' elf-symbol-id='abi_tenure_shards_explain'/>
+    <var-decl name='abi_tenure_shards_explain_migration' type-id='c587e802' mangled-name='abi_tenure_shards_explain_migration' visibility='default' elf-symbol-id='abi_tenure_shards_explain_migration'/>
+    <var-decl name='abi_tenure_shards_ranges' type-id='3395fc98' mangled-name='abi_tenure_shards_ranges' visibility='default' elf-symbol-id='abi_tenure_shards_ranges'/>
+    <var-decl name='abi_tenure_shards_migrations' type-id='3395fc98' mangled-name='abi_tenure_shards_migrations' visibility='default' elf-symbol-id='abi_tenure_shards_migrations'/>
     <var-decl name='abi_tenure_shards_confirmed' type-id='3c3a48f9' mangled-name='abi_tenure_shards_confirmed' visibility='default' elf-symbol-id='abi_tenure_shards_confirmed'/>
     <var-decl name='abi_tenure_shards_enter_all' type-id='c5015f4f' mangled-name='abi_tenure_shards_enter_all' visibility='default' elf-symbol-id='abi_tenure_shards_enter_all'/>
     <var-decl name='abi_tenure_shards_enter_copy' type-id='d235878e' mangled-name='abi_tenure_shards_enter_copy' visibility='default' elf-symbol-id='abi_tenure_shards_enter_copy'/>
@@ -2778,6 +2746,8 @@
     <var-decl name='abi_tenure_shards_routing' type-id='23896aac' mangled-name='abi_tenure_shards_routing' visibility='default' elf-symbol-id='abi_tenure_shards_routing'/>
     <var-decl name='abi_tenure_shards_routing_version' type-id='43a15163' mangled-name='abi_tenure_shards_routing_version' visibility='default' elf-symbol-id='abi_tenure_shards_routing_version'/>
     <var-decl name='abi_tenure_shards_wait_routing' type-id='26500a9b' mangled-name='abi_tenure_shards_wait_routing' visibility='default' elf-symbol-id='abi_tenure_shards_wait_routing'/>
+    <var-decl name='abi_tenure_shards_role_of' type-id='6f6c2e7e' mangled-name='abi_tenure_shards_role_of' visibility='default' elf-symbol-id='abi_tenure_shards_role_of'/>
+    <var-decl name='abi_tenure_shards_peers' type-id='6c6357a5' mangled-name='abi_tenure_shards_peers' visibility='default' elf-symbol-id='abi_tenure_shards_peers'/>
     <var-decl name='abi_tenure_shards_begin_read' type-id='1ecafd3d' mangled-name='abi_tenure_shards_begin_read' visibility='default' elf-symbol-id='abi_tenure_shards_begin_read'/>
     <var-decl name='abi_tenure_shards_may_read' type-id='df504cdf' mangled-name='abi_tenure_shards_may_read' visibility='default' elf-symbol-id='abi_tenure_shards_may_read'/>
     <var-decl name='abi_tenure_shards_read_index_request' type-id='f592caeb' mangled-name='abi_tenure_shards_read_index_request' visibility='default' elf-symbol-id='abi_tenure_shards_read_index_request'/>
@@ -2834,6 +2804,7 @@
     <var-decl name='abi_type_tenure_issued_lease' type-id='5c1b7830' mangled-name='abi_type_tenure_issued_lease' visibility='default' elf-symbol-id='abi_type_tenure_issued_lease'/>
     <var-decl name='abi_type_tenure_group_gate' type-id='5b3defba' mangled-name='abi_type_tenure_group_gate' visibility='default' elf-symbol-id='abi_type_tenure_group_gate'/>
     <var-decl name='abi_type_tenure_group_permit' type-id='c0555c96' mangled-name='abi_type_tenure_group_permit' visibility='default' elf-symbol-id='abi_type_tenure_group_permit'/>
+    <var-decl name='abi_type_tenure_group_spec' type-id='630f4f5a' mangled-name='abi_type_tenure_group_spec' visibility='default' elf-symbol-id='abi_type_tenure_group_spec'/>
     <var-decl name='abi_type_tenure_pending_grant' type-id='0be41cac' mangled-name='abi_type_tenure_pending_grant' visibility='default' elf-symbol-id='abi_type_tenure_pending_grant'/>
     <var-decl name='abi_type_tenure_session' type-id='66d89642' mangled-name='abi_type_tenure_session' visibility='default' elf-symbol-id='abi_type_tenure_session'/>
     <var-decl name='abi_type_tenure_grant' type-id='778629e0' mangled-name='abi_type_tenure_grant' visibility='default' elf-symbol-id='abi_type_tenure_grant'/>
@@ -2859,8 +2830,8 @@
     <var-decl name='abi_type_tenure_replica_host' type-id='68e3f216' mangled-name='abi_type_tenure_replica_host' visibility='default' elf-symbol-id='abi_type_tenure_replica_host'/>
     <var-decl name='abi_type_tenure_replica_opts' type-id='8f151012' mangled-name='abi_type_tenure_replica_opts' visibility='default' elf-symbol-id='abi_type_tenure_replica_opts'/>
     <var-decl name='abi_type_tenure_replica' type-id='c5d1f99e' mangled-name='abi_type_tenure_replica' visibility='default' elf-symbol-id='abi_type_tenure_replica'/>
-    <var-decl name='abi_type_tenure_group_opts' type-id='1e2ba241' mangled-name='abi_type_tenure_group_opts' visibility='default' elf-symbol-id='abi_type_tenure_group_opts'/>
     <var-decl name='abi_type_tenure_location' type-id='57774e0f' mangled-name='abi_type_tenure_location' visibility='default' elf-symbol-id='abi_type_tenure_location'/>
+    <var-decl name='abi_type_tenure_route_replica' type-id='02cba46c' mangled-name='abi_type_tenure_route_replica' visibility='default' elf-symbol-id='abi_type_tenure_route_replica'/>
     <var-decl name='abi_type_tenure_log_position' type-id='b69aa1c3' mangled-name='abi_type_tenure_log_position' visibility='default' elf-symbol-id='abi_type_tenure_log_position'/>
     <var-decl name='abi_type_tenure_routes' type-id='414c3045' mangled-name='abi_type_tenure_routes' visibility='default' elf-symbol-id='abi_type_tenure_routes'/>
     <var-decl name='abi_type_tenure_route_permit' type-id='47353b28' mangled-name='abi_type_tenure_route_permit' visibility='default' elf-symbol-id='abi_type_tenure_route_permit'/>
@@ -2871,10 +2842,8 @@
     <var-decl name='abi_type_tenure_shard_host' type-id='131368fa' mangled-name='abi_type_tenure_shard_host' visibility='default' elf-symbol-id='abi_type_tenure_shard_host'/>
     <var-decl name='abi_type_tenure_shards_opts' type-id='6a018729' mangled-name='abi_type_tenure_shards_opts' visibility='default' elf-symbol-id='abi_type_tenure_shards_opts'/>
     <var-decl name='abi_type_tenure_shards' type-id='d5b7fee5' mangled-name='abi_type_tenure_shards' visibility='default' elf-symbol-id='abi_type_tenure_shards'/>
-    <var-decl name='abi_type_tenure_shard_command' type-id='b72a4223' mangled-name='abi_type_tenure_shard_command' visibility='default' elf-symbol-id='abi_type_tenure_shard_command'/>
     <var-decl name='abi_type_tenure_copy_permit' type-id='dbeabfdf' mangled-name='abi_type_tenure_copy_permit' visibility='default' elf-symbol-id='abi_type_tenure_copy_permit'/>
     <var-decl name='abi_type_tenure_route_range' type-id='eaac66d4' mangled-name='abi_type_tenure_route_range' visibility='default' elf-symbol-id='abi_type_tenure_route_range'/>
-    <var-decl name='abi_type_tenure_route_replica' type-id='02cba46b' mangled-name='abi_type_tenure_route_replica' visibility='default' elf-symbol-id='abi_type_tenure_route_replica'/>
     <var-decl name='abi_type_tenure_route_group' type-id='876492be' mangled-name='abi_type_tenure_route_group' visibility='default' elf-symbol-id='abi_type_tenure_route_group'/>
     <var-decl name='abi_type_tenure_routing' type-id='e1adde50' mangled-name='abi_type_tenure_routing' visibility='default' elf-symbol-id='abi_type_tenure_routing'/>
     <var-decl name='abi_type_tenure_read' type-id='e790e094' mangled-name='abi_type_tenure_read' visibility='default' elf-symbol-id='abi_type_tenure_read'/>
@@ -3176,6 +3145,33 @@
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
+    <function-type size-in-bits='64' id='8d92a171'>
+      <parameter type-id='62f8cf84'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='5d6479ae'/>
+      <parameter type-id='45eeb268'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='f634668c'>
+      <parameter type-id='62f8cf84'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='5d6479ae'/>
+      <parameter type-id='45eeb268'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='38cd5807'>
+      <parameter type-id='62f8cf84'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='9c313c2d'/>
+      <parameter type-id='9b23c9ad'/>
+      <parameter type-id='78c01427'/>
+      <parameter type-id='45eeb268'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
     <function-type size-in-bits='64' id='9b565a7b'>
       <parameter type-id='62f8cf84'/>
       <parameter type-id='f5c976c3'/>
@@ -3201,6 +3197,14 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9e13ec3c'/>
       <parameter type-id='0dfd58be'/>
+      <parameter type-id='45eeb268'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='f19a9297'>
+      <parameter type-id='62f8cf84'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='9241b8a2'/>
+      <parameter type-id='b59d7dce'/>
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -3261,6 +3265,13 @@
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
+    <function-type size-in-bits='64' id='e8b58475'>
+      <parameter type-id='62f8cf84'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='9c313c2d'/>
+      <parameter type-id='45eeb268'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
     <function-type size-in-bits='64' id='2d9fe1ec'>
       <parameter type-id='62f8cf84'/>
       <parameter type-id='f5c976c3'/>
@@ -3288,10 +3299,23 @@
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
+    <function-type size-in-bits='64' id='5e01df77'>
+      <parameter type-id='62f8cf84'/>
+      <parameter type-id='118aea5b'/>
+      <parameter type-id='b59d7dce'/>
+      <parameter type-id='45eeb268'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
     <function-type size-in-bits='64' id='0f2a04a9'>
       <parameter type-id='62f8cf84'/>
       <parameter type-id='725602c4'/>
       <parameter type-id='deb9c590'/>
+      <parameter type-id='45eeb268'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='3eeeed47'>
+      <parameter type-id='62f8cf84'/>
+      <parameter type-id='4e00b21f'/>
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -3364,6 +3388,13 @@
     </function-type>
     <function-type size-in-bits='64' id='293c5493'>
       <parameter type-id='de83407f'/>
+      <parameter type-id='9c313c2d'/>
+      <parameter type-id='45eeb268'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='8658cd3d'>
+      <parameter type-id='62f8cf84'/>
+      <parameter type-id='9c313c2d'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
@@ -3579,9 +3610,9 @@
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='d864dc24'>
+    <function-type size-in-bits='64' id='7530d172'>
       <parameter type-id='b91f6d4d'/>
-      <parameter type-id='201d8440'/>
+      <parameter type-id='4aafb922'/>
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -3593,6 +3624,13 @@
     <function-type size-in-bits='64' id='be591972'>
       <parameter type-id='b91f6d4d'/>
       <parameter type-id='d4d002ac'/>
+      <parameter type-id='45eeb268'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='e6393a6f'>
+      <parameter type-id='b91f6d4d'/>
+      <parameter type-id='a7939253'/>
+      <parameter type-id='78c01427'/>
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -3777,6 +3815,16 @@
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
+    <function-type size-in-bits='64' id='d90a0596'>
+      <parameter type-id='ab04536e'/>
+      <parameter type-id='c894953d'/>
+      <parameter type-id='118aea5b'/>
+      <parameter type-id='b59d7dce'/>
+      <parameter type-id='9b23c9ad'/>
+      <parameter type-id='78c01427'/>
+      <parameter type-id='45eeb268'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
     <function-type size-in-bits='64' id='b1514dee'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='9b23c9ad'/>
@@ -3792,6 +3840,22 @@
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
+    <function-type size-in-bits='64' id='d549582b'>
+      <parameter type-id='ab04536e'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='713a56f5'/>
+      <parameter type-id='5d6479ae'/>
+      <parameter type-id='45eeb268'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='087e96f4'>
+      <parameter type-id='ab04536e'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='45eeb268'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
     <function-type size-in-bits='64' id='c0773eec'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='f5c976c3'/>
@@ -3799,6 +3863,13 @@
       <parameter type-id='9c313c2d'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
+      <parameter type-id='45eeb268'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='bd727ec4'>
+      <parameter type-id='ab04536e'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='4aafb922'/>
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -3823,19 +3894,18 @@
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
+    <function-type size-in-bits='64' id='46dfe441'>
+      <parameter type-id='ab04536e'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='a7939254'/>
+      <parameter type-id='78c01427'/>
+      <parameter type-id='45eeb268'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
     <function-type size-in-bits='64' id='73291e0e'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='83019e1d'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='9b23c9ad'/>
-      <parameter type-id='78c01427'/>
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -3844,13 +3914,6 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='a4298fcc'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='228b56b9'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='9c313c2d'/>
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -3864,18 +3927,9 @@
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='9361ddb5'>
+    <function-type size-in-bits='64' id='3e74b31b'>
       <parameter type-id='ab04536e'/>
-      <parameter type-id='e1145140'/>
-      <parameter type-id='9b23c9ad'/>
-      <parameter type-id='78c01427'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='eeca2644'>
-      <parameter type-id='ab04536e'/>
-      <parameter type-id='e1145140'/>
-      <parameter type-id='5d6479ae'/>
+      <parameter type-id='3ff5601b'/>
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -3896,7 +3950,21 @@
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
+    <function-type size-in-bits='64' id='885008f0'>
+      <parameter type-id='ab04536e'/>
+      <parameter type-id='9c313c2d'/>
+      <parameter type-id='9b23c9ad'/>
+      <parameter type-id='78c01427'/>
+      <parameter type-id='45eeb268'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
     <function-type size-in-bits='64' id='7e93d956'>
+      <parameter type-id='ab04536e'/>
+      <parameter type-id='8f92235e'/>
+      <parameter type-id='45eeb268'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='7e93d957'>
       <parameter type-id='ab04536e'/>
       <parameter type-id='9c313c2d'/>
       <parameter type-id='45eeb268'/>
