@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use serde_json::Value;
 use tenure::base::{Result, Status};
 use tenure::node::Node;
 use tenure::replication::{
@@ -307,7 +306,7 @@ impl Cluster {
         let confirm: Confirm = Arc::new(move |group, id, end| shards.confirmed(group, id, end));
         self.network.handles.lock().unwrap().insert(name.to_owned(), confirm);
         handle.start().unwrap();
-        wait_until(name, || self.servers().iter().any(|row| row["name"] == name));
+        wait_until(name, || self.servers().iter().any(|row| row.name == name));
         Server { handle, host, node }
     }
 

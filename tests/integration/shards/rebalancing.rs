@@ -77,7 +77,7 @@ fn new_node_gets_shards_before_the_next_balance_round() {
     let _one = cluster.start("s1");
     for group in 0..4 {
         let shards = format!("{}-{}", 4 * group, 4 * group + 3);
-        cluster.create(&format!("g{group}"), &["s1"], Some(shards), GroupConfig::new());
+        cluster.create(&format!("g{group}"), &["s1"], Some(&shards), GroupConfig::new());
     }
     cluster.operator.balance(BalanceMode::On).unwrap();
     let _two = cluster.start("s2");
