@@ -256,6 +256,10 @@ impl MemoryEngine {
                 return Ok(outcome);
             }
         }
+        // Components rely on the validation that the other engines run before they log a request.
+        if let Op::Component(_) = request.op {
+            request.check()?;
+        }
         self.with_all_stripes(|stripes_view| self.run_on_all_stripes(stripes_view, request, park))
     }
 
