@@ -53,15 +53,6 @@ int main(void) {
   }
   for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
     const tenure_pair bad_name = {bad[i], size.value}, bad_value = {size.name, bad[i]};
-    for (int field = 0; field < 5; field++) {
-      tenure_group_spec wrong = spec;
-      if (field == 0) wrong.name = bad[i];
-      if (field == 1) wrong.replicas = &bad[i];
-      if (field == 2) wrong.primary = bad[i];
-      if (field == 3) wrong.shards = bad[i];
-      if (field == 4) wrong.settings = &bad_value, wrong.setting_count = 1;
-      INVALID(tenure_groups_create(node, &wrong, err));
-    }
     INVALID(tenure_groups_alter(node, g, &bad_name, 1, err));
     INVALID(tenure_groups_alter(node, g, &bad_value, 1, err));
     INVALID(tenure_groups_alter(node, bad[i], &size, 1, err));
@@ -81,14 +72,6 @@ int main(void) {
     INVALID(tenure_servers_wait(node, bad[i], 0, err));
     INVALID(tenure_groups_add(node, g, a, bad[i], &o.id, err));
   }
-  for (int i = 0; i < 4; i++) {
-    tenure_group_spec wrong = spec;
-    if (i == 0) wrong.struct_size = 8;
-    if (i == 1) wrong.reserved0 = 1;
-    if (i == 2) wrong.replicas = NULL;
-    if (i == 3) wrong.setting_count = 1;
-    INVALID(tenure_groups_create(node, &wrong, err));
-  }
   const tenure_pair twice[] = {size, size}, fixed = {text("mode"), text("sync")};
   INVALID(tenure_groups_create(node, NULL, err));
   INVALID(tenure_groups_alter(node, g, twice, 2, err));
@@ -100,6 +83,28 @@ int main(void) {
   INVALID(tenure_groups_list(node, NULL, &o.length, err));
   INVALID(tenure_servers_decommission(node, NULL, 1, err));
   INVALID(tenure_servers_list(node, NULL, &o.length, err));
+
+  OK(tenure_groups_drop(node, g, err));
+  for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
+    const tenure_pair bad_value = {size.name, bad[i]};
+    for (int field = 0; field < 5; field++) {
+      tenure_group_spec wrong = spec;
+      if (field == 0) wrong.name = bad[i];
+      if (field == 1) wrong.replicas = &bad[i];
+      if (field == 2) wrong.primary = bad[i];
+      if (field == 3) wrong.shards = bad[i];
+      if (field == 4) wrong.settings = &bad_value, wrong.setting_count = 1;
+      INVALID(tenure_groups_create(node, &wrong, err));
+    }
+  }
+  for (int i = 0; i < 4; i++) {
+    tenure_group_spec wrong = spec;
+    if (i == 0) wrong.struct_size = 8;
+    if (i == 1) wrong.reserved0 = 1;
+    if (i == 2) wrong.replicas = NULL;
+    if (i == 3) wrong.setting_count = 1;
+    INVALID(tenure_groups_create(node, &wrong, err));
+  }
 
   tenure_replica_free(replica);
   OK(tenure_node_close(node, TENURE_FOREVER, err));
