@@ -1,4 +1,4 @@
-"""Settings as keyword arguments. Generated from ``src/base/config.rs`` by ``make fix``."""
+"""Settings as keyword arguments. Generated from the core's tables by ``make fix``."""
 
 from __future__ import annotations
 
@@ -377,3 +377,102 @@ class GateOptions(TypedDict, total=False):
     the gate closes and its lease is not renewed. 0 disables the check.
     """
     watchdog_timeout_ms: int | None
+
+
+class AlterableGroupOptions(TypedDict, total=False):
+    """Settings of a running group: ``node.groups.alter("g", size=3)``."""
+
+    size: int | None
+    """Target number of replicas. Lowering it removes no replica. Defaults to the number of
+    initial replicas.
+    """
+    min_in_sync: int | None
+    """Minimum number of replicas, including the primary, that must have a write before it is
+    acknowledged. Defaults to half of `size`, rounded up, in `sync` mode. Always 1 in `async`
+    mode.
+    """
+    lease_ttl: Duration | None
+    """TTL of the primary's lease, at most the session TTL of each server. A new value applies
+    from the next switchover or failover.
+    """
+    lease_ttl_ms: int | None
+    lag_limit: Duration | None
+    """How long a replica may be behind the primary before it leaves the in-sync set. In `sync`
+    mode, a lagging replica can delay writes for this long. Defaults to 1 s in `sync` mode,
+    and to 5 s in `async` mode.
+    """
+    lag_limit_ms: int | None
+    switchover_timeout: Duration | None
+    """A switchover is cancelled if the successor has not caught up within this time."""
+    switchover_timeout_ms: int | None
+    replace_after: Duration | None
+    """A replica is replaced once its server has had no session for this long."""
+    replace_after_ms: int | None
+    unclean_election: bool | None
+    """Unsafe: if no safe election is possible for 10 s, elect the replica with the highest
+    position anyway.
+    """
+    trust_restarted_disks: bool | None
+    """Unsafe: if no safe election is possible for 10 s, assume that restarted replicas have lost
+    no records. A disk that has lost only the writes since its last position report then goes
+    undetected. Requires `durable`.
+    """
+
+
+class GroupOptions(AlterableGroupOptions, total=False):
+    """Settings of a new group, including those that cannot be altered later."""
+
+    mode: Literal["sync", "async"] | None
+    """When a write is acknowledged: once all in-sync replicas have it (`sync`), or at once
+    (`async`). Defaults to `sync` if all of the group's hosts support it, and otherwise to
+    `async`.
+    """
+    durable: bool | None
+    """Whether replicas confirm and report only what they have persisted. Defaults to true in
+    `sync` mode, and to false in `async` mode.
+    """
+
+
+class GroupSettings(TypedDict):
+    """The settings in a group's status."""
+
+    mode: Literal["sync", "async"]
+    """When a write is acknowledged: once all in-sync replicas have it (`sync`), or at once
+    (`async`). Defaults to `sync` if all of the group's hosts support it, and otherwise to
+    `async`.
+    """
+    durable: bool
+    """Whether replicas confirm and report only what they have persisted. Defaults to true in
+    `sync` mode, and to false in `async` mode.
+    """
+    size: int
+    """Target number of replicas. Lowering it removes no replica. Defaults to the number of
+    initial replicas.
+    """
+    min_in_sync: int
+    """Minimum number of replicas, including the primary, that must have a write before it is
+    acknowledged. Defaults to half of `size`, rounded up, in `sync` mode. Always 1 in `async`
+    mode.
+    """
+    lease_ttl_ms: int
+    """TTL of the primary's lease, at most the session TTL of each server. A new value applies
+    from the next switchover or failover.
+    """
+    lag_limit_ms: int
+    """How long a replica may be behind the primary before it leaves the in-sync set. In `sync`
+    mode, a lagging replica can delay writes for this long. Defaults to 1 s in `sync` mode,
+    and to 5 s in `async` mode.
+    """
+    switchover_timeout_ms: int
+    """A switchover is cancelled if the successor has not caught up within this time."""
+    replace_after_ms: int
+    """A replica is replaced once its server has had no session for this long."""
+    unclean_election: bool
+    """Unsafe: if no safe election is possible for 10 s, elect the replica with the highest
+    position anyway.
+    """
+    trust_restarted_disks: bool
+    """Unsafe: if no safe election is possible for 10 s, assume that restarted replicas have lost
+    no records. A disk that has lost only the writes since its last position report then goes
+    undetected. Requires `durable`.
+    """
