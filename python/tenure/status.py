@@ -158,8 +158,8 @@ class NodeStatus(_OptionalNodeStatus):
     node_id: str
     engine: Literal["memory", "durable", "raft", "client", "lock_service"]
     state: NodeState
-    poisoned: str
-    """The failure that disabled the node, or an empty string."""
+    poisoned: str | None
+    """The failure that disabled the node, if any."""
     unsafe_options: list[str]
     """Unsafe options in effect."""
     sessions: int
