@@ -135,6 +135,7 @@ async def test_host_reads_its_role_and_its_peers(api, client, admin, db):
     wait_until(lambda: db["a"].shards.role("g1") is ReplicaRole.PRIMARY)
     assert [peer.node for peer in db["a"].shards.peers("g1")] == [client.node_id]
     assert db["b"].shards.role("g1") is ReplicaRole.UNASSIGNED
+    wait_healthy(admin)
     db.stop("a")
     wait_until(lambda: replica.role() is ReplicaRole.PRIMARY)
 

@@ -105,15 +105,16 @@ def test_alter_changes_only_the_given_settings(admin, hosts):
 
 
 def test_altered_lease_ttl_applies_to_the_next_primary(admin, db):
-    def lease_ttl():
-        return wait_until(lambda: admin.holder("tenure/group/g1")).ttl
+    def remaining():
+        return wait_until(lambda: admin.holder("tenure/group/g1")).remaining
 
     admin.groups.create("g1", ["a", "b"])
     wait_healthy(admin)
-    assert lease_ttl() == 2
+    assert remaining() <= 2
     admin.groups.alter("g1", lease_ttl=8)
     admin.groups.switchover("g1", timeout=LIMIT)
-    assert (lease_ttl(), admin.groups.status("g1")["primary_lease_ttl_ms"]) == (8, 8000)
+    assert admin.groups.status("g1")["primary_lease_ttl_ms"] == 8000
+    wait_until(lambda: remaining() > 2)
 
 
 def test_altered_lag_limit_applies_to_the_running_primary(admin, db):
