@@ -7,10 +7,10 @@ The methods have the names of the subcommands of ``tenure group`` and ``tenure s
     node.servers.evacuate("a")
     node.servers.wait("a")
 
-They work on any member or client, and on any thread. Every method blocks, and changes need the
-``admin`` permission. A method raises ``InvalidArgumentError`` for an unknown or invalid name,
-``UnsafeError`` if the change would endanger a group, and ``BusyError`` if it conflicts with a
-migration. A rejected call changes nothing.
+They work on any member or client, and on any thread. Every method blocks. A client needs permission
+to read the routing table, and for changes also ``admin``. A method raises ``InvalidArgumentError``
+for an unknown or invalid name, ``UnsafeError`` if the change would endanger a group, and
+``BusyError`` if it conflicts with a migration. A rejected call changes nothing.
 
 :mod:`tenure.replica` defines the terms group, primary and in-sync set.
 """
