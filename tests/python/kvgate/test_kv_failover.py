@@ -384,7 +384,7 @@ def test_existing_primary_is_adopted_with_its_replicas(deployment: Deployment) -
     for server in old:
         assert server.stop() == 0
         server.log.unlink()  # The log contains the old process's port.
-    _, *replicas = deployment.create("async", "abc")
+    _, *replicas = deployment.create("async", ("a", "b", "c"))
     deployment.assert_everywhere(keys)
     assert [replica.replication()["full_syncs"] for replica in replicas] == [0, 0]
 
