@@ -165,7 +165,7 @@ pub(super) fn routes(op: RouteOp) -> Op {
 
 pub(super) fn join_routes(spec: NodeSpec) -> Op {
     let spec = NodeSpec { modes: ReplicationMode::ALL.to_vec(), ..spec };
-    routes(RouteOp::Join { spec, exited: None })
+    routes(RouteOp::Join { spec: Box::new(spec), exited: None })
 }
 
 fn join_with_error(error: CallbackError) -> Op {

@@ -265,10 +265,12 @@ fn peers(node: &Node) -> Result<Vec<Row>> {
     };
     let (own, unreachable) = (node.id().as_str(), node.unreachable_members());
     let member_row = |member: &status::view::MemberRow| {
-        let state = match member.state {
-            _ if member.round_trip.is_some() => Some(PeerState::Alive),
-            MemberHealth::Unreachable => Some(PeerState::Suspect),
-            _ => None,
+        let state = if member.round_trip.is_some() {
+            Some(PeerState::Alive)
+        } else if member.state == MemberHealth::Unreachable {
+            Some(PeerState::Suspect)
+        } else {
+            None
         };
         let row = vec![
             SqlValue::text(own),

@@ -35,9 +35,9 @@ pub enum RouteOp {
     /// Registers the calling session's node, or updates its row.
     #[n(0)]
     Join {
-        /// What the node declares.
+        /// What the node declares. It is boxed so that it does not enlarge every lock request.
         #[n(0)]
-        spec: NodeSpec,
+        spec: Box<NodeSpec>,
         /// ID of the previously registered process, if the caller has verified that the previous
         /// process has exited.
         #[n(1)]

@@ -383,7 +383,7 @@ impl Routes {
         };
         let at = after.map_or(0, section);
         let settings =
-            (at == 0).then(|| (RouteRow::Settings(table.settings), PageCursor::Settings));
+            (at == 0).then_some((RouteRow::Settings(table.settings), PageCursor::Settings));
         let node = match after {
             Some(PageCursor::Node(name)) => Excluded(name.as_str()),
             _ => Unbounded,

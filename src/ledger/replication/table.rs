@@ -219,10 +219,10 @@ impl RouteTable {
             RouteRow::Shards(range, group) => self.set_owner(range, group),
             RouteRow::NodeDeleted(name) => drop(self.nodes.remove(&name)),
             RouteRow::GroupDeleted(id) => {
-                if let Some(group) = self.groups.remove(&id) {
-                    if self.names.get(&group.name) == Some(&id) {
-                        self.names.remove(&group.name);
-                    }
+                if let Some(group) = self.groups.remove(&id)
+                    && self.names.get(&group.name) == Some(&id)
+                {
+                    self.names.remove(&group.name);
                 }
             }
             RouteRow::MigrationDeleted(id) => drop(self.migrations.remove(&id)),

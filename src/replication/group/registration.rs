@@ -149,7 +149,7 @@ impl NodeRegistration {
         context.submit(
             &mut self.pacer,
             RegistrationCall::Join,
-            RouteOp::Join { spec, exited: self.exited },
+            RouteOp::Join { spec: Box::new(spec), exited: self.exited },
         );
     }
 }

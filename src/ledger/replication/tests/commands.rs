@@ -72,7 +72,7 @@ fn second_process_registers_only_after_the_first_has_ended() {
             _ => {}
         }
         let exited = if end == "exit" { first } else { 0 };
-        c.submit("n2", RouteOp::Join { spec, exited: Some(exited) }).unwrap();
+        c.submit("n2", RouteOp::Join { spec: Box::new(spec), exited: Some(exited) }).unwrap();
         let replica = &c.row(1).replicas[1];
         assert!(
             replica.session == Some(c.sessions["n2"]) && !replica.is_proven(),

@@ -90,7 +90,7 @@ impl RoutesFixture {
     }
 
     pub(super) fn join_with(&mut self, name: &str, spec: NodeSpec) -> Result<(), RouteRejection> {
-        self.submit(name, RouteOp::Join { spec, exited: None })
+        self.submit(name, RouteOp::Join { spec: Box::new(spec), exited: None })
     }
 
     pub(super) fn restart(&mut self, name: &str) {
