@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyString};
-use tenure::base::{Error, LocalTime, Result, Status};
+use tenure::base::{Error, LocalTime, Status};
 use tenure::gate::{RouteDenial, RouteRef};
 use tenure::node;
 use tenure::replication::{
