@@ -297,7 +297,9 @@ fn explain_election(table: &RouteTable, group: &GroupRow, progress: &GroupProgre
         ElectionBlocker::MissingReports(_) | ElectionBlocker::BehindFloor(_) => {
             "; restore a replica that has the data, or accept the loss"
         }
-        ElectionBlocker::NeedsFirstPrimary(_) | ElectionBlocker::EmptyFirstPrimary(_) => "",
+        ElectionBlocker::NeedsFirstPrimary(_) | ElectionBlocker::EmptyFirstPrimary(_) => {
+            " with `tenure group switchover GROUP --to NODE`"
+        }
     };
     let code = match blocker {
         ElectionBlocker::MissingReports(_) => ProblemCode::MissingReports,

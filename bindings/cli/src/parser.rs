@@ -56,7 +56,7 @@ impl Invocation {
         let mut parser = definition();
         let matches = parser.try_get_matches_from_mut(arguments)?;
         let CommandLine { version, command, mut options } =
-            CommandLine::from_arg_matches(&matches)?;
+            CommandLine::from_arg_matches(&matches).map_err(|error| error.format(&mut parser))?;
         options.settings.assignments = assignments(&matches);
         let command = if version { Some(Command::Version) } else { command };
         let command = command

@@ -86,15 +86,17 @@ fn existing_group_message(command: Option<&RouteCommand>, table: &RouteTable) ->
     };
     let details = match difference {
         Some(SpecDifference::Replicas) => {
-            "different replicas; change them with `tenure group add` and `tenure group remove`"
+            "different replicas, or in another order; change them with `tenure group add` and \
+             `tenure group remove`"
         }
         Some(SpecDifference::Primary) => {
-            "a different first primary; until that one is promoted, name another with `tenure \
-             group switchover GROUP --to NODE`"
+            "a different first primary; choose another primary with `tenure group switchover GROUP \
+             --to NODE`, but note that a promoted primary replaces the data of the others"
         }
         Some(SpecDifference::Shards) => "different shards; move them with `tenure shard migrate`",
         Some(SpecDifference::Settings) => {
-            "different settings; change them with `tenure group alter`"
+            "different settings, or was created with other options; `tenure group alter --help` \
+             lists the settings that can be changed"
         }
         None => "a different definition",
     };

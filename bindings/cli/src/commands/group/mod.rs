@@ -31,6 +31,8 @@ pub enum Action {
     /// Create a group from servers that are running
     Create(Create),
     /// Change a group's settings
+    ///
+    /// Omitted settings keep their values. The defaults below apply only to new groups.
     Alter {
         /// Group name
         group: Id,
@@ -106,7 +108,7 @@ pub struct Create {
     /// The nodes, with the preferred primary first
     #[arg(long, value_name = "NODE,...", value_delimiter = ',', required = true)]
     replicas: Vec<Id>,
-    /// The first primary, whose data replaces that of the others; required if any node has data
+    /// The first primary, whose data replaces that of the others; needed if any node has data
     #[arg(long, value_name = "NODE")]
     primary: Option<Id>,
     /// Shards to assign to the group, such as 0-4095,5000; no other group may own them
