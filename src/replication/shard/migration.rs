@@ -108,8 +108,6 @@ enum FenceStage {
     Cutover(u64),
     /// Lift the fence, so that writes resume.
     Unfence,
-    /// Abort the migration, because this node cannot determine when its writes have finished.
-    Abort,
 }
 
 /// One cutover attempt, during which the shards are fenced.
@@ -236,8 +234,6 @@ pub(crate) struct MigrationMachine {
     blocked_since: Option<LocalTime>,
     /// True if the last failed copy call was a rejection rather than a timeout or an outage.
     is_rejected: bool,
-    /// True if the migration can never succeed.
-    is_impossible: bool,
     fence: Option<FenceAttempt>,
     /// True once the source has deleted its copy.
     dropped: bool,
@@ -262,7 +258,6 @@ impl MigrationMachine {
             next_progress: LocalTime::default(),
             blocked_since: None,
             is_rejected: false,
-            is_impossible: false,
             fence: None,
             dropped: false,
             note: String::new(),
@@ -337,12 +332,6 @@ impl MigrationMachine {
     fn on_failure(&mut self, kind: MigrationCall, error: &Error, now: LocalTime) {
         let is_transient = matches!(error.status(), Status::Timeout | Status::Unavailable);
         match kind {
-            // The gate is in an unsafe mode that does not track writes in flight. A cutover must
-            // wait for those writes, so no cutover could succeed.
-            MigrationCall::InitialGrace if error.status() == Status::Unsafe => {
-                self.note = error.message().to_owned();
-                self.is_impossible = true;
-            }
             MigrationCall::Begin | MigrationCall::Poll => {
                 self.note = error.message().to_owned();
                 self.is_rejected = !is_transient;
@@ -369,10 +358,7 @@ impl MigrationMachine {
                 };
                 // Writes are paused, so skip the backoff.
                 self.pacer.retry_at = now;
-                self.set_stage(match error.status() {
-                    Status::Unsafe => FenceStage::Abort,
-                    _ => FenceStage::Unfence,
-                });
+                self.set_stage(FenceStage::Unfence);
             }
             MigrationCall::InitialGrace
             | MigrationCall::Sample
@@ -512,8 +498,8 @@ impl MigrationMachine {
         true
     }
 
-    /// Aborts the migration if it can never succeed, has exhausted its attempts, or has been
-    /// stalled or blocked for too long. Returns whether it proposed the abort.
+    /// Aborts the migration if it has exhausted its attempts, or has been stalled or blocked for
+    /// too long. Returns whether it proposed the abort.
     fn abort_if_exhausted(
         &mut self,
         row: &Migration,
@@ -523,9 +509,7 @@ impl MigrationMachine {
         let options = context.options;
         let idle = context.clock - row.progress_at;
         let blocked = self.blocked_since.map_or(Duration::ZERO, |since| context.now - since);
-        let reason = if self.is_impossible {
-            AbortReason::Rejected
-        } else if row.attempt >= MAX_ATTEMPTS {
+        let reason = if row.attempt >= MAX_ATTEMPTS {
             let max_pause = pause_budget(row, options).as_millis();
             self.note = format!(
                 "{MAX_ATTEMPTS} cutover attempts failed, the last with a {max_pause} ms \
@@ -660,13 +644,9 @@ impl MigrationMachine {
         let spent = now - fence.started_at;
         let copy = self.copy.as_ref().map(|tracker| &tracker.copy);
         let is_acknowledged = copy.is_some_and(|copy| Some(copy.target_epoch) == row.target_epoch);
-        // If all that remains is to propose the cutover or the abort, do so even if the pause
-        // budget is exhausted. Lifting the fence would be no faster: it also takes one ledger
-        // operation.
-        let is_last_step = match fence.stage {
-            FenceStage::Cutover(_) => is_acknowledged,
-            stage => stage == FenceStage::Abort,
-        };
+        // If all that remains is to propose the cutover, do so even if the pause budget is
+        // exhausted. Lifting the fence would be no faster: it also takes one ledger operation.
+        let is_last_step = matches!(fence.stage, FenceStage::Cutover(_)) && is_acknowledged;
         let copy = match copy {
             Some(copy)
                 if row.primary_epoch == Some(self.epoch) && (spent < budget || is_last_step) =>
@@ -706,7 +686,6 @@ impl MigrationMachine {
                 );
             }
             FenceStage::Unfence => self.unfence(row, context),
-            FenceStage::Abort => self.abort(AbortReason::Rejected, context),
         }
     }
 
