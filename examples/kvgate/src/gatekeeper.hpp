@@ -118,6 +118,15 @@ class Admission {
     auto* permit = std::get_if<tenure::CopyPermit>(&permit_);
     return permit != nullptr && permit->finish_at(sequence, timeout) == tenure::Verdict::Held;
   }
+  // Ends a command of a group that turned out to change nothing, such as the deletion of a missing
+  // key. Its reply depends on what it has read, so this returns whether the lease is still valid.
+  bool nothing_written() {
+    auto* permit = std::get_if<tenure::GroupPermit>(&permit_);
+    if (permit == nullptr) return false;
+    const bool is_valid = permit->precommit();
+    permit->nothing_written();
+    return is_valid;
+  }
   // Tells the group, if there is one, that RocksDB could not complete the write.
   void storage_failed() {
     if (auto* permit = std::get_if<tenure::GroupPermit>(&permit_)) permit->storage_failed();

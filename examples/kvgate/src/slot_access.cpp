@@ -26,7 +26,7 @@ WriteOutcome SlotAccess::commit(rocksdb::WriteBatch* batch) {
     return written.ok() ? permitted.finish() : written;
   }
   uint64_t stamp = 0;
-  const bool held = permit_ ? permit_->finish()
+  const bool held = permit_ ? permit_->nothing_written()
                             : server_.group()->may_read(slot_, from_replica_, stamp) &&
                                   stamp == stamp_;
   WriteOutcome outcome;

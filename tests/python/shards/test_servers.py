@@ -54,6 +54,11 @@ def load(elastic: ElasticCluster) -> Iterator[list[Counters]]:
     check(elastic, *counters)
 
 
+def test_write_command_that_changes_nothing_succeeds(elastic: ElasticCluster) -> None:
+    with elastic.client() as client:
+        assert client.delete("no such key") == 0
+
+
 def test_fenced_shard_does_not_block_other_shards(elastic: ElasticCluster) -> None:
     results: list[int] = []
 
