@@ -29,12 +29,12 @@ use minicbor::decode::Error as CborError;
 pub use minicbor::{Decode, Encode, bytes};
 
 use super::codec::{self, EnvelopeKind};
-use super::{FeatureLevel, Result};
+use super::{FeatureLevel, Result, process};
 
 /// A type in the tagged format. Derive this module's `Encode` and `Decode` to implement it.
-pub trait Tagged: Encode<()> + for<'b> Decode<'b, ()> {}
+pub trait Tagged: Send + Sync + Encode<()> + for<'b> Decode<'b, ()> {}
 
-impl<T: Encode<()> + for<'b> Decode<'b, ()>> Tagged for T {}
+impl<T: Send + Sync + Encode<()> + for<'b> Decode<'b, ()>> Tagged for T {}
 
 /// One writer for both uses, so that each type's encoder is compiled only once.
 enum CborOutput<'a> {
@@ -68,7 +68,7 @@ pub fn length<T: Encode<()>>(value: &T) -> usize {
 ///
 /// # Errors
 /// Same as [`codec::encode`].
-pub fn encode<T: Encode<()>>(kind: EnvelopeKind, value: &T) -> Result<Vec<u8>> {
+pub fn encode<T: Encode<()> + Sync>(kind: EnvelopeKind, value: &T) -> Result<Vec<u8>> {
     codec::encode(kind, &Embedded { level: FeatureLevel::FIRST, value })
 }
 
@@ -105,7 +105,7 @@ pub(crate) struct Embedded<T> {
     pub value: T,
 }
 
-impl<T: Encode<()>> bincode::Encode for Embedded<T> {
+impl<T: Encode<()> + Sync> bincode::Encode for Embedded<T> {
     // Kept out of the encoders of lock operations, which share an enum with components.
     #[inline(never)]
     fn encode<E: bincode::enc::Encoder>(
@@ -113,8 +113,9 @@ impl<T: Encode<()>> bincode::Encode for Embedded<T> {
         out: &mut E,
     ) -> std::result::Result<(), EncodeError> {
         let mut body = Vec::with_capacity(128);
-        minicbor::encode(&self.value, CborOutput::Bytes(&mut body))
-            .map_err(|cause| EncodeError::OtherString(cause.to_string()))?;
+        let mut result = Ok(());
+        run_derived(&mut || result = minicbor::encode(&self.value, CborOutput::Bytes(&mut body)));
+        result.map_err(|cause| EncodeError::OtherString(cause.to_string()))?;
         bincode::Encode::encode(&(self.level, body), out)
     }
 }
@@ -140,9 +141,19 @@ impl<C, T: Tagged> bincode::Decode<C> for Embedded<T> {
     }
 }
 
+/// Runs a derived encoder or decoder. Without optimization, the one for a large enum has a stack
+/// frame of over 20 KiB, which a host's thread may not be able to spare.
+fn run_derived(codec: &mut (dyn FnMut() + Send)) {
+    if !cfg!(debug_assertions) || process::with_enough_stack(&mut *codec).is_err() {
+        codec();
+    }
+}
+
 fn decode_body<T: Tagged>(body: &[u8]) -> std::result::Result<T, DecodeError> {
     let mut decoder = Decoder::new(body);
-    match decoder.decode() {
+    let mut result = Err(CborError::end_of_input());
+    run_derived(&mut || result = decoder.decode());
+    match result {
         Ok(value) if decoder.position() == body.len() => Ok(value),
         Ok(_) => Err(DecodeError::Other("trailing bytes after a tagged value")),
         Err(cause) if cause.is_unknown_variant() || cause.is_custom() => {
