@@ -376,7 +376,7 @@ impl Cluster {
             if self.primary_of(&group.name).is_none() {
                 return Some(format!("no primary: {group:?}"));
             }
-            if !group.successor.is_none() || !group.previous_members.is_none() {
+            if group.successor.is_some() || group.previous_members.is_some() {
                 return Some(format!("changing: {group:?}"));
             }
             if let Some(replica) = group.replicas.iter().find(|r| !r.in_sync || !r.is_proven()) {

@@ -551,7 +551,7 @@ fn server_with_data_is_no_spare() {
     let mut c = one_group(2, Sync);
     c.load_data(2, OWN_DATA, 1);
     let decommission = || RouteCommand::Decommission(vec!["n2".into()]);
-    assert!(matches!(c.execute(decommission()), Err(RouteRejection::TooFewNodes { .. })));
+    assert!(matches!(c.execute(decommission()), Err(RouteRejection::TooFewNodes)));
     c.machines[2].disks.clear();
     c.run_for(3 * SECOND);
     c.execute(decommission()).unwrap();
