@@ -57,6 +57,36 @@ def text(value: str | bytes) -> bytes:
     return number(len(raw)) + raw
 
 
+def cbor(value: object) -> bytes:
+    """Encodes a part of a component's operation. A struct is the list of its fields."""
+
+    def head(major: int, argument: int) -> bytes:
+        return bytes([major << 5 | 27]) + argument.to_bytes(8, "big")
+
+    if value is None or isinstance(value, bool):
+        return {False: b"\xf4", True: b"\xf5", None: b"\xf6"}[value]
+    if isinstance(value, int):
+        return head(0, value)
+    if isinstance(value, bytes):
+        return head(2, len(value)) + value
+    if isinstance(value, str):
+        return head(3, len(value.encode())) + value.encode()
+    if isinstance(value, list):
+        return head(4, len(value)) + b"".join(map(cbor, value))
+    assert isinstance(value, dict)
+    return head(5, len(value)) + b"".join(cbor(key) + cbor(item) for key, item in value.items())
+
+
+def variant(index: int, *fields: object) -> list[object]:
+    """Returns an enum value for ``cbor``."""
+    return [index, list(fields)]
+
+
+def component_op(component: int, op: object) -> bytes:
+    """Encodes an operation of a ledger component, at the first feature level."""
+    return number(15) + number(1) + text(cbor(variant(component, op)))
+
+
 def option(value: bytes | None) -> bytes:
     return b"\0" if value is None else b"\1" + value
 

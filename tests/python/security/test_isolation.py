@@ -133,10 +133,9 @@ def test_client_cannot_block_a_job_with_a_tick_far_in_the_future(
     member: tuple[tenure.Node, str],
 ) -> None:
     node, address = member
-    component, claims, claim, nonce = (wire.number(n) for n in (15, 4, 0, 1))
-    # Signed integers are zigzag-encoded.
-    next_year = wire.number(2 * int(time.time() + 365 * 86_400) * 1000)
-    op = component + claims + claim + wire.text("report") + next_year + nonce
+    claims, claim, nonce = 4, 0, bytes(16)
+    next_year = int(time.time() + 365 * 86_400) * 1000
+    op = wire.component_op(claims, wire.variant(claim, b"report", next_year, nonce))
     with wire.RawConnection(address, "mallory") as client:
         assert b"ahead of the member's clock" in client.call(wire.run_request(wire.request(0, op)))
     assert node.once("report", time.time()) is not None

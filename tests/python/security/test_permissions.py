@@ -119,12 +119,9 @@ OPERATIONS: dict[str, dict[str, Callable[[tenure.Node], object]]] = {
         "transfer_leader": lambda c: c.admin.transfer_leader("nobody"),
         "remove_member": lambda c: c.admin.remove_member("nobody"),
         "join_token_create": lambda c: c.admin.join_token_create("new"),
-        "set_acl": lambda c: c.admin.set_acl(ACL),
-    },
-    # The client reads the routing table to explain why these are rejected.
-    "admin and read": {
         "groups.create": lambda c: c.groups.create("g", ["nobody"]),
         "servers.evacuate": lambda c: c.servers.evacuate("nobody"),
+        "set_acl": lambda c: c.admin.set_acl(ACL),
     },
     "read the ACL": {
         "acl": lambda c: c.admin.acl(),
@@ -161,15 +158,7 @@ def is_forbidden(call: Callable[[tenure.Node], object], client: tenure.Node) -> 
         ("auditor", {"read", "read everything", "read the ACL"}),
         (
             "ops",
-            {
-                "read",
-                "read everything",
-                "read the ACL",
-                "revoke",
-                "schedule",
-                "admin",
-                "admin and read",
-            },
+            {"read", "read everything", "read the ACL", "revoke", "schedule", "admin"},
         ),
     ],
 )

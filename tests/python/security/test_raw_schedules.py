@@ -4,23 +4,20 @@ from __future__ import annotations
 
 import pytest
 import rawwire as wire
-from rawwire import number, option, sequence, text
+from rawwire import variant
 
 
 def define_schedule(cron: str, zone: str) -> bytes:
     """Encodes the operation that defines a singleton schedule with one task."""
-
-    def zeros(count: int) -> bytes:
-        """Encodes fields that are each 0, false, empty, absent or the first variant."""
-        return bytes(count)
-
-    task = text("") + text("t") + zeros(10)
-    calendar = text(cron) + zeros(2) + text(zone) + zeros(2)
-    lease_ms, intensity = number(15_000), number(1000)
-    policies = zeros(11) + lease_ms + zeros(6) + intensity + zeros(5)
-    schedule = text("s") + calendar + option(number(0)) + sequence([task]) + policies
-    component, schedules, define = number(15), number(1), number(0)
-    return component + schedules + define + schedule + option(None) + number(0)
+    first = variant(0)
+    task = ["", "t", [], [0, 0, 0, 0], [], 0, False, 0, ""]
+    calendar = [cron, 0, 0, zone, first, first]
+    policies = [0, False, [], [], first, first, 0, first, 0, {}, 0]
+    lease_ms, intensity = 15_000, 1000
+    runs = [lease_ms, 0, 0, None, {}, 0, first, [intensity, 0], []]
+    schedule = ["s", *calendar, first, [task], *policies, *runs, False, "", {}]
+    schedules, define = 1, 0
+    return wire.component_op(schedules, variant(define, schedule, None, 0))
 
 
 @pytest.mark.suite("integration")
