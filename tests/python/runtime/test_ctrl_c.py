@@ -163,12 +163,18 @@ class Host:
     def promote(self, group, epoch):
         self.end = Position(epoch, 0)
 
+def wait_until(condition):
+    deadline = time.monotonic() + 600
+    while not condition():
+        assert time.monotonic() < deadline, condition
+        time.sleep(0.01)
+
 with tenure.Node(node_id="a", gate_refresh_window=10.0, **LONG_TIMEOUTS) as node:
     replica, shards = node.replica("g", Host()), node.shards()
     replica.start()
-    while not node.servers.list(): time.sleep(0.01)
+    wait_until(node.servers.list)
     node.groups.create("g", ["a"], size=2, min_in_sync=2, lease_ttl=600)
-    while not replica.check(): time.sleep(0.01)
+    wait_until(replica.check)
     permit = replica.write()
     interrupted(lambda: permit.finish_at(1, timeout=600))
     interrupted(lambda: shards.wait_routing(1 << 60))
