@@ -8,7 +8,7 @@
 use std::sync::Mutex;
 
 use crate::base::tagged::Tagged;
-use crate::base::{FeatureLevel, Key, Result, SessionId, Token};
+use crate::base::{FeatureLevel, Key, LedgerTime, Result, SessionId, Token};
 
 use super::acl::{Acl, Caller, ClientUsage};
 use super::history::HistoryEvent;
@@ -222,6 +222,15 @@ pub trait LedgerAccess {
 
     /// Allocates the next fencing token.
     fn next_token(&self) -> Token;
+
+    /// Returns the highest fencing token that has been issued or skipped.
+    fn last_issued_token(&self) -> Token;
+
+    /// Makes all further fencing tokens higher than `last`.
+    fn skip_tokens(&self, last: Token);
+
+    /// Returns when a session was opened or last renewed; `None` if it has terminated.
+    fn session_renewed_at(&self, session: SessionId) -> Option<LedgerTime>;
 
     /// Returns the lower bounds that the last forced recovery set for fencing tokens and job ticks.
     fn floors(&self) -> RecoveryFloors;

@@ -126,6 +126,10 @@ impl CommonState {
         self.counter.0.load(Relaxed)
     }
 
+    pub(crate) fn raise_last_token(&self, last: u64) {
+        self.counter.0.fetch_max(last, Relaxed);
+    }
+
     pub(crate) fn set_last_token(&self, last: u64) {
         self.counter.0.store(last, Relaxed);
     }

@@ -4,7 +4,7 @@
 use std::sync::Mutex;
 
 use crate::base::sync::lock;
-use crate::base::{Key, SessionId, Token};
+use crate::base::{Key, LedgerTime, SessionId, Token};
 
 use super::super::acl::{Acl, Caller, ClientUsage};
 use super::super::component::{
@@ -20,6 +20,7 @@ use super::super::rejection::Rejection;
 use super::super::schedules::OrchestratorState;
 use super::all_stripes::{AllStripes, StripeSet};
 use super::common::{CommonState, OpContext};
+use super::session::SessionLiveness;
 
 impl LedgerAccess for CommonState {
     fn params(&self) -> &Params {
@@ -36,6 +37,21 @@ impl LedgerAccess for CommonState {
 
     fn next_token(&self) -> Token {
         Token(self.allocate_tokens(1))
+    }
+
+    fn last_issued_token(&self) -> Token {
+        Token(self.last_token())
+    }
+
+    fn skip_tokens(&self, last: Token) {
+        self.raise_last_token(last.0);
+    }
+
+    fn session_renewed_at(&self, session: SessionId) -> Option<LedgerTime> {
+        match self.sessions.find(session)?.liveness() {
+            SessionLiveness::Renewed(at) => Some(LedgerTime::from_millis(at)),
+            _ => None,
+        }
     }
 
     fn floors(&self) -> RecoveryFloors {

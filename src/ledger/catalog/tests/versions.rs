@@ -33,6 +33,13 @@ impl LedgerAccess for StubLedger {
     fn next_token(&self) -> Token {
         Token(0)
     }
+    fn last_issued_token(&self) -> Token {
+        Token(0)
+    }
+    fn skip_tokens(&self, _: Token) {}
+    fn session_renewed_at(&self, _: SessionId) -> Option<crate::base::LedgerTime> {
+        None
+    }
     fn floors(&self) -> RecoveryFloors {
         RecoveryFloors::default()
     }
