@@ -75,12 +75,17 @@ TENURE_GATE_INLINE int tenure_group_reject(tenure_group_permit *permit, int reas
   return reason;
 }
 
-/* Returns whether the write waits for no replica. The mode is tied to an epoch, because a group can
-   be dropped and created again with another mode. */
-TENURE_GATE_INLINE int tenure_group_is_async(const tenure_group_permit *permit) {
+/* Returns whether the write waits for no replica, and if so, tells the group that a client has
+   written. The mode is tied to an epoch, because a group can be dropped and created again with
+   another mode. */
+TENURE_GATE_INLINE int tenure_group_record_async(const tenure_group_permit *permit) {
   const tenure_gate_permit *const lease = &permit->private_lease;
-  return lease->mode != TENURE_CELL_MODE_WIPED &&
-         __atomic_load_n(&lease->cell->async_epoch, __ATOMIC_ACQUIRE) == lease->epoch;
+  if (lease->mode == TENURE_CELL_MODE_WIPED ||
+      __atomic_load_n(&lease->cell->async_epoch, __ATOMIC_ACQUIRE) != lease->epoch)
+    return 0;
+  if (TENURE_GATE_UNLIKELY(__atomic_load_n(&lease->cell->awaits_write, __ATOMIC_RELAXED)))
+    __atomic_store_n((uint32_t *)(uintptr_t)&lease->cell->awaits_write, 0, __ATOMIC_RELEASE);
+  return 1;
 }
 
 /**
@@ -114,9 +119,11 @@ TENURE_GATE_INLINE bool tenure_group_may_commit(const tenure_group_permit *permi
 }
 
 /**
- * Ends a write that is in the local log and, in a durable group, on disk. In `sync` mode, blocks
- * until all in-sync replicas have confirmed the write. Event and log callbacks must not block, so
- * there a `sync` write is uncertain; use tenure_group_finish_at_async() instead.
+ * Ends a write that is in the local log and, in an `fsync` group, on disk. In `sync` mode, blocks
+ * until all in-sync replicas have confirmed the write. In `async` mode, blocks only if the write
+ * would exceed the loss bound, until the lagging replicas have left the in-sync set. Event and log
+ * callbacks must not block, so there such a write is uncertain; use tenure_group_finish_at_async()
+ * instead.
  *
  * @param permit The permit.
  * @param offset End of the write in the local log, or any later offset.
@@ -126,7 +133,7 @@ TENURE_GATE_INLINE bool tenure_group_may_commit(const tenure_group_permit *permi
  */
 TENURE_GATE_INLINE int tenure_group_finish_at(tenure_group_permit *permit, uint64_t offset,
                                               uint64_t timeout_ms) {
-  if (tenure_group_is_async(permit)) return tenure_gate_finish(&permit->private_lease);
+  if (tenure_group_record_async(permit)) return tenure_gate_finish(&permit->private_lease);
   return tenure_group_finish_at_slow_v2(permit, offset, timeout_ms);
 }
 
@@ -143,7 +150,7 @@ TENURE_GATE_INLINE int tenure_group_finish_at(tenure_group_permit *permit, uint6
 TENURE_GATE_INLINE void tenure_group_finish_at_async(tenure_group_permit *permit, uint64_t offset,
                                                      uint64_t timeout_ms, tenure_write_fn done,
                                                      void *user) {
-  if (done && tenure_group_is_async(permit))
+  if (done && tenure_group_record_async(permit))
     done(user, tenure_gate_finish(&permit->private_lease));
   else
     tenure_group_finish_at_async_slow_v2(permit, offset, timeout_ms, done, user);

@@ -70,14 +70,14 @@ class GroupPermit {
   /// @param timeout Maximum wait, after which the verdict is Verdict::Uncertain.
   [[nodiscard]] Verdict finish_at(uint64_t offset, milliseconds timeout) noexcept {
     if (!end()) return Verdict::Uncertain;
-    if (tenure_group_is_async(&raw_)) return lease_verdict();
+    if (tenure_group_record_async(&raw_)) return lease_verdict();
     return static_cast<Verdict>(tenure_group_finish_at_slow_v2(&raw_, offset, detail::ms(timeout)));
   }
   /// Like finish_at(), but returns at once. Calls `done(Verdict)` exactly once, possibly before
   /// this function returns. See #tenure_write_fn.
   template <class F>
   void finish_at_async(uint64_t offset, milliseconds timeout, F done) {
-    if (!*this || tenure_group_is_async(&raw_)) {
+    if (!*this || tenure_group_record_async(&raw_)) {
       const Verdict verdict = end() ? lease_verdict() : Verdict::Uncertain;
       return detail::run_detached([&] { done(verdict); });
     }

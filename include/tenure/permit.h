@@ -100,6 +100,7 @@ typedef struct tenure_gate_cell {
   uint64_t injected;
   uint64_t epoch_seen;
   uint32_t shared_slots;
+  uint32_t awaits_write;
   uint64_t async_epoch;
 } tenure_gate_cell;
 

@@ -238,6 +238,8 @@ pub struct GateCell<P: Platform = NativePlatform> {
     pub epoch_seen: P::U64,
     /// Number of slots of a [`super::SharedGate`], or 0 in a process's own cell.
     pub shared_slots: P::U32,
+    /// A replica group sets this to 1, and the next write that finishes without waiting clears it.
+    pub awaits_write: P::U32,
     /// The epoch in which this node is the primary of an `async` group, or 0.
     pub async_epoch: P::U64,
     /// Rejected writes, indexed by [`DenialReason`].
@@ -310,6 +312,7 @@ impl<P: Platform> GateCell<P> {
             injected: P::U64::new(0),
             epoch_seen: P::U64::new(0),
             shared_slots: P::U32::new(0),
+            awaits_write: P::U32::new(0),
             async_epoch: P::U64::new(0),
             rejected: std::array::from_fn(|_| P::U64::new(0)),
             passed: P::U64::new(0),

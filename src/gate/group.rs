@@ -4,7 +4,7 @@
 //! have the write too. A group therefore never hands out the [`GateRef`] and [`Permit`] that these
 //! types wrap.
 
-use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::{Arc, Weak, mpsc};
 use std::time::Duration;
 
@@ -35,7 +35,17 @@ impl GateRef {
         self.fields().async_epoch.store(epoch.map_or(0, |epoch| epoch.0), Release);
     }
 
-    /// Sets where the writes of all other epochs wait. Only the first call has an effect.
+    /// Returns whether a write may have finished without waiting since the last call.
+    pub(crate) fn take_written(self) -> bool {
+        self.fields().awaits_write.swap(1, AcqRel) == 0
+    }
+
+    /// Returns the number of writes that have ended with [`GroupPermit::storage_failed`].
+    pub(crate) fn storage_failures(self) -> u64 {
+        self.fields().storage_failures.load(Relaxed)
+    }
+
+    /// Sets where the writes that must wait for replicas go. Only the first call has an effect.
     pub(crate) fn set_waiter(self, waiter: Weak<dyn ReplicaWaiter>) {
         if let Some(slot) = region::waiter(self) {
             slot.get_or_init(|| waiter);
@@ -129,15 +139,17 @@ impl GroupPermit {
         self.0.precommit() == Verdict::Held
     }
 
-    /// Finishes a write that ends at `offset` in the local log. In a durable group, the host must
+    /// Finishes a write that ends at `offset` in the local log. In an `fsync` group, the host must
     /// have persisted the write locally. In `sync` mode, waits until every in-sync replica has
-    /// confirmed the write. In `async` mode, the call does not block, lock or allocate.
+    /// confirmed the write. In `async` mode, the call does not block, lock or allocate, unless the
+    /// write would exceed the loss bound. It then waits until the lagging replicas have left the
+    /// in-sync set.
     ///
     /// Acknowledge the write only if the result is [`Verdict::Held`]. The result is `Uncertain` if
     /// `timeout` expires or the lease is lost.
     #[inline]
     pub fn finish_at(self, offset: u64, timeout: Duration) -> Verdict {
-        if self.is_async() {
+        if self.record_async() {
             return self.0.finish();
         }
         wait_for_verdict(timeout, |done| self.submit(offset, timeout, done))
@@ -153,7 +165,7 @@ impl GroupPermit {
         timeout: Duration,
         done: impl FnOnce(Verdict) + Send + 'static,
     ) {
-        if self.is_async() {
+        if self.record_async() {
             done(self.0.finish());
         } else {
             self.submit(offset, timeout, Box::new(done));
@@ -164,16 +176,27 @@ impl GroupPermit {
     pub fn nothing_written(self) {}
 
     /// Releases the permit of a write that the host's storage could not complete. The gate counts
-    /// and logs the failure. The write must not be acknowledged.
+    /// and logs the failure. The write must not be acknowledged. A primary whose writes all fail
+    /// for `failure_timeout` is replaced.
     pub fn storage_failed(self) {
         if let Some(gate) = self.0.gate() {
             gate.fields().storage_failures.fetch_add(1, Relaxed);
         }
     }
 
+    /// Returns whether the write waits for no replica, and if so, tells the group about the write.
     #[inline]
-    fn is_async(&self) -> bool {
-        self.0.gate().is_some_and(|gate| gate.fields().async_epoch.load(Acquire) == self.epoch())
+    fn record_async(&self) -> bool {
+        let Some(gate) = self.0.gate() else { return false };
+        let cell = gate.fields();
+        if cell.async_epoch.load(Acquire) != self.epoch() {
+            return false;
+        }
+        // Only the first write after each poll stores, so the writers keep sharing the cache line.
+        if cell.awaits_write.load(Relaxed) != 0 {
+            cell.awaits_write.store(0, Release);
+        }
+        true
     }
 
     fn submit(self, offset: u64, timeout: Duration, done: WriteCallback) {

@@ -83,5 +83,6 @@ pub use route::{
 };
 pub use shared::{SHARED_SLOTS_MAX, SharedGate};
 pub use slow_path::{check_slow, enter_slow, finish_slow, leave_slow, precommit_slow};
+pub(crate) use stats::PermitSnapshot;
 pub use stats::{GatePhase, GateStatus};
 pub use threads::thread_index;

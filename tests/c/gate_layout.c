@@ -30,6 +30,7 @@ int main(void) {
   FIELD(cell, lease_end);
   FIELD(cell, injected);
   FIELD(cell, epoch_seen);
+  FIELD(cell, awaits_write);
   FIELD(cell, async_epoch);
   FIELD(counters, entered);
   FIELD(counters, left);

@@ -73,7 +73,7 @@ fn header_layout_matches_the_library() {
     fields!("window", DeadlineWindow: soft hard limit last);
     fields!("cell", GateCell: mode layout epoch boottime clock phase drain tsc kind
         needs_memory_fence reason);
-    fields!("cell", GateCell: idle lease_end injected epoch_seen async_epoch);
+    fields!("cell", GateCell: idle lease_end injected epoch_seen awaits_write async_epoch);
     fields!("counters", PermitCounters: entered left left_remote closest);
     fields!("permit", RawPermit: epoch slot mode);
     fields!("routes", RouteCells: layout shards words gates);
