@@ -58,6 +58,13 @@ groups:
         annotations:
           summary: "Group {{ $labels.subject }} has no primary"
           runbook_url: *runbook_url
+      - alert: TenureGroupPrimaryFailing
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_primary_failing"})
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "The primary of group {{ $labels.subject }} cannot serve"
+          runbook_url: *runbook_url
       - alert: TenureGroupBelowMinInSync
         expr: max by (job, id, node, subject) (tenure_alert_active{id="group_below_min_in_sync"})
         for: 30s
@@ -105,12 +112,32 @@ groups:
         annotations:
           summary: "The cluster cannot tolerate a member failure"
           runbook_url: *runbook_url
+      - alert: TenureGroupUnboundedLoss
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_unbounded_loss"})
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.subject }} may have lost acknowledged writes"
+          runbook_url: *runbook_url
       - alert: TenureGroupUnderReplicated
         expr: max by (job, id, node, subject) (tenure_alert_active{id="group_under_replicated"})
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Group {{ $labels.subject }} is under-replicated"
+          runbook_url: *runbook_url
+      - alert: TenureGroupReplicaDegraded
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_replica_degraded"})
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.subject }} has a degraded replica"
+          runbook_url: *runbook_url
+      - alert: TenureGroupPaused
+        expr: max by (job, id, node, subject) (tenure_alert_active{id="group_paused"})
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.subject }} is paused"
           runbook_url: *runbook_url
       - alert: TenureCallbackFailing
         expr: max by (job, id, node, subject) (tenure_alert_active{id="callback_failing"})

@@ -37,7 +37,7 @@ __attribute__((noinline)) uint64_t routed(const tenure_routes *routes, uint32_t 
     tenure_route_permit permit;
     keep(tenure_route_enter(routes, draw(shards), &permit));
     asm volatile("" ::: "memory");
-    keep(tenure_group_finish_at(&permit.group, i, 0));
+    keep(tenure_group_finish_at(&permit.group, i, 5000));
   }
   return now_ns(CLOCK_MONOTONIC_RAW) - start;
 }

@@ -30,6 +30,7 @@ pub fn run() {
             session: Some(SessionId(u64::from(node) + 1)),
             spec: NodeSpec {
                 weight: 1_000,
+                priority: 1,
                 modes: ReplicationMode::ALL.to_vec(),
                 session_ttl: std::time::Duration::MAX,
                 ..NodeSpec::default()
@@ -45,7 +46,7 @@ pub fn run() {
                 node: format!("n{node}"),
                 session: Some(SessionId(u64::from(node) + 1)),
                 in_sync: true,
-                unproven_rev: None,
+                ..GroupReplica::default()
             }
         };
         table.put(RouteRow::Group(GroupRow {

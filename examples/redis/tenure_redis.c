@@ -32,6 +32,8 @@
 // rejects writes and serves no replicas, whereas REPLICAOF NO ONE would make it a primary.
 #define DETACHED "127.0.0.1:0"
 #define PAUSE_MS "86400000"
+// A write waits only while Tenure removes a lagging replica from the in-sync set.
+#define FINISH_TIMEOUT_MS 5000
 #define CLOSE_TIMEOUT_MS 10000
 
 static tenure_node node;
@@ -84,7 +86,8 @@ static void release_permit(RedisModuleCtx* ctx) {
   is_disconnected = false;  // Clients may have connected since.
   // Reading the offset in every iteration would be too slow, so pass an upper bound. No replica
   // ever confirms it, so this could not acknowledge an unreplicated write even in a `sync` group.
-  if (has_permit && tenure_group_finish_at(&permit, UINT64_MAX, 0) != TENURE_VERDICT_HELD)
+  if (has_permit &&
+      tenure_group_finish_at(&permit, UINT64_MAX, FINISH_TIMEOUT_MS) != TENURE_VERDICT_HELD)
     disconnect_all(ctx);
   has_permit = false;
 }
@@ -262,6 +265,8 @@ static void on_info(RedisModuleInfoCtx* info, int is_crash_report) {
 }
 
 // Redis has already waited for its replicas, so closing the replica switches over without loss.
+// Closing also calls `follow` and `position`, which cannot wait for this thread, so the final
+// position is read first.
 static void on_shutdown(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t phase, void* data) {
   release_permit(ctx);
   pthread_mutex_lock(&shared.mutex);
@@ -269,7 +274,9 @@ static void on_shutdown(RedisModuleCtx* ctx, RedisModuleEvent event, uint64_t ph
   shared.is_stopping = true;
   pthread_cond_broadcast(&shared.changed);
   pthread_mutex_unlock(&shared.mutex);
-  tenure_replica_close(replica, CLOSE_TIMEOUT_MS, NULL);
+  tenure_error err;
+  if (tenure_replica_close(replica, CLOSE_TIMEOUT_MS, &err) != TENURE_OK)
+    RedisModule_Log(ctx, "warning", "cannot leave the group cleanly: %s", err.message);
   tenure_node_close(node, CLOSE_TIMEOUT_MS, NULL);
 }
 

@@ -8,6 +8,9 @@
  * #TENURE_ERR_INVALID_ARGUMENT. After a forced recovery, changes fail with #TENURE_ERR_UNSAFE
  * until tenure_shards_confirm().
  *
+ * A call that would discard a better copy of the data fails with #TENURE_ERR_UNSAFE, and its
+ * message shows what would be lost. Pass TENURE_GROUPS_FORCE to accept that loss.
+ *
  * To omit an optional string, pass `{NULL, 0}`. Any other empty string is rejected, so that a name
  * that is empty by mistake cannot change the meaning of a call.
  *
@@ -19,6 +22,11 @@
 #include "node.h"
 
 /**
+ * Executes a command even if it discards a better copy of the data.
+ */
+#define TENURE_GROUPS_FORCE 1
+
+/**
  * Definition of a new group.
  */
 typedef struct tenure_group_spec {
@@ -27,9 +35,9 @@ typedef struct tenure_group_spec {
    */
   uint32_t struct_size;
   /**
-   * Must be 0.
+   * 0 or TENURE_GROUPS_FORCE.
    */
-  uint32_t reserved0;
+  uint32_t flags;
   /**
    * Group name, with the same syntax as a node ID.
    */
@@ -75,8 +83,8 @@ extern "C" {
  * @return #TENURE_ERR_MISUSE if the group exists, unless the call repeats the one that created it
  *   and the group still matches it; #TENURE_ERR_INVALID_ARGUMENT if a server has not registered
  *   yet (see tenure_replica_start()), or does not support the mode or the lease TTL;
- *   #TENURE_ERR_UNSAFE if a server is out of service, or the shards have an owner. Otherwise
- *   #TENURE_OK or a common error.
+ *   #TENURE_ERR_UNSAFE if a server is out of service, if the shards have an owner, or if another
+ *   replica has a better copy than `primary`. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_groups_create(tenure_node node,
@@ -106,12 +114,13 @@ int32_t tenure_groups_alter(tenure_node node,
  *
  * @param node Node handle.
  * @param group Group name.
+ * @param flags 0 or TENURE_GROUPS_FORCE.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_UNSAFE if the group has shards or a migration. Otherwise #TENURE_OK or a
- *   common error.
+ * @return #TENURE_ERR_UNSAFE if the group has shards or a migration or, unless forced, a primary.
+ *   Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
-int32_t tenure_groups_drop(tenure_node node, tenure_bytes group, tenure_error *err);
+int32_t tenure_groups_drop(tenure_node node, tenure_bytes group, uint32_t flags, tenure_error *err);
 
 /**
  * Starts adding a replica. The server's data is replaced with the primary's.
@@ -120,18 +129,20 @@ int32_t tenure_groups_drop(tenure_node node, tenure_bytes group, tenure_error *e
  * @param group Group name.
  * @param server Node ID of the server.
  * @param replaces Node ID of a replica to remove once the new one is in sync, or `{NULL, 0}`.
+ * @param flags 0 or TENURE_GROUPS_FORCE.
  * @param out_migration Receives the migration ID for tenure_groups_wait(), or 0 if the change has
  *   already been made. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_UNSAFE if the server is out of service, or the group has never had a
- *   primary; #TENURE_ERR_BUSY if another migration conflicts, with its ID in `err->token`.
- *   Otherwise #TENURE_OK or a common error.
+ * @return #TENURE_ERR_UNSAFE if the server is out of service, if the group has never had a primary
+ *   or, unless forced, if the server has another group's log; #TENURE_ERR_BUSY if another
+ *   migration conflicts, with its ID in `err->token`. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_groups_add(tenure_node node,
                           tenure_bytes group,
                           tenure_bytes server,
                           tenure_bytes replaces,
+                          uint32_t flags,
                           uint64_t *out_migration,
                           tenure_error *err);
 
@@ -177,11 +188,13 @@ int32_t tenure_groups_wait(tenure_node node,
  * @param node Node handle.
  * @param group Group name.
  * @param to Node ID of the successor, or `{NULL, 0}` for any in-sync replica.
+ * @param flags 0 or TENURE_GROUPS_FORCE.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param out_text Receives the new primary's node ID. Free it with tenure_free(). May be NULL.
  * @param out_len Receives the length of the node ID in bytes, without the NUL. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_UNSAFE if the group has no primary or the successor is not in sync;
+ * @return #TENURE_ERR_UNSAFE if the group has no primary, if the successor is not in sync or not
+ *   eligible or, unless forced, if another replica has a better copy than the first primary;
  *   #TENURE_ERR_CANCELLED if the successor did not catch up, in which case the primary keeps its
  *   lease; #TENURE_ERR_TIMEOUT. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
@@ -189,10 +202,62 @@ int32_t tenure_groups_wait(tenure_node node,
 int32_t tenure_groups_switchover(tenure_node node,
                                  tenure_bytes group,
                                  tenure_bytes to,
+                                 uint32_t flags,
                                  uint64_t timeout_ms,
                                  char **out_text,
                                  size_t *out_len,
                                  tenure_error *err);
+
+/**
+ * Deposes a group's primary without its cooperation, and waits until the group has a primary
+ * again. The election starts once the old primary's gate has provably closed. Writes can be lost
+ * as in an automatic failover, so prefer tenure_groups_switchover(). Also works in a paused group.
+ *
+ * @param node Node handle.
+ * @param group Group name.
+ * @param to Node ID of the preferred successor, or `{NULL, 0}`. Another replica is elected if it
+ *   turns out to have a further log.
+ * @param flags 0 or TENURE_GROUPS_FORCE.
+ * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+ * @param out_text Receives the new primary's node ID. Free it with tenure_free(). May be NULL.
+ * @param out_len Receives the length of the node ID in bytes, without the NUL. May be NULL.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_ERR_UNSAFE, unless forced, if no replica can take over within the mode's bound
+ *   on loss, or if another replica has a better copy than `to`; #TENURE_ERR_CANCELLED if the old
+ *   primary was elected again; #TENURE_ERR_TIMEOUT. Otherwise #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_groups_failover(tenure_node node,
+                               tenure_bytes group,
+                               tenure_bytes to,
+                               uint32_t flags,
+                               uint64_t timeout_ms,
+                               char **out_text,
+                               size_t *out_len,
+                               tenure_error *err);
+
+/**
+ * Suspends a group's automatic failover and repair until tenure_groups_resume(). The last primary
+ * may still be elected again, and switchovers still work. Idempotent.
+ *
+ * @param node Node handle.
+ * @param group Group name.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_groups_pause(tenure_node node, tenure_bytes group, tenure_error *err);
+
+/**
+ * Resumes a group's automatic failover and repair after tenure_groups_pause(). Idempotent.
+ *
+ * @param node Node handle.
+ * @param group Group name.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+ */
+int32_t tenure_groups_resume(tenure_node node, tenure_bytes group, tenure_error *err);
 
 /**
  * Elects a server's replica in a group whose election is blocked, and waits until the group has a
@@ -201,19 +266,21 @@ int32_t tenure_groups_switchover(tenure_node node,
  *
  * @param node Node handle.
  * @param group Group name.
- * @param server Node ID of the server.
+ * @param server Node ID of the server, or `{NULL, 0}` for the furthest running replica.
+ * @param flags 0 or TENURE_GROUPS_FORCE.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param out_text Receives the new primary's node ID. Free it with tenure_free(). May be NULL.
  * @param out_len Receives the length of the node ID in bytes, without the NUL. May be NULL.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_UNSAFE if the group has a primary or can elect one safely;
- *   #TENURE_ERR_TIMEOUT, after which the choice stays in effect. Otherwise #TENURE_OK or a common
- *   error.
+ * @return #TENURE_ERR_UNSAFE if the group has a primary or can elect one safely or, unless forced,
+ *   if another replica has a better copy; #TENURE_ERR_TIMEOUT, after which the choice stays in
+ *   effect. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_groups_accept_loss(tenure_node node,
                                   tenure_bytes group,
                                   tenure_bytes server,
+                                  uint32_t flags,
                                   uint64_t timeout_ms,
                                   char **out_text,
                                   size_t *out_len,

@@ -21,6 +21,7 @@ struct GroupOptions {
   std::optional<std::string> primary{};  ///< The replica whose data is kept.
   std::optional<std::string> shards{};   ///< Unassigned shards, such as `0-4095,5000`.
   Settings settings{};                   ///< Group settings.
+  bool force = false;                    ///< Accepts a `primary` that lacks the best copy.
 };
 
 namespace detail {
@@ -47,6 +48,9 @@ Result<std::optional<uint64_t>> get_nonzero(F function, const Args&... args) {
 
 /// The operations of `tenure group`, from Node::groups(). All of them block. This object does not
 /// own the node.
+///
+/// A call that would discard a better copy of the data fails with Status::Unsafe, and its message
+/// shows what would be lost. Pass `force` to accept that loss.
 class Groups {
  public:
   /// Creates a group from servers that are running. Does not wait for its first primary.
@@ -55,6 +59,7 @@ class Groups {
     const auto nodes = detail::strings_to_c(replicas);
     const auto pairs = detail::pairs_to_c(options.settings);
     tenure_group_spec spec = TENURE_GROUP_SPEC_INIT;
+    spec.flags = flags(options.force);
     spec.name = detail::bytes(name);
     spec.replicas = nodes.data();
     spec.replica_count = nodes.size();
@@ -69,16 +74,18 @@ class Groups {
     const auto pairs = detail::pairs_to_c(settings);
     return detail::call(tenure_groups_alter, node_, group, pairs.data(), pairs.size());
   }
-  /// Deletes a group. Shard hosts delete its data; replica hosts keep theirs.
-  Result<void> drop(std::string_view group) const {
-    return detail::call(tenure_groups_drop, node_, group);
+  /// Deletes a group. Shard hosts delete its data; replica hosts keep theirs. A group that has a
+  /// primary needs `force`.
+  Result<void> drop(std::string_view group, bool force = false) const {
+    return detail::call(tenure_groups_drop, node_, group, flags(force));
   }
   /// Starts adding a replica on `server`, whose data is replaced with the primary's. `replaces` is
   /// removed once the new replica is in sync. Returns the ID of the migration for wait(), or
   /// std::nullopt if the change has already been made.
   Result<std::optional<uint64_t>> add(std::string_view group, std::string_view server,
-                                      std::optional<std::string_view> replaces = {}) const {
-    return detail::get_nonzero(tenure_groups_add, node_, group, server, replaces);
+                                      std::optional<std::string_view> replaces = {},
+                                      bool force = false) const {
+    return detail::get_nonzero(tenure_groups_add, node_, group, server, replaces, flags(force));
   }
   /// Starts removing the replica on `server`. The result is that of add().
   Result<std::optional<uint64_t>> remove(std::string_view group, std::string_view server) const {
@@ -91,13 +98,28 @@ class Groups {
   }
   /// Switches a group over to `to`, or to any in-sync replica. Returns the new primary.
   Result<std::string> switchover(std::string_view group, std::optional<std::string_view> to,
-                                 milliseconds timeout) const {
-    return detail::get_text(tenure_groups_switchover, node_, group, to, timeout);
+                                 milliseconds timeout, bool force = false) const {
+    return detail::get_text(tenure_groups_switchover, node_, group, to, flags(force), timeout);
   }
-  /// Ends a blocked election, and loses the writes that `server` lacks. Returns the new primary.
-  Result<std::string> accept_loss(std::string_view group, std::string_view server,
-                                  milliseconds timeout) const {
-    return detail::get_text(tenure_groups_accept_loss, node_, group, server, timeout);
+  /// Deposes a group's primary without its cooperation. Returns the new primary, which is not `to`
+  /// if another replica turns out to have a further log. See tenure_groups_failover().
+  Result<std::string> failover(std::string_view group, std::optional<std::string_view> to,
+                               milliseconds timeout, bool force = false) const {
+    return detail::get_text(tenure_groups_failover, node_, group, to, flags(force), timeout);
+  }
+  /// Suspends a group's automatic failover and repair. See tenure_groups_pause().
+  Result<void> pause(std::string_view group) const {
+    return detail::call(tenure_groups_pause, node_, group);
+  }
+  /// Resumes a group's automatic failover and repair.
+  Result<void> resume(std::string_view group) const {
+    return detail::call(tenure_groups_resume, node_, group);
+  }
+  /// Ends a blocked election in favor of `server`, or of the furthest running replica, and loses
+  /// the writes that it lacks. Returns the new primary.
+  Result<std::string> accept_loss(std::string_view group, std::optional<std::string_view> server,
+                                  milliseconds timeout, bool force = false) const {
+    return detail::get_text(tenure_groups_accept_loss, node_, group, server, flags(force), timeout);
   }
   /// Reports a group's status as JSON.
   Result<std::string> status(std::string_view group) const {
@@ -109,6 +131,7 @@ class Groups {
  private:
   friend class Node;
   explicit Groups(tenure_node node) noexcept : node_(node) {}
+  static uint32_t flags(bool force) noexcept { return force ? TENURE_GROUPS_FORCE : 0; }
   tenure_node node_;
 };
 

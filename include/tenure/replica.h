@@ -150,10 +150,10 @@ typedef struct tenure_position {
  * between replicas. Store the epoch where clients cannot delete it, and replicate it with the log.
  *
  * The position must cover every write that has been acknowledged or confirmed by this replica. In
- * a durable group, the position must cover only what has been persisted. The callback runs four
- * times a second by default, and much more often during a switchover. Return an error if the
- * storage cannot serve requests. A primary steps down once this callback has kept failing for one
- * lease TTL.
+ * a group whose `persistence` is `fsync`, the position must cover only what has been persisted.
+ * The callback runs four times a second by default, and much more often during a switchover.
+ * Return an error if the storage cannot serve requests. A primary is replaced once this callback
+ * has kept failing, or has not returned, for the group's `failure_timeout_ms`.
  */
 typedef int32_t (*tenure_position_fn)(void *user,
                                       tenure_bytes group,
@@ -268,7 +268,8 @@ typedef struct tenure_replica_host {
 
 /**
  * Options of a replica. Durations are in ms. What all servers must agree on is a setting of the
- * group; see #tenure_group_spec.
+ * group; see #tenure_group_spec. Start from #TENURE_REPLICA_OPTS_INIT: a zeroed struct is
+ * rejected.
  */
 typedef struct tenure_replica_opts {
   /**
@@ -276,9 +277,10 @@ typedef struct tenure_replica_opts {
    */
   uint32_t struct_size;
   /**
-   * Must be 0.
+   * Among equally good candidates, the highest priority wins an election. A server with priority
+   * 0 is never elected, and is never the target of a switchover. Default: 100.
    */
-  uint32_t reserved0;
+  uint32_t priority;
   /**
    * Address at which clients and other replicas reach this host.
    */
@@ -508,17 +510,60 @@ int32_t tenure_replica_resign(struct tenure_replica replica,
                               tenure_error *err);
 
 /**
+ * Reports that this server cannot serve, for example because its disk is full. It is not elected
+ * until tenure_replica_report_healthy(). If it is the primary, it is replaced after the group's
+ * `failure_timeout_ms`. May be called before tenure_replica_start().
+ *
+ * @param replica Replica handle.
+ * @param reason Nonempty UTF-8 text for the status. It is copied, and truncated if it is long.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_replica_report_unhealthy(struct tenure_replica replica,
+                                        tenure_bytes reason,
+                                        tenure_error *err);
+
+/**
+ * Withdraws tenure_replica_report_unhealthy(). Idempotent.
+ *
+ * @param replica Replica handle.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_replica_report_healthy(struct tenure_replica replica, tenure_error *err);
+
+/**
+ * Reports the state of the replication link to the primary of the latest `follow`. A primary that
+ * its replicas cannot reach is replaced after the group's `failure_timeout_ms`. Each `follow` and
+ * `promote` resets the report. Repeating a report is cheap.
+ *
+ * @param replica Replica handle.
+ * @param is_up Whether the link works. A full resynchronization in progress counts as up.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_replica_report_link(struct tenure_replica replica, bool is_up, tenure_error *err);
+
+/**
  * Closes the replica gracefully. Idempotent.
  *
- * If this replica is the primary, it first switches over to a replica that has caught up. If no
- * replica has caught up, the primary records its final position in the ledger, so that a replica
- * that lacks the primary's last writes cannot be elected. Keep sending the log to replicas until
- * this call returns. No callback starts afterwards.
+ * A primary drains its gate, and switches over to a replica that has caught up. It also records
+ * the position of its last write in the ledger, so that a replica that lacks the write cannot be
+ * elected. Every replica then detaches and records its final position, so that a restart at that
+ * position does not count as a crash.
+ *
+ * The host's callbacks run during this call, so do not hold a lock that they need. Keep sending
+ * the log to replicas until `follow` detaches the host. No callback starts after the call returns.
  *
  * @param replica Replica handle.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
+ * @return #TENURE_ERR_TIMEOUT if this was the primary of an `async` group, and it could neither
+ *   hand its last writes over nor record their position. A failover may then lose them. The
+ *   replica is closed all the same. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_replica_close(struct tenure_replica replica, uint64_t timeout_ms, tenure_error *err);
@@ -562,7 +607,7 @@ int32_t tenure_replica_confirmed(struct tenure_replica replica,
 
 /** The defaults of #tenure_replica_opts. */
 #define TENURE_REPLICA_OPTS_INIT \
-  {sizeof(tenure_replica_opts), 0, {NULL, 0}, NULL, 0, 10000, 30000}
+  {sizeof(tenure_replica_opts), 100, {NULL, 0}, NULL, 0, 10000, 30000}
 
 /** The defaults of #tenure_replica_host. */
 #define TENURE_REPLICA_HOST_INIT \

@@ -203,6 +203,17 @@ class Replica {
     tenure_replica_confirmed(get(), replica_id, detail::position_to_c(position), nullptr);
   }
 
+  /// Reports that this server cannot serve. Never blocks. See tenure_replica_report_unhealthy().
+  Result<void> report_unhealthy(std::string_view reason) const {
+    return detail::call(tenure_replica_report_unhealthy, get(), reason);
+  }
+  /// Withdraws report_unhealthy(). Never blocks.
+  Result<void> report_healthy() const { return detail::call(tenure_replica_report_healthy, get()); }
+  /// Reports whether the link to the primary works. Never blocks. See tenure_replica_report_link().
+  Result<void> report_link(bool is_up) const {
+    return detail::call(tenure_replica_report_link, get(), is_up);
+  }
+
   /// Returns the primary, if one is known. The result may be stale: use it only to redirect
   /// clients.
   Result<std::optional<Location>> primary() const {
@@ -225,6 +236,10 @@ class Replica {
   }
   /// Shuts this replica down gracefully. A primary switches over first, and its successor must
   /// catch up, so keep sending the log to replicas until this call returns.
+  ///
+  /// The host's callbacks run during the call. Status::Timeout means that the replica is closed,
+  /// but that a failover may lose its last writes. The destructor cannot report this error. See
+  /// tenure_replica_close().
   Result<void> close(milliseconds timeout = default_close_timeout) {
     return detail::call(tenure_replica_close, get(), timeout);
   }

@@ -345,7 +345,8 @@ typedef struct tenure_shard_host {
 } tenure_shard_host;
 
 /**
- * Options of a node's shards. Durations are in ms.
+ * Options of a node's shards. Durations are in ms. Start from #TENURE_SHARDS_OPTS_INIT: a zeroed
+ * struct is rejected.
  */
 typedef struct tenure_shards_opts {
   /**
@@ -442,6 +443,14 @@ typedef struct tenure_shards_opts {
    * Weight of the fixed load that every shard adds, even an idle shard. Default: 0.1f.
    */
   float balance_weight_count;
+  /**
+   * See #tenure_replica_opts. Default: 100.
+   */
+  uint32_t priority;
+  /**
+   * Must be 0.
+   */
+  uint32_t reserved0;
 } tenure_shards_opts;
 
 /**
@@ -588,12 +597,51 @@ int32_t tenure_shards_open(tenure_node node,
 int32_t tenure_shards_start(struct tenure_shards shards, tenure_error *err);
 
 /**
+ * Like tenure_replica_report_unhealthy(), for all of this node's replicas.
+ *
+ * @param shards Shards handle.
+ * @param reason Nonempty UTF-8 text for the status. It is copied, and truncated if it is long.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_shards_report_unhealthy(struct tenure_shards shards,
+                                       tenure_bytes reason,
+                                       tenure_error *err);
+
+/**
+ * Withdraws tenure_shards_report_unhealthy(). Idempotent.
+ *
+ * @param shards Shards handle.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_shards_report_healthy(struct tenure_shards shards, tenure_error *err);
+
+/**
+ * Like tenure_replica_report_link(), for this node's replica of a group.
+ *
+ * @param shards Shards handle.
+ * @param group Group name.
+ * @param is_up Whether the link works. A full resynchronization in progress counts as up.
+ * @param err Receives error details. May be NULL.
+ * @return #TENURE_OK or a common error.
+ * @note Thread-safe and non-blocking. May be called from a callback.
+ */
+int32_t tenure_shards_report_link(struct tenure_shards shards,
+                                  tenure_bytes group,
+                                  bool is_up,
+                                  tenure_error *err);
+
+/**
  * Shuts down this node's replicas gracefully, like tenure_replica_close(). Idempotent.
  *
  * @param shards Shards handle.
  * @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_OK or a common error.
+ * @return #TENURE_ERR_TIMEOUT if the last writes of an `async` primary may be lost. The shards are
+ *   closed all the same. Otherwise #TENURE_OK or a common error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_shards_close(struct tenure_shards shards, uint64_t timeout_ms, tenure_error *err);
@@ -714,8 +762,9 @@ int32_t tenure_shards_migrate(struct tenure_shards shards,
  * @param shards Shards handle.
  * @param migration Migration ID.
  * @param err Receives error details. May be NULL.
- * @return #TENURE_ERR_MISUSE if the migration has cut over or completed. Otherwise #TENURE_OK or a
- *   common error.
+ * @return #TENURE_ERR_MISUSE if the migration has cut over or completed; #TENURE_ERR_UNSAFE if the
+ *   rollback would discard the best copy of a group's data. Otherwise #TENURE_OK or a common
+ *   error.
  * @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
  */
 int32_t tenure_shards_abort(struct tenure_shards shards, uint64_t migration, tenure_error *err);
@@ -1242,7 +1291,7 @@ int32_t tenure_shards_closed_time(struct tenure_shards shards,
   {sizeof(tenure_shards_opts), 1000, {NULL, 0}, NULL, 0, 200, 2000, \
    3600000, 30000, 10000, 30000, 0.2, 0.1, 1, \
    0, 2, 4, 10, 0.8f, 0.3f, 0.3f, \
-   0.3f, 0.1f}
+   0.3f, 0.1f, 100, 0}
 
 /** The defaults of #tenure_shard_host. */
 #define TENURE_SHARD_HOST_INIT \

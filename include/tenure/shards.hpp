@@ -357,6 +357,17 @@ class Shards {
   }
   /// @}
 
+  /// Like Replica::report_unhealthy(), for all of this node's replicas.
+  Result<void> report_unhealthy(std::string_view reason) const {
+    return detail::call(tenure_shards_report_unhealthy, get(), reason);
+  }
+  /// Withdraws report_unhealthy().
+  Result<void> report_healthy() const { return detail::call(tenure_shards_report_healthy, get()); }
+  /// See Replica::report_link().
+  Result<void> report_link(std::string_view group, bool is_up) const {
+    return detail::call(tenure_shards_report_link, get(), group, is_up);
+  }
+
   /// Like Groups::switchover(), but only the group's primary can call it. It needs no `admin`
   /// permission.
   Result<std::string> resign(std::string_view group, std::optional<std::string_view> to,
@@ -458,7 +469,8 @@ class Shards {
   }
 
   /// Shuts this node's replicas down gracefully. Primaries switch over first, and their successors
-  /// must catch up, so keep sending the log to replicas until this call returns.
+  /// must catch up, so keep sending the log to replicas until this call returns. The rules and the
+  /// errors of Replica::close() apply.
   Result<void> close(milliseconds timeout = default_close_timeout) {
     return detail::call(tenure_shards_close, get(), timeout);
   }

@@ -32,6 +32,7 @@ class Groups(NonCopyable):
         *,
         primary: str | None = None,
         shards: str | None = None,
+        force: bool = False,
         **settings: Unpack[GroupOptions],
     ) -> None:
         """Creates a group from running servers. It does not wait for the first primary.
@@ -39,7 +40,13 @@ class Groups(NonCopyable):
         See :meth:`tenure.groups.Groups.create`.
         """
         await to_thread(
-            self._sync.create, group, replicas, primary=primary, shards=shards, **settings
+            self._sync.create,
+            group,
+            replicas,
+            primary=primary,
+            shards=shards,
+            force=force,
+            **settings,
         )
 
     @with_options(ALTERABLE_GROUP_SETTINGS)
@@ -50,19 +57,21 @@ class Groups(NonCopyable):
         """
         await to_thread(self._sync.alter, group, **settings)
 
-    async def drop(self, group: str) -> None:
+    async def drop(self, group: str, *, force: bool = False) -> None:
         """Deletes a group. Shard hosts delete its data; replica hosts keep theirs.
 
         See :meth:`tenure.groups.Groups.drop`.
         """
-        await to_thread(self._sync.drop, group)
+        await to_thread(self._sync.drop, group, force=force)
 
-    async def add(self, group: str, node: str, *, replaces: str | None = None) -> int | None:
+    async def add(
+        self, group: str, node: str, *, replaces: str | None = None, force: bool = False
+    ) -> int | None:
         """Starts adding a replica on ``node``, whose data is replaced with the primary's.
 
         See :meth:`tenure.groups.Groups.add`.
         """
-        return await to_thread(self._sync.add, group, node, replaces=replaces)
+        return await to_thread(self._sync.add, group, node, replaces=replaces, force=force)
 
     async def remove(self, group: str, node: str) -> int | None:
         """Starts removing the replica on ``node``. The result is that of :meth:`add`.
@@ -79,20 +88,42 @@ class Groups(NonCopyable):
         await to_thread(self._sync.wait, migration, timeout=timeout)
 
     async def switchover(
-        self, group: str, to: str | None = None, *, timeout: Duration = 30.0
+        self, group: str, to: str | None = None, *, force: bool = False, timeout: Duration = 30.0
     ) -> str:
         """Switches a group over to ``to``, or to any in-sync replica. Returns the new primary.
 
         See :meth:`tenure.groups.Groups.switchover`.
         """
-        return await to_thread(self._sync.switchover, group, to, timeout=timeout)
+        return await to_thread(self._sync.switchover, group, to, force=force, timeout=timeout)
 
-    async def accept_loss(self, group: str, node: str, *, timeout: Duration = 30.0) -> str:
+    async def failover(
+        self, group: str, to: str | None = None, *, force: bool = False, timeout: Duration = 30.0
+    ) -> str:
+        """Replaces a group's primary without its cooperation. Returns the new primary.
+
+        See :meth:`tenure.groups.Groups.failover`.
+        """
+        return await to_thread(self._sync.failover, group, to, force=force, timeout=timeout)
+
+    async def accept_loss(
+        self, group: str, node: str | None = None, *, force: bool = False, timeout: Duration = 30.0
+    ) -> str:
         """Elects ``node`` in a group whose election is blocked. The writes that it lacks are lost.
 
         See :meth:`tenure.groups.Groups.accept_loss`.
         """
-        return await to_thread(self._sync.accept_loss, group, node, timeout=timeout)
+        return await to_thread(self._sync.accept_loss, group, node, force=force, timeout=timeout)
+
+    async def pause(self, group: str) -> None:
+        """Suspends a group's automatic failover and repair, until :meth:`resume`.
+
+        See :meth:`tenure.groups.Groups.pause`.
+        """
+        await to_thread(self._sync.pause, group)
+
+    async def resume(self, group: str) -> None:
+        """Resumes a group's automatic failover and repair. Does nothing unless it is paused."""
+        await to_thread(self._sync.resume, group)
 
     async def status(self, group: str) -> GroupStatus:
         """Returns a group's status. The read is linearizable."""

@@ -161,6 +161,24 @@ class Replica(NonCopyable):
         """
         self._sync.confirmed(replica_id, position)
 
+    def report_unhealthy(self, reason: str) -> None:
+        """Reports that this server cannot serve, for example because its disk is full.
+
+        See :meth:`tenure.replica.Replica.report_unhealthy`.
+        """
+        self._sync.report_unhealthy(reason)
+
+    def report_healthy(self) -> None:
+        """Withdraws :meth:`report_unhealthy`. It never blocks."""
+        self._sync.report_healthy()
+
+    def report_link(self, is_up: bool) -> None:
+        """Reports whether the replication link to the primary works.
+
+        See :meth:`tenure.replica.Replica.report_link`.
+        """
+        self._sync.report_link(is_up)
+
     def primary(self) -> ShardLocation | None:
         """Returns the group's primary. See :meth:`tenure.replica.Replica.primary`."""
         return self._sync.primary()

@@ -94,6 +94,24 @@ class Shards(NonCopyable):
         """
         self._sync.confirmed(group, replica_id, position)
 
+    def report_unhealthy(self, reason: str) -> None:
+        """Reports that this server cannot serve, for example because its disk is full.
+
+        It applies to all its groups. See :meth:`tenure.replica.Replica.report_unhealthy`.
+        """
+        self._sync.report_unhealthy(reason)
+
+    def report_healthy(self) -> None:
+        """Withdraws :meth:`report_unhealthy`. It never blocks."""
+        self._sync.report_healthy()
+
+    def report_link(self, group: str, is_up: bool) -> None:
+        """Reports whether the replication link to a group's primary works.
+
+        See :meth:`tenure.replica.Replica.report_link`.
+        """
+        self._sync.report_link(group, is_up)
+
     def check(self, shard: int) -> int:
         """Checks that this node is the primary that serves a shard, and returns an opaque number.
 

@@ -30,6 +30,8 @@ LOCK_OPTIONS = """\
 REPLICA_OPTIONS = """\
 - ``address``: address at which the host serves clients and replication.
 - ``labels``: node labels. A group's replicas are spread across distinct values of ``zone``.
+- ``priority``: decides an election among equally good replicas; the highest wins. A server with 0
+  is never elected, and is never the target of a switchover. Default 100.
 - ``callback_timeout``: time limit of a callback, including the repeated calls after it raises
   ``AgainError``. Default 10 s.
 - ``unreachable``: time after which a migration to an unreachable node is aborted. Default 30 s.

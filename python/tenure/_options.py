@@ -382,6 +382,12 @@ class GateOptions(TypedDict, total=False):
 class AlterableGroupOptions(TypedDict, total=False):
     """Settings of a running group: ``node.groups.alter("g", size=3)``."""
 
+    persistence: Literal["fsync", "buffered", "none"] | None
+    """What a server keeps in a crash: everything that it has confirmed or reported (`fsync`),
+    all but the end of its log (`buffered`), or nothing (`none`). Decides whether the group
+    elects a primary after all replicas have lost records. Defaults to `fsync` in `sync` mode,
+    and to `buffered` in `async` mode.
+    """
     size: int | None
     """Target number of replicas. Lowering it removes no replica. Defaults to the number of
     initial replicas.
@@ -397,7 +403,7 @@ class AlterableGroupOptions(TypedDict, total=False):
     """
     lease_ttl_ms: int | None
     lag_limit: Duration | None
-    """How long a replica may be behind the primary before it leaves the in-sync set. In `sync`
+    """How long a replica may lack a client's write before it leaves the in-sync set. In `sync`
     mode, a lagging replica can delay writes for this long. Defaults to 1 s in `sync` mode,
     and to 5 s in `async` mode.
     """
@@ -412,10 +418,14 @@ class AlterableGroupOptions(TypedDict, total=False):
     """Unsafe: if no safe election is possible for 10 s, elect the replica with the highest
     position anyway.
     """
-    trust_restarted_disks: bool | None
-    """Unsafe: if no safe election is possible for 10 s, assume that restarted replicas have lost
-    no records. A disk that has lost only the writes since its last position report then goes
-    undetected. Requires `durable`.
+    failure_timeout: Duration | None
+    """How long a running primary may be unable to serve before it is replaced. An election that
+    could end also waits at most this long for a slow replica.
+    """
+    failure_timeout_ms: int | None
+    require_majority: bool | None
+    """In `async` mode, block an election rather than risk a write that a majority of the
+    replicas has confirmed, such as with Redis's `WAIT`.
     """
 
 
@@ -427,10 +437,6 @@ class GroupOptions(AlterableGroupOptions, total=False):
     (`async`). Defaults to `sync` if all of the group's hosts support it, and otherwise to
     `async`.
     """
-    durable: bool | None
-    """Whether replicas confirm and report only what they have persisted. Defaults to true in
-    `sync` mode, and to false in `async` mode.
-    """
 
 
 class GroupSettings(TypedDict):
@@ -441,9 +447,11 @@ class GroupSettings(TypedDict):
     (`async`). Defaults to `sync` if all of the group's hosts support it, and otherwise to
     `async`.
     """
-    durable: bool
-    """Whether replicas confirm and report only what they have persisted. Defaults to true in
-    `sync` mode, and to false in `async` mode.
+    persistence: Literal["fsync", "buffered", "none"]
+    """What a server keeps in a crash: everything that it has confirmed or reported (`fsync`),
+    all but the end of its log (`buffered`), or nothing (`none`). Decides whether the group
+    elects a primary after all replicas have lost records. Defaults to `fsync` in `sync` mode,
+    and to `buffered` in `async` mode.
     """
     size: int
     """Target number of replicas. Lowering it removes no replica. Defaults to the number of
@@ -459,7 +467,7 @@ class GroupSettings(TypedDict):
     from the next switchover or failover.
     """
     lag_limit_ms: int
-    """How long a replica may be behind the primary before it leaves the in-sync set. In `sync`
+    """How long a replica may lack a client's write before it leaves the in-sync set. In `sync`
     mode, a lagging replica can delay writes for this long. Defaults to 1 s in `sync` mode,
     and to 5 s in `async` mode.
     """
@@ -471,8 +479,11 @@ class GroupSettings(TypedDict):
     """Unsafe: if no safe election is possible for 10 s, elect the replica with the highest
     position anyway.
     """
-    trust_restarted_disks: bool
-    """Unsafe: if no safe election is possible for 10 s, assume that restarted replicas have lost
-    no records. A disk that has lost only the writes since its last position report then goes
-    undetected. Requires `durable`.
+    failure_timeout_ms: int
+    """How long a running primary may be unable to serve before it is replaced. An election that
+    could end also waits at most this long for a slow replica.
+    """
+    require_majority: bool
+    """In `async` mode, block an election rather than risk a write that a majority of the
+    replicas has confirmed, such as with Redis's `WAIT`.
     """

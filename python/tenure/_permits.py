@@ -69,9 +69,10 @@ class BasePermit(NonCopyable):
         """Ends the write, and waits until it may be acknowledged. Ctrl-C interrupts the wait.
 
         ``offset`` is where the write ends in the log. Before the call, the write must be in the
-        local log, and on disk if the group is durable. In a ``sync`` group, the call waits until
-        every in-sync replica has confirmed that offset. In an ``async`` group, the call waits only
-        if the write is a batch copied by a migration.
+        local log, and on disk if the group's ``persistence`` is ``fsync``. In a ``sync`` group, the
+        call waits until every in-sync replica has confirmed that offset. In an ``async`` group, the
+        call waits only while lagging replicas must first be removed from the in-sync set, or if the
+        write is a batch copied by a migration.
 
         Raises ``UncertainError`` after ``timeout``, or if the lease was lost. The write may then
         have taken effect, but must not be acknowledged. Raises ``MisuseError`` if the permit
@@ -92,6 +93,8 @@ class BasePermit(NonCopyable):
 
     def storage_failed(self) -> None:
         """Ends a write that storage could not complete. The gate counts and logs the failure.
+
+        A primary whose writes keep failing for the group's ``failure_timeout`` is replaced.
 
         The write must not be acknowledged. Unless the block raises another exception, it therefore
         raises ``UncertainError`` when it ends. Raises ``MisuseError`` if the permit has ended.

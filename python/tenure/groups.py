@@ -12,6 +12,9 @@ to read the routing table, and for changes also ``admin``. A method raises ``Inv
 for an unknown or invalid name, ``UnsafeError`` if the change would endanger a group, and
 ``BusyError`` if it conflicts with a migration. A rejected call changes nothing.
 
+A call that would discard a better copy of the data raises ``UnsafeError``, which shows the
+positions of the copies. Pass ``force=True`` to discard that copy.
+
 :mod:`tenure.replica` defines the terms group, primary and in-sync set.
 """
 
@@ -27,7 +30,7 @@ from tenure._noncopyable import NonCopyable
 from tenure._options import AlterableGroupOptions, GroupOptions, GroupSettings
 from tenure._settings import group_settings, node_names
 from tenure._typing import Unpack
-from tenure.replica import CallbackError, GroupStatus
+from tenure.replica import CallbackError, GroupStatus, PositionStatus
 from tenure.types import Duration
 
 __all__ = [
@@ -53,6 +56,10 @@ class ServerStatus(TypedDict):
     """Whether the node has a session."""
     modes: list[Literal["sync", "async"]]
     """The modes that the host supports."""
+    priority: int
+    """The host's ``priority`` option. A server with 0 is never elected."""
+    unhealthy: str | None
+    """The reason that the host has passed to ``report_unhealthy``; ``None`` if it is healthy."""
     weight: int
     max_groups: int | None
     labels: dict[str, str]
@@ -63,6 +70,8 @@ class ServerStatus(TypedDict):
     """The groups that the server has left, but whose data it has not deleted yet."""
     has_data: bool
     """Whether the server has data that belongs to no group."""
+    position: PositionStatus | None
+    """The end of the log of a server that is in no group, if it is known."""
     draining: bool
     """Whether the server's process is draining or closing."""
     errors: list[CallbackError]
@@ -86,6 +95,7 @@ class Groups(NonCopyable):
         *,
         primary: str | None = None,
         shards: str | None = None,
+        force: bool = False,
         **settings: Unpack[GroupOptions],
     ) -> None:
         """Creates a group from running servers. It does not wait for the first primary.
@@ -96,9 +106,12 @@ class Groups(NonCopyable):
 
         Raises ``MisuseError`` if the group exists, unless the call repeats the one that created it
         and the group still matches it. Raises ``InvalidArgumentError`` if a server has not
-        registered yet, or does not support the mode or the lease TTL.
+        registered yet, or does not support the mode or the lease TTL. Raises ``UnsafeError`` if
+        another server has a better copy than ``primary``, unless ``force`` is set.
         """
-        self._core.create(group, node_names(replicas), primary, shards, group_settings(settings))
+        self._core.create(
+            group, node_names(replicas), primary, shards, force, group_settings(settings)
+        )
 
     @with_options(ALTERABLE_GROUP_SETTINGS)
     def alter(self, group: str, **settings: Unpack[AlterableGroupOptions]) -> None:
@@ -108,20 +121,24 @@ class Groups(NonCopyable):
         """
         self._core.alter(group, group_settings(settings))
 
-    def drop(self, group: str) -> None:
+    def drop(self, group: str, *, force: bool = False) -> None:
         """Deletes a group. Shard hosts delete its data; replica hosts keep theirs.
 
-        Raises ``UnsafeError`` if the group has shards or a migration.
+        Raises ``UnsafeError`` if the group has shards or a migration. Dropping a group that has a
+        primary needs ``force``.
         """
-        self._core.drop(group)
+        self._core.drop(group, force)
 
-    def add(self, group: str, node: str, *, replaces: str | None = None) -> int | None:
+    def add(
+        self, group: str, node: str, *, replaces: str | None = None, force: bool = False
+    ) -> int | None:
         """Starts adding a replica on ``node``, whose data is replaced with the primary's.
 
         The replica ``replaces`` is removed once the new one is in sync. Returns the ID of the
-        migration, for :meth:`wait`, or ``None`` if the change has already been made.
+        migration, for :meth:`wait`, or ``None`` if the change has already been made. Adding a
+        server whose log comes from another group needs ``force``.
         """
-        return self._core.add(group, node, replaces)
+        return self._core.add(group, node, replaces, force)
 
     def remove(self, group: str, node: str) -> int | None:
         """Starts removing the replica on ``node``. The result is that of :meth:`add`.
@@ -139,27 +156,62 @@ class Groups(NonCopyable):
         if migration is not None:
             self._core.wait(migration, timeout)
 
-    def switchover(self, group: str, to: str | None = None, *, timeout: Duration = 30.0) -> str:
+    def switchover(
+        self, group: str, to: str | None = None, *, force: bool = False, timeout: Duration = 30.0
+    ) -> str:
         """Switches a group over to ``to``, or to any in-sync replica. Returns the new primary.
 
         No acknowledged write is lost. In a group that has never had a primary, ``to`` names the
-        first one.
+        first one, which needs ``force`` if another replica has a better copy.
 
         Raises ``UnsafeError`` if the group has lost its primary or the successor is not in sync.
         Raises ``CancelledError`` if the successor does not catch up within the group's
         ``switchover_timeout``; the primary then keeps its lease. Raises ``OperationTimeout`` if the
         switchover is still in progress after ``timeout``.
         """
-        return self._core.switchover(group, to, timeout)
+        return self._core.switchover(group, to, force, timeout)
 
-    def accept_loss(self, group: str, node: str, *, timeout: Duration = 30.0) -> str:
+    def failover(
+        self, group: str, to: str | None = None, *, force: bool = False, timeout: Duration = 30.0
+    ) -> str:
+        """Replaces a group's primary without its cooperation. Returns the new primary.
+
+        The election starts once the primary's gate has provably closed. It prefers ``to``, but
+        another replica wins if it turns out to be further ahead. An ``async`` group can lose writes
+        as in any failover, so try :meth:`switchover` first. A paused group can be failed over too.
+
+        Raises ``UnsafeError`` if no replica can take over within the mode's bound on lost writes,
+        or if another replica has a better copy than ``to``; ``force`` accepts that loss. Raises
+        ``CancelledError`` if the old primary is elected again, and ``OperationTimeout`` if the
+        failover is still in progress after ``timeout``.
+        """
+        return self._core.failover(group, to, force, timeout)
+
+    def accept_loss(
+        self, group: str, node: str | None = None, *, force: bool = False, timeout: Duration = 30.0
+    ) -> str:
         """Elects ``node`` in a group whose election is blocked. The writes that it lacks are lost.
+
+        The default is the running replica that is furthest ahead. Naming one that is behind it
+        needs ``force``.
 
         Returns the new primary, which is another replica if the missing data came back first.
         Raises ``UnsafeError`` if the group has a primary or can elect one safely. After an
         ``OperationTimeout``, the choice stays in effect.
         """
-        return self._core.accept_loss(group, node, timeout)
+        return self._core.accept_loss(group, node, force, timeout)
+
+    def pause(self, group: str) -> None:
+        """Suspends a group's automatic failover and repair, until :meth:`resume`.
+
+        The primary is not replaced if it fails, but may resume its role. Switchovers and
+        :meth:`failover` still work. Does nothing if the group is already paused.
+        """
+        self._core.pause(group)
+
+    def resume(self, group: str) -> None:
+        """Resumes a group's automatic failover and repair. Does nothing unless it is paused."""
+        self._core.resume(group)
 
     def status(self, group: str) -> GroupStatus:
         """Returns a group's status. The read is linearizable."""

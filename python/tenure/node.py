@@ -557,7 +557,9 @@ class Node(LocksAndElections, BaseNode):
 
         Raises ``OperationTimeout`` if the ledger does not confirm within ``timeout`` that the
         sessions are closed. The sessions then expire on their own. The same error is raised if a
-        callback of a replica host or a shard host is still running after a further ``timeout``.
+        callback of a replica host or a shard host is still running after a further ``timeout``, or
+        if the node was the primary of an ``async`` group and its last writes may be lost. The node
+        is closed all the same.
         """
         self._close(timeout, current_owner(), is_alone())
 

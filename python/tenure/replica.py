@@ -38,6 +38,7 @@ from tenure._options import GroupSettings
 from tenure._permits import GroupPermit, enclosing_scopes
 from tenure._typing import Self, Unpack
 from tenure.enums import ReplicaRole
+from tenure.errors import OperationTimeout
 from tenure.types import Duration
 
 __all__ = [
@@ -47,6 +48,7 @@ __all__ = [
     "CallbackError",
     "GroupPermit",
     "GroupStatus",
+    "LossStatus",
     "NoPosition",
     "Position",
     "PositionStatus",
@@ -67,6 +69,7 @@ class ReplicaOptions(TypedDict, total=False):
 
     address: str
     labels: Mapping[str, str]
+    priority: int
     callback_timeout: Duration
     unreachable: Duration
 
@@ -164,7 +167,13 @@ class Problem(TypedDict):
         "missing_reports",
         "behind_floor",
         "needs_first_primary",
-        "empty_first_primary",
+        "better_copy",
+        "no_eligible_replica",
+        "paused",
+        "primary_failing",
+        "replica_unhealthy",
+        "link_down",
+        "replica_lagging",
         "replica_out_of_sync",
         "replica_unproven",
         "replica_down",
@@ -200,6 +209,12 @@ class ReplicaStatus(TypedDict):
     in_sync: bool
     proven: bool
     """``False`` after a restart, resynchronization or rollback, until the replica catches up."""
+    priority: int
+    """The host's ``priority`` option. A replica with 0 is never elected."""
+    unhealthy: str | None
+    """The reason that the host has passed to ``report_unhealthy``; ``None`` if it is healthy."""
+    link_down: bool
+    """Whether the host reports that its replication link to the primary is down."""
     data: Literal["known", "empty", "resyncing", "unknown", "unreported"]
     """What the replica last reported. If it is ``known``, ``position`` is set."""
     position: PositionStatus | None
@@ -208,6 +223,15 @@ class ReplicaStatus(TypedDict):
     lag_offset: int | None
     """The primary's offset minus this replica's offset; ``None`` if unknown."""
     errors: list[CallbackError]
+
+
+class LossStatus(TypedDict):
+    """A failover that may have lost any number of acknowledged writes."""
+
+    age_ms: int
+    """Time since the failover, in milliseconds."""
+    reason: str
+    """Why the loss has no bound."""
 
 
 class GroupStatus(GroupSettings):
@@ -235,6 +259,12 @@ class GroupStatus(GroupSettings):
 
     It is ``None`` before the first promotion.
     """
+    last_loss: LossStatus | None
+    """The last failover that claimed no bound on its loss."""
+    primary_fault: str | None
+    """Why the primary has been unable to serve for ``failure_timeout``; ``None`` if it can."""
+    paused: bool
+    """Whether automatic failover and repair are suspended."""
     successor: str | None
     """Target of the pending switchover."""
     shards: int
@@ -277,11 +307,12 @@ class ReplicaHost(Protocol):
 
         Offsets must be comparable between the replicas. Store the epoch where clients cannot delete
         it, and replicate it with the log. The position must cover every write that this node has
-        acknowledged to a client or confirmed to the primary. In a durable group, the position must
-        cover only what has been persisted.
+        acknowledged to a client or confirmed to the primary. If the group's ``persistence`` is
+        ``fsync``, the position must cover only what has been persisted.
 
         This method is called several times a second, so it must be cheap. Raise an exception if the
-        storage is unusable. A primary steps down once this method has failed for one lease TTL.
+        storage is unusable. A primary is replaced once this method has failed or hung for the
+        group's ``failure_timeout``.
 
         A :class:`tenure.shards.ShardHost` that belongs to no group is called with an empty
         ``group``. By returning ``EMPTY``, such a host allows its local data to be overwritten when
@@ -382,6 +413,32 @@ class Replica(NonCopyable):
         """
         self._core.confirmed(replica_id, position)
 
+    def report_unhealthy(self, reason: str) -> None:
+        """Reports that this server cannot serve, for example because its disk is full.
+
+        Until :meth:`report_healthy`, the server is not elected. If it is a primary, it is replaced
+        after the group's ``failure_timeout``. The status shows ``reason``, truncated if it is long.
+
+        The call never blocks, and is allowed in callbacks and before :meth:`start`. Raises
+        ``InvalidArgumentError`` if ``reason`` is empty.
+        """
+        self._core.report_unhealthy(reason)
+
+    def report_healthy(self) -> None:
+        """Withdraws :meth:`report_unhealthy`. It never blocks."""
+        self._core.report_healthy()
+
+    def report_link(self, is_up: bool) -> None:
+        """Reports whether the replication link to the primary works.
+
+        The report concerns the primary of the latest ``follow``; each ``follow`` and ``promote``
+        resets it. The link counts as up during a full resynchronization. A primary that its
+        replicas cannot reach for the group's ``failure_timeout`` is replaced.
+
+        The call never blocks, is cheap to repeat, and is allowed in callbacks.
+        """
+        self._core.report_link(is_up)
+
     def primary(self) -> ShardLocation | None:
         """Returns the group's primary, which may be this node, or ``None`` if none is known.
 
@@ -419,13 +476,25 @@ class Replica(NonCopyable):
     def close(self, *, timeout: Duration = 5.0) -> None:
         """Shuts down this replica gracefully. No callback runs after this returns.
 
-        A primary first switches over, so keep serving replicas during the call. If no replica
-        catches up within ``timeout``, the primary records its final position and releases its
-        lease. Only a replica that has reached that position can then be elected.
+        A primary first drains its writes and switches over, so keep serving replicas during the
+        call. If no replica catches up within ``timeout``, the primary releases its lease, and only
+        a replica that has its last write can be elected. Every host is then detached and asked for
+        its final position, so do not hold a lock that the callbacks need. A server that restarts at
+        exactly that position is not treated as having crashed.
 
-        Raises ``OperationTimeout`` if a callback is still running after a further ``timeout``.
+        Raises ``OperationTimeout`` if this was the primary of an ``async`` group and its last
+        writes may be lost, or if a callback is still running after a further ``timeout``. The
+        replica is closed all the same.
         """
-        self._core.close(timeout)
+        try:
+            self._core.close(timeout)
+        except OperationTimeout:
+            # The core is closed despite the timeout.
+            self._finish_close(timeout)
+            raise
+        self._finish_close(timeout)
+
+    def _finish_close(self, timeout: Duration) -> None:
         mark_closed(self._node, self)
         self._join_callbacks(timeout)
 

@@ -47,6 +47,7 @@ from tenure._shard_status import (
 )
 from tenure._typing import Self, Unpack
 from tenure.enums import CopyOutcome
+from tenure.errors import OperationTimeout
 from tenure.replica import (
     REPLICA_METHODS,
     Position,
@@ -396,6 +397,24 @@ class Shards(NonCopyable):
         """
         self._core.confirmed(group, replica_id, position)
 
+    def report_unhealthy(self, reason: str) -> None:
+        """Reports that this server cannot serve, for example because its disk is full.
+
+        It applies to all its groups. See :meth:`tenure.replica.Replica.report_unhealthy`.
+        """
+        self._core.report_unhealthy(reason)
+
+    def report_healthy(self) -> None:
+        """Withdraws :meth:`report_unhealthy`. It never blocks."""
+        self._core.report_healthy()
+
+    def report_link(self, group: str, is_up: bool) -> None:
+        """Reports whether the replication link to a group's primary works.
+
+        See :meth:`tenure.replica.Replica.report_link`.
+        """
+        self._core.report_link(group, is_up)
+
     def check(self, shard: int) -> int:
         """Checks that this node is the primary that serves a shard, and returns an opaque number.
 
@@ -597,9 +616,18 @@ class Shards(NonCopyable):
     def close(self, *, timeout: Duration = 5.0) -> None:
         """Shuts down this node's replicas gracefully. No callback runs after this returns.
 
-        Each primary on this node first switches over; see :meth:`tenure.replica.Replica.close`.
+        Each primary on this node first switches over. See :meth:`tenure.replica.Replica.close`,
+        which also describes the errors.
         """
-        self._core.close(timeout)
+        try:
+            self._core.close(timeout)
+        except OperationTimeout:
+            # The core is closed despite the timeout.
+            self._finish_close(timeout)
+            raise
+        self._finish_close(timeout)
+
+    def _finish_close(self, timeout: Duration) -> None:
         mark_closed(self._node, self)
         self._join_callbacks(timeout)
 

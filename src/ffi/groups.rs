@@ -5,6 +5,9 @@
 //! #TENURE_ERR_INVALID_ARGUMENT. After a forced recovery, changes fail with #TENURE_ERR_UNSAFE
 //! until tenure_shards_confirm().
 //!
+//! A call that would discard a better copy of the data fails with #TENURE_ERR_UNSAFE, and its
+//! message shows what would be lost. Pass TENURE_GROUPS_FORCE to accept that loss.
+//!
 //! To omit an optional string, pass `{NULL, 0}`. Any other empty string is rejected, so that a name
 //! that is empty by mistake cannot change the meaning of a call.
 //!
@@ -13,14 +16,17 @@
 use std::ffi::c_char;
 use std::time::Duration;
 
-use super::args::{OutParameter, optional_text, options, reserved, text};
+use super::args::{OutParameter, optional_text, options, text};
 use super::base::{tenure_bytes, tenure_error, tenure_pair};
 use super::guard::guard_blocking;
 use super::node::{NodeObject, tenure_node};
 use super::owned::{TextOut, json};
 use super::schedule::{map_from_c, string_from_c, strings_from_c};
 use crate::base::{Error, Result};
-use crate::replication::{GroupConfig, GroupSpec, ShardRange, parse_ranges};
+use crate::replication::{GroupConfig, GroupSpec, Groups, ShardRange, parse_ranges};
+
+/// Executes a command even if it discards a better copy of the data.
+pub const TENURE_GROUPS_FORCE: u32 = 1;
 
 /// Size of `tenure_group_spec` in its first release.
 const GROUP_SPEC_MIN_SIZE: usize = 88;
@@ -37,8 +43,8 @@ pub(super) const NO_MIGRATION: u64 = 0;
 pub struct tenure_group_spec {
     /// Size of this struct in bytes.
     pub struct_size: u32,
-    /// Must be 0.
-    pub reserved0: u32,
+    /// 0 or TENURE_GROUPS_FORCE.
+    pub flags: u32,
     /// Group name, with the same syntax as a node ID.
     pub name: tenure_bytes,
     /// Node IDs of the replicas, including the primary, in order of preference.
@@ -65,8 +71,8 @@ pub struct tenure_group_spec {
 /// @return #TENURE_ERR_MISUSE if the group exists, unless the call repeats the one that created it
 ///   and the group still matches it; #TENURE_ERR_INVALID_ARGUMENT if a server has not registered
 ///   yet (see tenure_replica_start()), or does not support the mode or the lease TTL;
-///   #TENURE_ERR_UNSAFE if a server is out of service, or the shards have an owner. Otherwise
-///   #TENURE_OK or a common error.
+///   #TENURE_ERR_UNSAFE if a server is out of service, if the shards have an owner, or if another
+///   replica has a better copy than `primary`. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_groups_create(
@@ -76,8 +82,11 @@ pub unsafe extern "C" fn tenure_groups_create(
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         // SAFETY: guaranteed by the caller.
-        let spec = unsafe { spec_from_c(spec)? };
-        n.node.groups().create(spec)
+        let spec = unsafe { options(spec, "spec", GROUP_SPEC_MIN_SIZE)? };
+        let spec = spec.ok_or_else(|| Error::invalid("spec", "is NULL"))?;
+        let groups = groups_with_flags(&n, spec.flags)?;
+        // SAFETY: guaranteed by the caller.
+        groups.create(unsafe { spec_from_c(&spec)? })
     })
 }
 
@@ -112,20 +121,22 @@ pub unsafe extern "C" fn tenure_groups_alter(
 ///
 /// @param node Node handle.
 /// @param group Group name.
+/// @param flags 0 or TENURE_GROUPS_FORCE.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_UNSAFE if the group has shards or a migration. Otherwise #TENURE_OK or a
-///   common error.
+/// @return #TENURE_ERR_UNSAFE if the group has shards or a migration or, unless forced, a primary.
+///   Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_groups_drop(
     node: tenure_node,
     group: tenure_bytes,
+    flags: u32,
     err: *mut tenure_error,
 ) -> i32 {
     guard_blocking(node.id, err, |n: NodeObject| {
         // SAFETY: guaranteed by the caller.
         let group = unsafe { text(group, "group", NAME_MAX)? };
-        n.node.groups().drop(group)
+        groups_with_flags(&n, flags)?.drop(group)
     })
 }
 
@@ -135,12 +146,13 @@ pub unsafe extern "C" fn tenure_groups_drop(
 /// @param group Group name.
 /// @param server Node ID of the server.
 /// @param replaces Node ID of a replica to remove once the new one is in sync, or `{NULL, 0}`.
+/// @param flags 0 or TENURE_GROUPS_FORCE.
 /// @param out_migration Receives the migration ID for tenure_groups_wait(), or 0 if the change has
 ///   already been made. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_UNSAFE if the server is out of service, or the group has never had a
-///   primary; #TENURE_ERR_BUSY if another migration conflicts, with its ID in `err->token`.
-///   Otherwise #TENURE_OK or a common error.
+/// @return #TENURE_ERR_UNSAFE if the server is out of service, if the group has never had a primary
+///   or, unless forced, if the server has another group's log; #TENURE_ERR_BUSY if another
+///   migration conflicts, with its ID in `err->token`. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_groups_add(
@@ -148,6 +160,7 @@ pub unsafe extern "C" fn tenure_groups_add(
     group: tenure_bytes,
     server: tenure_bytes,
     replaces: tenure_bytes,
+    flags: u32,
     out_migration: *mut u64,
     err: *mut tenure_error,
 ) -> i32 {
@@ -159,7 +172,7 @@ pub unsafe extern "C" fn tenure_groups_add(
         let server = unsafe { text(server, "server", NAME_MAX)? };
         // SAFETY: guaranteed by the caller.
         let replaces = unsafe { optional_text(replaces, "replaces", NAME_MAX)? };
-        let migration = n.node.groups().add(group, server, replaces)?;
+        let migration = groups_with_flags(&n, flags)?.add(group, server, replaces)?;
         // SAFETY: guaranteed by the caller.
         unsafe { out.set(migration.unwrap_or(NO_MIGRATION)) };
         Ok(())
@@ -228,11 +241,13 @@ pub unsafe extern "C" fn tenure_groups_wait(
 /// @param node Node handle.
 /// @param group Group name.
 /// @param to Node ID of the successor, or `{NULL, 0}` for any in-sync replica.
+/// @param flags 0 or TENURE_GROUPS_FORCE.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param out_text Receives the new primary's node ID. Free it with tenure_free(). May be NULL.
 /// @param out_len Receives the length of the node ID in bytes, without the NUL. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_UNSAFE if the group has no primary or the successor is not in sync;
+/// @return #TENURE_ERR_UNSAFE if the group has no primary, if the successor is not in sync or not
+///   eligible or, unless forced, if another replica has a better copy than the first primary;
 ///   #TENURE_ERR_CANCELLED if the successor did not catch up, in which case the primary keeps its
 ///   lease; #TENURE_ERR_TIMEOUT. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
@@ -241,6 +256,7 @@ pub unsafe extern "C" fn tenure_groups_switchover(
     node: tenure_node,
     group: tenure_bytes,
     to: tenure_bytes,
+    flags: u32,
     timeout_ms: u64,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
@@ -252,32 +268,36 @@ pub unsafe extern "C" fn tenure_groups_switchover(
         let group = unsafe { text(group, "group", NAME_MAX)? };
         // SAFETY: guaranteed by the caller.
         let to = unsafe { optional_text(to, "to", NAME_MAX)? };
-        let primary = n.node.groups().switchover(group, to, Duration::from_millis(timeout_ms))?;
+        let groups = groups_with_flags(&n, flags)?;
+        let primary = groups.switchover(group, to, Duration::from_millis(timeout_ms))?;
         // SAFETY: guaranteed by the caller.
         out.map_or(Ok(()), |out| unsafe { out.put(primary.as_bytes()) })
     })
 }
 
-/// Elects a server's replica in a group whose election is blocked, and waits until the group has a
-/// primary. The writes that this replica lacks are lost. Another replica becomes the primary if the
-/// missing data comes back first.
+/// Deposes a group's primary without its cooperation, and waits until the group has a primary
+/// again. The election starts once the old primary's gate has provably closed. Writes can be lost
+/// as in an automatic failover, so prefer tenure_groups_switchover(). Also works in a paused group.
 ///
 /// @param node Node handle.
 /// @param group Group name.
-/// @param server Node ID of the server.
+/// @param to Node ID of the preferred successor, or `{NULL, 0}`. Another replica is elected if it
+///   turns out to have a further log.
+/// @param flags 0 or TENURE_GROUPS_FORCE.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param out_text Receives the new primary's node ID. Free it with tenure_free(). May be NULL.
 /// @param out_len Receives the length of the node ID in bytes, without the NUL. May be NULL.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_UNSAFE if the group has a primary or can elect one safely;
-///   #TENURE_ERR_TIMEOUT, after which the choice stays in effect. Otherwise #TENURE_OK or a common
-///   error.
+/// @return #TENURE_ERR_UNSAFE, unless forced, if no replica can take over within the mode's bound
+///   on loss, or if another replica has a better copy than `to`; #TENURE_ERR_CANCELLED if the old
+///   primary was elected again; #TENURE_ERR_TIMEOUT. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn tenure_groups_accept_loss(
+pub unsafe extern "C" fn tenure_groups_failover(
     node: tenure_node,
     group: tenure_bytes,
-    server: tenure_bytes,
+    to: tenure_bytes,
+    flags: u32,
     timeout_ms: u64,
     out_text: *mut *mut c_char,
     out_len: *mut usize,
@@ -288,9 +308,90 @@ pub unsafe extern "C" fn tenure_groups_accept_loss(
         // SAFETY: guaranteed by the caller.
         let group = unsafe { text(group, "group", NAME_MAX)? };
         // SAFETY: guaranteed by the caller.
-        let server = unsafe { text(server, "server", NAME_MAX)? };
-        let primary =
-            n.node.groups().accept_loss(group, server, Duration::from_millis(timeout_ms))?;
+        let to = unsafe { optional_text(to, "to", NAME_MAX)? };
+        let groups = groups_with_flags(&n, flags)?;
+        let primary = groups.failover(group, to, Duration::from_millis(timeout_ms))?;
+        // SAFETY: guaranteed by the caller.
+        out.map_or(Ok(()), |out| unsafe { out.put(primary.as_bytes()) })
+    })
+}
+
+/// Suspends a group's automatic failover and repair until tenure_groups_resume(). The last primary
+/// may still be elected again, and switchovers still work. Idempotent.
+///
+/// @param node Node handle.
+/// @param group Group name.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_groups_pause(
+    node: tenure_node,
+    group: tenure_bytes,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_blocking(node.id, err, |n: NodeObject| {
+        // SAFETY: guaranteed by the caller.
+        let group = unsafe { text(group, "group", NAME_MAX)? };
+        n.node.groups().pause(group)
+    })
+}
+
+/// Resumes a group's automatic failover and repair after tenure_groups_pause(). Idempotent.
+///
+/// @param node Node handle.
+/// @param group Group name.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_groups_resume(
+    node: tenure_node,
+    group: tenure_bytes,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_blocking(node.id, err, |n: NodeObject| {
+        // SAFETY: guaranteed by the caller.
+        let group = unsafe { text(group, "group", NAME_MAX)? };
+        n.node.groups().resume(group)
+    })
+}
+
+/// Elects a server's replica in a group whose election is blocked, and waits until the group has a
+/// primary. The writes that this replica lacks are lost. Another replica becomes the primary if the
+/// missing data comes back first.
+///
+/// @param node Node handle.
+/// @param group Group name.
+/// @param server Node ID of the server, or `{NULL, 0}` for the furthest running replica.
+/// @param flags 0 or TENURE_GROUPS_FORCE.
+/// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
+/// @param out_text Receives the new primary's node ID. Free it with tenure_free(). May be NULL.
+/// @param out_len Receives the length of the node ID in bytes, without the NUL. May be NULL.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_ERR_UNSAFE if the group has a primary or can elect one safely or, unless forced,
+///   if another replica has a better copy; #TENURE_ERR_TIMEOUT, after which the choice stays in
+///   effect. Otherwise #TENURE_OK or a common error.
+/// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_groups_accept_loss(
+    node: tenure_node,
+    group: tenure_bytes,
+    server: tenure_bytes,
+    flags: u32,
+    timeout_ms: u64,
+    out_text: *mut *mut c_char,
+    out_len: *mut usize,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_blocking(node.id, err, |n: NodeObject| {
+        let out = TextOut::optional(out_text, out_len)?;
+        // SAFETY: guaranteed by the caller.
+        let group = unsafe { text(group, "group", NAME_MAX)? };
+        // SAFETY: guaranteed by the caller.
+        let server = unsafe { optional_text(server, "server", NAME_MAX)? };
+        let groups = groups_with_flags(&n, flags)?;
+        let primary = groups.accept_loss(group, server, Duration::from_millis(timeout_ms))?;
         // SAFETY: guaranteed by the caller.
         out.map_or(Ok(()), |out| unsafe { out.put(primary.as_bytes()) })
     })
@@ -346,6 +447,13 @@ pub unsafe extern "C" fn tenure_groups_list(
     })
 }
 
+fn groups_with_flags(n: &NodeObject, flags: u32) -> Result<Groups> {
+    if flags & !TENURE_GROUPS_FORCE != 0 {
+        return Err(Error::invalid("flags", "must be 0 or TENURE_GROUPS_FORCE"));
+    }
+    Ok(n.node.groups().force(flags & TENURE_GROUPS_FORCE != 0))
+}
+
 /// # Safety
 /// As [`text`].
 pub(super) unsafe fn ranges_from_c(input: tenure_bytes, name: &str) -> Result<Vec<ShardRange>> {
@@ -365,13 +473,10 @@ unsafe fn config_from_c(settings: *const tenure_pair, count: usize) -> Result<Gr
 }
 
 /// # Safety
-/// As [`options`].
-unsafe fn spec_from_c(input: *const tenure_group_spec) -> Result<GroupSpec> {
+/// Everything that `spec` points to must be readable.
+unsafe fn spec_from_c(spec: &tenure_group_spec) -> Result<GroupSpec> {
     // SAFETY: guaranteed by the caller.
     unsafe {
-        let spec = options(input, "spec", GROUP_SPEC_MIN_SIZE)?;
-        let spec = spec.ok_or_else(|| Error::invalid("spec", "is NULL"))?;
-        reserved("spec", &[u64::from(spec.reserved0)])?;
         let shards = if spec.shards.is_omitted() {
             Vec::new()
         } else {

@@ -244,7 +244,8 @@ pub unsafe extern "C" fn tenure_node_wait_ready(
 /// @param node Node handle.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_TIMEOUT if the node is closed but its locks remain until they expire.
+/// @return #TENURE_ERR_TIMEOUT if the node is closed but its locks remain until they expire, or if
+///   the last writes of an `async` primary may be lost (see tenure_replica_close()).
 ///   Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]

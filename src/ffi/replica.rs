@@ -25,7 +25,7 @@ use std::ffi::c_char;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::args::{OutParameter, optional_text, options, reserved, text};
+use super::args::{OutParameter, optional_text, options, text};
 use super::base::{check_abi, tenure_bytes, tenure_error, tenure_pair};
 use super::gate::GATE_LAYOUT_ID;
 use super::groups::NAME_MAX;
@@ -66,14 +66,16 @@ pub struct tenure_replica {
 }
 
 /// Options of a replica. Durations are in ms. What all servers must agree on is a setting of the
-/// group; see #tenure_group_spec.
+/// group; see #tenure_group_spec. Start from #TENURE_REPLICA_OPTS_INIT: a zeroed struct is
+/// rejected.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_replica_opts {
     /// Size of this struct in bytes.
     pub struct_size: u32,
-    /// Must be 0.
-    pub reserved0: u32,
+    /// Among equally good candidates, the highest priority wins an election. A server with priority
+    /// 0 is never elected, and is never the target of a switchover. Default: 100.
+    pub priority: u32,
     /// Address at which clients and other replicas reach this host.
     pub address: tenure_bytes,
     /// Node labels. A group's replicas are spread across the values of the label `zone`.
@@ -337,17 +339,76 @@ pub unsafe extern "C" fn tenure_replica_resign(
     })
 }
 
+/// Reports that this server cannot serve, for example because its disk is full. It is not elected
+/// until tenure_replica_report_healthy(). If it is the primary, it is replaced after the group's
+/// `failure_timeout_ms`. May be called before tenure_replica_start().
+///
+/// @param replica Replica handle.
+/// @param reason Nonempty UTF-8 text for the status. It is copied, and truncated if it is long.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_replica_report_unhealthy(
+    replica: tenure_replica,
+    reason: tenure_bytes,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(replica.id, err, |r: &ReplicaObject| {
+        // SAFETY: guaranteed by the caller.
+        let reason = unsafe { string_from_c(reason, "reason")? };
+        r.replica.report_unhealthy(&reason)
+    })
+}
+
+/// Withdraws tenure_replica_report_unhealthy(). Idempotent.
+///
+/// @param replica Replica handle.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_replica_report_healthy(
+    replica: tenure_replica,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(replica.id, err, |r: &ReplicaObject| r.replica.report_healthy())
+}
+
+/// Reports the state of the replication link to the primary of the latest `follow`. A primary that
+/// its replicas cannot reach is replaced after the group's `failure_timeout_ms`. Each `follow` and
+/// `promote` resets the report. Repeating a report is cheap.
+///
+/// @param replica Replica handle.
+/// @param is_up Whether the link works. A full resynchronization in progress counts as up.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_replica_report_link(
+    replica: tenure_replica,
+    is_up: bool,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(replica.id, err, |r: &ReplicaObject| r.replica.report_link(is_up))
+}
+
 /// Closes the replica gracefully. Idempotent.
 ///
-/// If this replica is the primary, it first switches over to a replica that has caught up. If no
-/// replica has caught up, the primary records its final position in the ledger, so that a replica
-/// that lacks the primary's last writes cannot be elected. Keep sending the log to replicas until
-/// this call returns. No callback starts afterwards.
+/// A primary drains its gate, and switches over to a replica that has caught up. It also records
+/// the position of its last write in the ledger, so that a replica that lacks the write cannot be
+/// elected. Every replica then detaches and records its final position, so that a restart at that
+/// position does not count as a crash.
+///
+/// The host's callbacks run during this call, so do not hold a lock that they need. Keep sending
+/// the log to replicas until `follow` detaches the host. No callback starts after the call returns.
 ///
 /// @param replica Replica handle.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
+/// @return #TENURE_ERR_TIMEOUT if this was the primary of an `async` group, and it could neither
+///   hand its last writes over nor record their position. A failover may then lose them. The
+///   replica is closed all the same. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_replica_close(
@@ -420,10 +481,10 @@ unsafe fn options_from_c(opts: *const tenure_replica_opts) -> Result<ReplicaOpti
         let Some(o) = options(opts, "opts", REPLICA_OPTS_MIN_SIZE)? else {
             return Ok(ReplicaOptions::default());
         };
-        reserved("opts", &[u64::from(o.reserved0)])?;
         Ok(ReplicaOptions {
             address: string_from_c(o.address, "opts.address")?,
             labels: map_from_c(o.labels, o.label_count, "opts.labels")?,
+            priority: o.priority,
             callback_timeout: Duration::from_millis(o.callback_timeout_ms),
             unreachable: Duration::from_millis(o.unreachable_ms),
         })

@@ -101,10 +101,10 @@ pub struct tenure_upstream {
 /// between replicas. Store the epoch where clients cannot delete it, and replicate it with the log.
 ///
 /// The position must cover every write that has been acknowledged or confirmed by this replica. In
-/// a durable group, the position must cover only what has been persisted. The callback runs four
-/// times a second by default, and much more often during a switchover. Return an error if the
-/// storage cannot serve requests. A primary steps down once this callback has kept failing for one
-/// lease TTL.
+/// a group whose `persistence` is `fsync`, the position must cover only what has been persisted.
+/// The callback runs four times a second by default, and much more often during a switchover.
+/// Return an error if the storage cannot serve requests. A primary is replaced once this callback
+/// has kept failing, or has not returned, for the group's `failure_timeout_ms`.
 pub type tenure_position_fn = Option<
     unsafe extern "C-unwind" fn(
         user: *mut c_void,

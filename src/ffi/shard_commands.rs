@@ -84,8 +84,9 @@ pub unsafe extern "C" fn tenure_shards_migrate(
 /// @param shards Shards handle.
 /// @param migration Migration ID.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_ERR_MISUSE if the migration has cut over or completed. Otherwise #TENURE_OK or a
-///   common error.
+/// @return #TENURE_ERR_MISUSE if the migration has cut over or completed; #TENURE_ERR_UNSAFE if the
+///   rollback would discard the best copy of a group's data. Otherwise #TENURE_OK or a common
+///   error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_shards_abort(

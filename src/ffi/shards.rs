@@ -14,7 +14,7 @@ use std::mem::offset_of;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::args::{OutParameter, optional_text, options, sized, text};
+use super::args::{OutParameter, optional_text, options, reserved, sized, text};
 use super::base::{check_abi, tenure_bytes, tenure_error, tenure_pair};
 use super::gate::GATE_LAYOUT_ID;
 use super::groups::NAME_MAX;
@@ -32,7 +32,7 @@ use crate::gate::{ROUTE_GATE_BITS, RawGroupGate, RouteCells, RouteState};
 use crate::replication::{LoadWeights, ShardHost, ShardOptions, Shards};
 
 /// Size of `tenure_shards_opts` in its first release.
-const SHARDS_OPTS_MIN_SIZE: usize = 144;
+const SHARDS_OPTS_MIN_SIZE: usize = 152;
 
 #[derive(Clone)]
 pub(super) struct ShardsObject(pub(super) Shards, Option<Arc<HostCallbacks>>);
@@ -53,7 +53,8 @@ pub struct tenure_shards {
     pub id: u64,
 }
 
-/// Options of a node's shards. Durations are in ms.
+/// Options of a node's shards. Durations are in ms. Start from #TENURE_SHARDS_OPTS_INIT: a zeroed
+/// struct is rejected.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct tenure_shards_opts {
@@ -105,6 +106,10 @@ pub struct tenure_shards_opts {
     pub balance_weight_cpu: f32,
     /// Weight of the fixed load that every shard adds, even an idle shard. Default: 0.1f.
     pub balance_weight_count: f32,
+    /// See #tenure_replica_opts. Default: 100.
+    pub priority: u32,
+    /// Must be 0.
+    pub reserved0: u32,
 }
 
 /// Opens the node's shards. If `host` is given, the node can store replicas after you call
@@ -165,12 +170,69 @@ pub unsafe extern "C" fn tenure_shards_start(shards: tenure_shards, err: *mut te
     guard_on(shards.id, err, |s: &ShardsObject| s.0.start())
 }
 
+/// Like tenure_replica_report_unhealthy(), for all of this node's replicas.
+///
+/// @param shards Shards handle.
+/// @param reason Nonempty UTF-8 text for the status. It is copied, and truncated if it is long.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_report_unhealthy(
+    shards: tenure_shards,
+    reason: tenure_bytes,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(shards.id, err, |s: &ShardsObject| {
+        // SAFETY: guaranteed by the caller.
+        let reason = unsafe { string_from_c(reason, "reason")? };
+        s.0.report_unhealthy(&reason)
+    })
+}
+
+/// Withdraws tenure_shards_report_unhealthy(). Idempotent.
+///
+/// @param shards Shards handle.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_report_healthy(
+    shards: tenure_shards,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(shards.id, err, |s: &ShardsObject| s.0.report_healthy())
+}
+
+/// Like tenure_replica_report_link(), for this node's replica of a group.
+///
+/// @param shards Shards handle.
+/// @param group Group name.
+/// @param is_up Whether the link works. A full resynchronization in progress counts as up.
+/// @param err Receives error details. May be NULL.
+/// @return #TENURE_OK or a common error.
+/// @note Thread-safe and non-blocking. May be called from a callback.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn tenure_shards_report_link(
+    shards: tenure_shards,
+    group: tenure_bytes,
+    is_up: bool,
+    err: *mut tenure_error,
+) -> i32 {
+    guard_on(shards.id, err, |s: &ShardsObject| {
+        // SAFETY: guaranteed by the caller.
+        let group = unsafe { text(group, "group", NAME_MAX)? };
+        s.0.report_link(group, is_up)
+    })
+}
+
 /// Shuts down this node's replicas gracefully, like tenure_replica_close(). Idempotent.
 ///
 /// @param shards Shards handle.
 /// @param timeout_ms Maximum wait in ms, or TENURE_FOREVER.
 /// @param err Receives error details. May be NULL.
-/// @return #TENURE_OK or a common error.
+/// @return #TENURE_ERR_TIMEOUT if the last writes of an `async` primary may be lost. The shards are
+///   closed all the same. Otherwise #TENURE_OK or a common error.
 /// @note Thread-safe and blocking. Returns #TENURE_ERR_WOULD_DEADLOCK in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn tenure_shards_close(
@@ -324,10 +386,12 @@ unsafe fn options_from_c(opts: *const tenure_shards_opts) -> Result<ShardOptions
         let Some(o) = options(opts, "opts", SHARDS_OPTS_MIN_SIZE)? else {
             return Ok(ShardOptions::default());
         };
+        reserved("opts", &[u64::from(o.reserved0)])?;
         Ok(ShardOptions {
             address: string_from_c(o.address, "opts.address")?,
             labels: map_from_c(o.labels, o.label_count, "opts.labels")?,
             weight: o.weight,
+            priority: o.priority,
             max_groups: (o.max_groups != 0).then_some(o.max_groups),
             max_ranges: (o.max_ranges != 0).then_some(o.max_ranges),
             copies: o.copies as usize,

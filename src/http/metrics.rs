@@ -465,6 +465,16 @@ fn add_group_metrics(table: &mut MetricTable, cluster: &StatusView) {
         each(|group| Some(flag(group.primary.is_some()))),
     );
     table.gauges(
+        "group_primary_failing",
+        "1 if the primary has been unable to serve for the group's failure timeout.",
+        each(|group| Some(flag(group.primary_fault.is_some()))),
+    );
+    table.gauges(
+        "group_paused",
+        "1 if automatic failover and repair are suspended.",
+        each(|group| Some(flag(group.paused))),
+    );
+    table.gauges(
         "group_epoch",
         "Epoch of the group's primary.",
         each(|group| Some(group.epoch? as f64)),
@@ -498,6 +508,11 @@ fn add_group_metrics(table: &mut MetricTable, cluster: &StatusView) {
         "group_max_loss_seconds",
         "Maximum number of seconds of recent writes that are lost if the primary fails.",
         each(|group| Some(group.epoch.and(group.max_loss)?.as_secs_f64())),
+    );
+    table.gauges(
+        "group_last_loss_age_seconds",
+        "Time since the last failover that claimed no bound on its loss.",
+        each(|group| Some(group.last_loss.as_ref()?.age.as_secs_f64())),
     );
     let options = cluster.known_groups().flat_map(|group| {
         let sample = move |option: &&str| (vec![name(group), ("name", (*option).to_owned())], 1.0);
@@ -548,6 +563,21 @@ fn add_replica_metrics(table: &mut MetricTable, cluster: &StatusView) {
         "replica_proven",
         "0 from a restart, resynchronization or rollback until the replica has caught up.",
         each(|_, replica| Some(flag(replica.proven))),
+    );
+    table.gauges(
+        "replica_priority",
+        "Election priority of the replica. A replica with 0 is never elected.",
+        each(|_, replica| Some(replica.priority.into())),
+    );
+    table.gauges(
+        "replica_unhealthy",
+        "1 if the replica's host reports itself as unhealthy.",
+        each(|_, replica| Some(flag(replica.unhealthy.is_some()))),
+    );
+    table.gauges(
+        "replica_link_down",
+        "1 if the replica's host reports that its link to the primary is down.",
+        each(|_, replica| Some(flag(replica.link_down))),
     );
     table.gauges(
         "replica_log_epoch",

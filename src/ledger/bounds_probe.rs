@@ -174,13 +174,12 @@ fn join_with_error(error: CallbackError) -> Op {
 
 pub(super) fn position_reports(count: usize) -> Op {
     let position = ReplicaPosition::Empty;
-    let report =
-        PositionReport { group: GroupId(1), position, detached_in: None, has_regressed: false };
+    let report = PositionReport::new(GroupId(1), position);
     routes(RouteOp::Report { process: 0, seq: 1, seen_rev: 0, reports: vec![report; count] })
 }
 
 pub(super) fn route_command(command: RouteCommand) -> Op {
-    routes(RouteOp::Command { command, expected: None })
+    routes(RouteOp::Command { command, expected: None, force: false })
 }
 
 pub(super) fn primary_op(step: PrimaryOp) -> Op {
@@ -381,6 +380,16 @@ pub(crate) const FIELDS: &[BoundedField] = &[
         name: "note",
         max: NOTE_MAX,
         op: |n| primary_op(PrimaryOp::CancelSwitchover(text(n))),
+    },
+    BoundedField {
+        name: "note",
+        max: NOTE_MAX,
+        op: |n| primary_op(PrimaryOp::SetFault { fault: Some(text(n)), has_served: false }),
+    },
+    BoundedField {
+        name: "reason",
+        max: NOTE_MAX,
+        op: |n| join_routes(NodeSpec { unhealthy: Some(text(n)), ..NodeSpec::default() }),
     },
     BoundedField {
         name: "node",

@@ -209,7 +209,8 @@ impl OpenNode {
         context.draining.store(true, SeqCst);
         // Close subsystems, such as orchestrators, first. Their running jobs still need locks and
         // gates in order to finish and record a result.
-        context.subsystems.close_all(&context.id, (timeout / 2).min(ORCHESTRATORS_TIMEOUT));
+        let jobs_timeout = (timeout / 2).min(ORCHESTRATORS_TIMEOUT);
+        let secured = context.subsystems.close_all(&context.id, jobs_timeout, &deadline);
         core.gates.close_all();
         // Closing a session frees its leases for a successor, so in-flight writes must finish
         // first. If the writes do not finish in time, the sessions are left to expire.
@@ -238,6 +239,7 @@ impl OpenNode {
         }
         let companion = lock(&self.companion).take();
         drop(companion);
+        secured?;
         match (finished, recorded) {
             (true, true) => Ok(()),
             (true, false) => Err(Error::new(
@@ -672,10 +674,12 @@ impl Node {
 
     /// Shuts the node down. Idempotent.
     ///
-    /// Orchestrators are closed first. They get half of `timeout`, but at most 30 s. The node then
-    /// shuts down its gates, closes its sessions (see [`Session::close`]), stops its threads and
-    /// delivers all queued callbacks. The node waits up to `timeout` for the ledger to record that
-    /// the sessions are closed. Any session not recorded as closed by then is left to expire.
+    /// Orchestrators are closed first. They get half of `timeout`, but at most 30 s. Replicas get
+    /// four fifths of the remaining time, and the call fails if they could not secure their last
+    /// writes. The node then shuts down its gates, closes its sessions (see [`Session::close`]),
+    /// stops its threads and delivers all queued callbacks. The node waits up to `timeout` for the
+    /// ledger to record that the sessions are closed. Any session not recorded as closed by then is
+    /// left to expire.
     ///
     /// # Errors
     /// [`Status::WouldDeadlock`] inside a callback, [`Status::Timeout`], [`Status::Forked`].

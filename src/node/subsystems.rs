@@ -10,6 +10,9 @@ use crate::base::sync::lock;
 use crate::base::{NodeId, Result, SessionId};
 use crate::ledger::catalog::CatalogStep;
 
+/// Upper bound on the time to close the replicas. A stuck callback must not keep the node open.
+const REPLICAS_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Receives the result of a host's check of a catalog change.
 pub(crate) type CheckReceiver = mpsc::Receiver<Result<()>>;
 
@@ -21,6 +24,11 @@ pub(super) type ScheduleChangeListener = Box<dyn Fn(SessionId) -> bool + Send>;
 pub(crate) trait NodeSubsystem: Send + Sync {
     /// Closes the subsystem, waiting up to `timeout` for its work to finish.
     fn close(self: Arc<Self>, timeout: Duration) -> Result<()>;
+
+    /// Returns whether an incomplete close can lose the host's writes.
+    fn stores_replicas(&self) -> bool {
+        false
+    }
 
     /// Waits until the subsystem has transferred its responsibilities to other nodes. The transfer
     /// happens while the node is draining. Returns a message for each responsibility that remains.
@@ -66,15 +74,33 @@ impl SubsystemRegistry {
         lock(&self.open).iter().any(|subsystem| subsystem.strong_count() > 0)
     }
 
-    /// Closes the subsystems of `node` within `timeout`.
-    pub(super) fn close_all(&self, node: &NodeId, timeout: Duration) {
+    /// Closes the subsystems of `node`, and leaves some of the time until `deadline` for its
+    /// sessions. Those that store replicas come last, because the jobs of the others may still
+    /// write. The others get `jobs_timeout`.
+    ///
+    /// # Errors
+    /// The error of a subsystem that stores replicas.
+    pub(super) fn close_all(
+        &self,
+        node: &NodeId,
+        jobs_timeout: Duration,
+        deadline: &Deadline,
+    ) -> Result<()> {
         let open = std::mem::take(&mut *lock(&self.open));
-        let deadline = Deadline::after(timeout);
-        for subsystem in open.iter().filter_map(Weak::upgrade) {
-            if let Err(error) = subsystem.close(deadline.remaining()) {
+        let (replicas, others): (Vec<_>, Vec<_>) =
+            open.iter().filter_map(Weak::upgrade).partition(|open| open.stores_replicas());
+        let jobs_deadline = Deadline::after(jobs_timeout);
+        for subsystem in others {
+            if let Err(error) = subsystem.close(jobs_deadline.remaining()) {
                 tracing::warn!(%node, %error, "cannot close a subsystem during node shutdown");
             }
         }
+        let mut result = Ok(());
+        for subsystem in replicas {
+            let timeout = (deadline.remaining() / 5 * 4).min(REPLICAS_TIMEOUT);
+            result = result.and(subsystem.close(timeout));
+        }
+        result
     }
 
     /// Calls [`NodeSubsystem::drain`] on every subsystem.

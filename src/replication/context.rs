@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use super::calls::{CallLane, CallPacer, CallTable};
 use super::command::{CallId, DriverCommand, HostCall};
+use super::group::acks::WritePath;
 use super::options::ShardOptions;
 use crate::base::text::truncated;
 use crate::base::{LedgerTime, LocalTime, SessionId, Token};
 use crate::ledger::RequiredLock;
 use crate::ledger::replication::{
-    GroupId, GroupProgress, GroupRow, LogPosition, NOTE_MAX, PrimaryOp, RouteOp, RouteTable,
-    ShardRange, group_lock_key,
+    GroupId, GroupProgress, GroupRow, NOTE_MAX, PrimaryOp, RouteOp, RouteTable, ShardRange,
+    group_lock_key,
 };
 
 /// A group's primary, or the holder of its lock.
@@ -23,9 +24,6 @@ pub struct GroupPrimary {
     pub epoch: Token,
 }
 
-/// Returns the position that the replica with a given session has confirmed in a group.
-pub(super) type Confirmations<'a> = &'a dyn Fn(&str, SessionId) -> Option<LogPosition>;
-
 /// A batch of copied data that the host is writing.
 #[derive(Debug)]
 pub(super) struct ImportBatch {
@@ -36,11 +34,12 @@ pub(super) struct ImportBatch {
 /// The deadlines of a node's graceful shutdown.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CloseDeadlines {
-    /// Until this time, the node tries to hand its primary roles to other replicas.
-    pub(super) switchover: LocalTime,
-    /// Until this time, the node waits for the writes in flight in the groups that it could not
-    /// hand over.
+    /// Until this time, a primary waits for the writes in flight.
     pub(super) drain: LocalTime,
+    /// Until this time, a primary serves its log and tries to hand over its role.
+    pub(super) switchover: LocalTime,
+    /// Until this time, the node waits for the host to detach and to return its final position.
+    pub(super) detach: LocalTime,
 }
 
 /// Context of one *poll*, which runs each of the driver's state machines once.
@@ -59,7 +58,9 @@ pub(super) struct PollContext<'a> {
     /// the table revision of that read.
     pub(super) progress: &'a BTreeMap<GroupId, (u64, GroupProgress)>,
     pub(super) wanted_progress: &'a mut BTreeSet<GroupId>,
-    pub(super) confirmations: Confirmations<'a>,
+    pub(super) writes: &'a dyn WritePath,
+    /// Why the host has reported itself unhealthy.
+    pub(super) unhealthy: Option<&'a str>,
     pub(super) imports: &'a BTreeMap<u64, ImportBatch>,
     pub(super) closing: Option<CloseDeadlines>,
     pub(super) now: LocalTime,

@@ -14,8 +14,10 @@ use std::time::Duration;
 
 use super::calls::{CallCompletion, CallLane, CallPacer, CallTable};
 use super::command::{CallId, CallResult, DriverCommand, HostCall};
-use super::context::{CloseDeadlines, GroupPrimary, ImportBatch, PollContext, overlap};
-use super::group::acks::AckRule;
+use super::context::{
+    CloseDeadlines, GroupPrimary, ImportBatch, PollContext, overlap, truncate_note,
+};
+use super::group::acks::{AckRule, WritePath};
 use super::group::failover::ReplicaMachine;
 use super::group::registration::NodeRegistration;
 use super::group::sampler::SentReport;
@@ -26,7 +28,7 @@ use super::status::ReplicaRole;
 use crate::base::mutant::mutant;
 use crate::base::{Error, LedgerTime, LocalTime, Result, SessionId, Status, Token};
 use crate::ledger::replication::{
-    GroupId, GroupProgress, LogPosition, Migration, MigrationKind, NodeSpec, ProcessIdentity,
+    GroupId, GroupProgress, GroupSettings, Migration, MigrationKind, NodeSpec, ProcessIdentity,
     REPORTS_MAX, ReplicationMode, RouteOp, RoutePage, RouteRejection, RouteRow, RouteTable,
 };
 
@@ -91,6 +93,7 @@ impl ShardOptions {
             max_groups: self.max_groups,
             max_ranges: self.max_ranges,
             modes,
+            priority: self.priority,
             callback_timeout: self.callback_timeout,
             session_ttl,
             process,
@@ -122,6 +125,23 @@ impl ReplicationDriver {
         self.registration.spec.is_draining = is_draining;
     }
 
+    /// Sets why the host is unhealthy; `None` if it is healthy. Returns whether that has changed.
+    pub fn set_unhealthy(&mut self, reason: Option<&str>) -> bool {
+        // A reason may differ in each call, and each change would cost a ledger operation.
+        let unhealthy = &mut self.registration.spec.unhealthy;
+        if unhealthy.is_some() == reason.is_some() {
+            return false;
+        }
+        *unhealthy = reason.map(|reason| truncate_note(reason.to_owned()));
+        true
+    }
+
+    /// Sets whether the host can reach the primary that it follows. Returns whether that has
+    /// changed.
+    pub fn set_link(&mut self, group: &str, is_up: bool, now: LocalTime) -> bool {
+        self.groups.get_mut(group).is_some_and(|machine| machine.set_link(is_up, now))
+    }
+
     /// Declares that this node's earlier process with the ID `process` has exited. The current
     /// process can then replace the old registration without waiting for the old session to expire.
     pub fn set_exited(&mut self, process: u64) {
@@ -143,22 +163,28 @@ impl ReplicationDriver {
     /// role cannot be transferred, the node makes sure that no replica is elected without this
     /// node's last writes (see the `switchover` module).
     pub fn close(&mut self, now: LocalTime, timeout: Duration) {
-        let at = |quarters: u32| now + timeout / 4 * quarters;
-        let limits =
-            self.table.groups_of(&self.name).map(|group| group.settings.switchover_timeout);
-        let limit = limits.max().unwrap_or_default();
-        let switchover = at(2).min(now + limit);
-        let drain = at(3).min(switchover + limit);
-        self.closing.get_or_insert(CloseDeadlines { switchover, drain });
+        // A timeout may be infinite, but a replica or a write that takes longer than this is stuck.
+        let patience = |s: &GroupSettings| s.switchover_timeout + s.lag_limit + s.failure_timeout;
+        let limit = self.table.groups_of(&self.name).map(|group| patience(&group.settings)).max();
+        let at = |percent: u32| now + timeout.min(limit.unwrap_or_default()) / 100 * percent;
+        self.closing.get_or_insert(CloseDeadlines {
+            drain: at(75),
+            switchover: at(85),
+            detach: at(95),
+        });
+    }
+
+    /// Returns the groups in which an election could lose writes that this node has acknowledged.
+    pub fn unsecured_groups(&self, writes: &dyn WritePath) -> Vec<String> {
+        let is_unsecured = |(name, machine): &(&String, &ReplicaMachine)| {
+            machine.secured_writes.is_some_and(|count| count < writes.activity(name).finished)
+        };
+        self.groups.iter().filter(is_unsecured).map(|(name, _)| name.clone()).collect()
     }
 
     /// Returns whether the shutdown that [`ReplicationDriver::close`] started is complete.
     pub fn is_closed(&self) -> bool {
-        self.registration.has_left || self.closing.is_some() && !self.is_active()
-    }
-
-    fn is_active(&self) -> bool {
-        self.clock.is_some() && !self.table.settings.frozen
+        self.registration.has_left || self.closing.is_some() && self.clock.is_none()
     }
 
     /// Returns this node's copy of the table.
@@ -431,7 +457,6 @@ impl ReplicationDriver {
     }
 
     /// Returns the commands due at `now`, and the latest time at which to poll again.
-    /// `confirmations` returns the position that a replica's session has confirmed in a group.
     ///
     /// Before it executes the commands, the caller must make the current routing entries and
     /// [`ReplicationDriver::ack_rule`] visible to the host's writers. A command may read the
@@ -440,7 +465,7 @@ impl ReplicationDriver {
     pub fn poll(
         &mut self,
         now: LocalTime,
-        confirmations: &dyn Fn(&str, SessionId) -> Option<LogPosition>,
+        writes: &dyn WritePath,
     ) -> (Vec<DriverCommand>, Option<LocalTime>) {
         for (call, lane, completion) in self.calls.expire(now) {
             self.deliver(call, &lane, completion, now);
@@ -450,7 +475,7 @@ impl ReplicationDriver {
         }
         self.update_machines();
         let table = &self.table;
-        let is_active = self.is_active();
+        let unhealthy = self.registration.spec.unhealthy.clone();
         let session = self.registration.registered_session(&self.name, table);
         let is_switching = |machine: &&ReplicaMachine| {
             machine.primary().is_some_and(|primary| primary.switchover.is_active())
@@ -464,7 +489,8 @@ impl ReplicationDriver {
             holders: &self.holders,
             primaries: &self.primaries,
             progress: &self.progress,
-            confirmations,
+            writes,
+            unhealthy: unhealthy.as_deref(),
             imports: &self.imports,
             closing: self.closing,
             now,
@@ -489,10 +515,8 @@ impl ReplicationDriver {
             }
         }
         context.lane = CallLane::Node;
-        if is_active {
-            let has_lease = self.groups.values().any(|machine| machine.lease_epoch().is_some());
-            self.registration.step(!has_lease && self.migrations.is_empty(), &mut context);
-        }
+        let has_stopped = self.groups.values().all(|machine| machine.has_stopped);
+        self.registration.step(has_stopped && self.migrations.is_empty(), &mut context);
         if session.is_some() {
             let process = self.registration.spec.process.id;
             let pacer = &mut self.report_pacer;

@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::status::{Explanation, Problem, ProblemCode, TableView};
 use crate::base::suggestions::did_you_mean;
-use crate::base::{Error, NodeId, Result};
+use crate::base::{Error, LedgerTime, NodeId, Result};
 use crate::ledger::replication::{
     ElectionBasis, ElectionBlocker, GroupId, GroupPhase, GroupProgress, GroupReplica, GroupRow,
     Migration, MigrationStep, NodeRow, NodeState, Placement, ProgressPage, ReplicaChange,
@@ -109,7 +109,7 @@ impl TableView<'_> {
         }
         let mut explanations = Vec::new();
         for group in table.groups.values().filter(|group| subject.covers_group(&group.name)) {
-            for problem in self.group_problems(group, page.group(group.id)) {
+            for problem in self.group_problems(group, page) {
                 explanations.push(problem.of(ExplainSubject::Group(&group.name)));
             }
         }
@@ -129,19 +129,38 @@ impl TableView<'_> {
     }
 
     /// Returns the reasons why a group is unhealthy.
-    pub(crate) fn group_problems(
-        &self,
-        group: &GroupRow,
-        progress: Option<&GroupProgress>,
-    ) -> Vec<Problem> {
+    pub(crate) fn group_problems(&self, group: &GroupRow, page: &ProgressPage) -> Vec<Problem> {
         let no_progress = GroupProgress::default();
-        let progress = progress.unwrap_or(&no_progress);
+        let progress = page.group(group.id).unwrap_or(&no_progress);
         let mut problems = Vec::new();
         if let Some(primary) = self.primaries.get(&group.name) {
-            let problem = |replica| replica_problem(replica, &primary.node, progress);
+            problems.extend(primary_problem(self.table, group, page.clock));
+            let problem = |replica| {
+                replica_problem(replica, &primary.node, progress)
+                    .or_else(|| lag_problem(group, replica, progress, page.clock))
+            };
             problems.extend(group.replicas.iter().filter_map(problem));
         } else {
             problems.push(why_no_primary(self.table, group, progress));
+        }
+        for replica in group.replicas.iter().filter(|replica| replica.session.is_some()) {
+            let node = &replica.node;
+            if let Some(reason) = self.table.unhealthy(node) {
+                problems.push(
+                    ProblemCode::ReplicaUnhealthy.with(format!("{node} is unhealthy: {reason}")),
+                );
+            }
+            if replica.is_link_down {
+                problems
+                    .push(ProblemCode::LinkDown.with(format!("{node} cannot reach the primary")));
+            }
+        }
+        if group.is_paused && problems.iter().all(|problem| problem.code != ProblemCode::Paused) {
+            let message = format!(
+                "automatic failover and repair are paused; run `tenure group resume {}`",
+                group.name
+            );
+            problems.push(ProblemCode::Paused.with(message));
         }
         if let Some(successor) = &group.successor {
             let message = format!("switching over to {successor}, which must catch up first");
@@ -225,6 +244,48 @@ impl TableView<'_> {
     }
 }
 
+/// Says why a primary that cannot serve still has its role.
+fn primary_problem(table: &RouteTable, group: &GroupRow, now: LedgerTime) -> Option<Problem> {
+    let fault = group.primary_fault.as_ref()?;
+    let command = format!("tenure group failover {}", group.name);
+    let has_successor = group.others().any(|replica| table.can_take_over(group, replica));
+    let outlook = match group.backoff {
+        _ if group.deposal.is_some() || group.successor.is_some() => {
+            "it is being replaced".to_owned()
+        }
+        _ if has_successor && group.is_paused => {
+            format!("the group is paused; `{command}` replaces it")
+        }
+        Some(backoff) if has_successor && backoff.until > now => format!(
+            "its predecessor failed too, so the failover waits {} s; `{command}` does not wait",
+            (backoff.until - now).as_secs()
+        ),
+        _ => format!(
+            "it stays until a replica can take over within the loss bound; `{command} --force` \
+             accepts a larger loss"
+        ),
+    };
+    let primary = group.last_primary()?;
+    Some(ProblemCode::PrimaryFailing.with(format!("{primary} cannot serve: {fault}; {outlook}")))
+}
+
+fn lag_problem(
+    group: &GroupRow,
+    replica: &GroupReplica,
+    progress: &GroupProgress,
+    now: LedgerTime,
+) -> Option<Problem> {
+    let node = &replica.node;
+    // The margin gives the primary time to exclude the replica.
+    let limit = group.settings.lag_limit + group.settings.lease_ttl;
+    let lag = progress.lag(node, now).filter(|lag| *lag > limit)?;
+    let message = format!(
+        "{node} has lacked a write for {} s, but is still in the in-sync set",
+        lag.as_secs()
+    );
+    Some(ProblemCode::ReplicaLagging.with(message))
+}
+
 fn replica_problem(
     replica: &GroupReplica,
     primary: &str,
@@ -264,32 +325,66 @@ fn why_no_primary(table: &RouteTable, group: &GroupRow, progress: &GroupProgress
             .with(format!("no primary: {} is being promoted", elect.node));
     }
     if table.settings.frozen {
-        return ProblemCode::Frozen.with(
+        return ProblemCode::Frozen.with(format!(
             "no primary: the routing table is frozen after a cluster recovery; compare it with the \
-             data on the servers, then run `tenure shard confirm`",
-        );
+             data on the servers, then run `tenure shard confirm`; positions: {}",
+            describe_positions(table, group, progress)
+        ));
     }
     explain_election(table, group, progress)
+}
+
+/// Lists the positions of a group's replicas, and of the other servers that were opened for it.
+pub(super) fn describe_positions(
+    table: &RouteTable,
+    group: &GroupRow,
+    progress: &GroupProgress,
+) -> String {
+    let mut positions = Vec::new();
+    for replica in &group.replicas {
+        let node = &replica.node;
+        let position = match (progress.position(node), progress.last_known(node)) {
+            (Some(position), _) => progress.describe(node, position),
+            (None, Some(last)) => format!("not reported, last at {last}"),
+            (None, None) => "not reported".to_owned(),
+        };
+        let state = match replica.session {
+            None => " (down)",
+            _ if table.unhealthy(node).is_some() => " (unhealthy)",
+            _ if table.priority(node) == 0 => " (priority 0)",
+            _ if !replica.is_proven() && group.last_promotion.is_some() => " (unproven)",
+            _ => "",
+        };
+        positions.push(format!("{node} {position}{state}"));
+    }
+    for node in table.nodes.values().filter(|node| node.spec.is_only_for(&group.name)) {
+        if let Some(position) = node.spec.position
+            && node.spec.has_data
+            && group.replica(&node.name).is_none()
+        {
+            positions.push(format!("{} {position} (not in the group)", node.name));
+        }
+    }
+    positions.join(", ")
 }
 
 /// Explains a blocked election. Includes the replicas' positions, which an operator needs in order
 /// to choose a remedy.
 fn explain_election(table: &RouteTable, group: &GroupRow, progress: &GroupProgress) -> Problem {
     let Some(blocker) = table.election_blocker(group, progress) else {
-        return ProblemCode::Electing.with("no primary: an election is in progress");
+        let mut message = "no primary: an election is in progress".to_owned();
+        let failed: Vec<_> =
+            group.members().into_iter().filter(|node| progress.has_failed(node)).collect();
+        if !failed.is_empty() {
+            message += &format!("; {} could not serve as primary", failed.join(", "));
+        }
+        return ProblemCode::Electing.with(message);
     };
-    let describe = |replica: &GroupReplica| {
-        let position = progress.position(&replica.node);
-        let position = position.map_or("not reported".to_owned(), |position| position.to_string());
-        let state = match replica.session {
-            None => " (down)",
-            _ if !replica.is_proven() && group.last_promotion.is_some() => " (unproven)",
-            _ => "",
-        };
-        format!("{} {position}{state}", replica.node)
-    };
-    let positions = group.replicas.iter().map(describe).collect::<Vec<_>>().join(", ");
+    let positions = describe_positions(table, group, progress);
     let remedy = match blocker {
+        ElectionBlocker::BetterCopy { .. } => {
+            "; name that replica instead, or repeat the command with --force"
+        }
         _ if matches!(group.basis, ElectionBasis::AcceptedLoss(_)) => {
             "; a data loss has been accepted, so the chosen replica will be elected unless the \
              replicas that have the data return first"
@@ -297,15 +392,22 @@ fn explain_election(table: &RouteTable, group: &GroupRow, progress: &GroupProgre
         ElectionBlocker::MissingReports(_) | ElectionBlocker::BehindFloor(_) => {
             "; restore a replica that has the data, or accept the loss"
         }
-        ElectionBlocker::NeedsFirstPrimary(_) | ElectionBlocker::EmptyFirstPrimary(_) => {
-            " with `tenure group switchover GROUP --to NODE`"
+        ElectionBlocker::NeedsFirstPrimary(_) => " with `tenure group switchover GROUP --to NODE`",
+        ElectionBlocker::NoEligibleReplica(_) => {
+            "; repair one, or elect it anyway with `tenure group accept-loss GROUP`"
+        }
+        ElectionBlocker::Paused => {
+            "; run `tenure group resume GROUP` or `tenure group failover GROUP`"
         }
     };
+    let remedy = remedy.replace("GROUP", &group.name);
     let code = match blocker {
         ElectionBlocker::MissingReports(_) => ProblemCode::MissingReports,
         ElectionBlocker::BehindFloor(_) => ProblemCode::BehindFloor,
         ElectionBlocker::NeedsFirstPrimary(_) => ProblemCode::NeedsFirstPrimary,
-        ElectionBlocker::EmptyFirstPrimary(_) => ProblemCode::EmptyFirstPrimary,
+        ElectionBlocker::BetterCopy { .. } => ProblemCode::BetterCopy,
+        ElectionBlocker::NoEligibleReplica(_) => ProblemCode::NoEligibleReplica,
+        ElectionBlocker::Paused => ProblemCode::Paused,
     };
     code.with(format!("no primary: {blocker}{remedy}; positions: {positions}"))
 }

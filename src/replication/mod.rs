@@ -23,9 +23,10 @@ mod status;
 mod tests;
 
 pub use crate::ledger::replication::{
-    AbortReason, CallbackError, GROUP_SETTINGS, GroupConfig, GroupSetting, GroupSettingKind,
-    GroupSettings, GroupSpec, LogPosition, MigrationOutcome, MigrationStep, NodeState,
-    ReplicaPosition, ReplicationMode, ShardRange, format_ranges, parse_ranges,
+    AbortReason, CallbackError, DEFAULT_PRIORITY, GROUP_SETTINGS, GroupConfig, GroupSetting,
+    GroupSettingKind, GroupSettings, GroupSpec, LogPosition, MigrationOutcome, MigrationStep,
+    NodeState, Persistence, ReplicaPosition, ReplicationMode, ShardRange, format_ranges,
+    parse_ranges,
 };
 #[doc(hidden)]
 pub use command::{CallId, CallResult, DriverCommand, HostCall, MigrationEvent, MigrationNotice};
@@ -36,7 +37,7 @@ pub use context::GroupPrimary;
 pub use driver::{ImportTicket, ReplicationDriver};
 pub use explain::ExplainSubject;
 #[doc(hidden)]
-pub use group::acks::{AckRule, AckTracker, WriteKind};
+pub use group::acks::{AckRule, AckTracker, WriteActivity, WriteKind, WritePath};
 pub use options::{ReplicaOptions, ShardOptions};
 pub use runtime::*;
 #[doc(hidden)]
@@ -45,6 +46,7 @@ pub use shard::load::{LoadReport, LoadWeights, NodeLoad, ShardLoad};
 pub use shard::reads::{ReadDecision, ReadIndexCache, ReadLevel, ReadTicket};
 pub(crate) use status::TableView;
 pub use status::{
-    Explanation, GroupState, GroupStatus, MigrationStatus, MigrationSubject, Migrations, Problem,
-    ProblemCode, RangeStatus, ReplicaData, ReplicaRole, ReplicaState, ReplicaStatus, ServerStatus,
+    Explanation, GroupState, GroupStatus, LossStatus, MigrationStatus, MigrationSubject,
+    Migrations, Problem, ProblemCode, RangeStatus, ReplicaData, ReplicaRole, ReplicaState,
+    ReplicaStatus, ServerStatus,
 };

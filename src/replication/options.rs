@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::shard::load::LoadWeights;
 use crate::base::json::millis;
+use crate::ledger::replication::DEFAULT_PRIORITY;
 
 /// Options of a replica host. What all servers must agree on is in [`super::GroupSettings`].
 #[derive(Clone, Debug, serde::Deserialize)]
@@ -14,6 +15,9 @@ pub struct ReplicaOptions {
     pub address: String,
     /// Node labels. A group's replicas are spread across distinct values of `zone`.
     pub labels: BTreeMap<String, String>,
+    /// Among replicas with the same data, the highest priority becomes primary. A server with
+    /// priority 0 replicates and reports, but is never chosen automatically.
+    pub priority: u32,
     /// Deadline of a host callback, including the retries after it returns `Again` (not ready yet).
     #[serde(rename = "callback_timeout_ms", with = "millis")]
     pub callback_timeout: Duration,
@@ -27,6 +31,7 @@ impl Default for ReplicaOptions {
         ReplicaOptions {
             address: String::new(),
             labels: BTreeMap::new(),
+            priority: DEFAULT_PRIORITY,
             callback_timeout: Duration::from_secs(10),
             unreachable: Duration::from_secs(30),
         }
@@ -41,6 +46,9 @@ pub struct ShardOptions {
     pub address: String,
     /// Node labels. A group's replicas are spread across distinct values of `zone`.
     pub labels: BTreeMap<String, String>,
+    /// Among replicas with the same data, the highest priority becomes primary. A server with
+    /// priority 0 replicates and reports, but is never chosen automatically.
+    pub priority: u32,
     /// Relative capacity of this node; an ordinary node has 1000.
     pub weight: u32,
     /// Maximum number of groups with a replica on this node; `None` for no limit. The default of 1
@@ -97,6 +105,7 @@ impl From<ReplicaOptions> for ShardOptions {
         ShardOptions {
             address: replica.address,
             labels: replica.labels,
+            priority: replica.priority,
             callback_timeout: replica.callback_timeout,
             unreachable: replica.unreachable,
             weight: 1_000,

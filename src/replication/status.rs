@@ -165,8 +165,20 @@ pub enum ProblemCode {
     BehindFloor,
     /// The group is new and has data, so an operator must name its first primary.
     NeedsFirstPrimary,
-    /// The named first primary has no data, but other replicas have.
-    EmptyFirstPrimary,
+    /// The replica that an operator has named would overwrite a better copy.
+    BetterCopy,
+    /// The replicas that have the data are unhealthy or have priority 0.
+    NoEligibleReplica,
+    /// Automatic failover and repair are suspended.
+    Paused,
+    /// The primary has been unable to serve for `failure_timeout`.
+    PrimaryFailing,
+    /// A host reports itself unhealthy.
+    ReplicaUnhealthy,
+    /// A replica reports that it cannot reach the primary.
+    LinkDown,
+    /// A replica has exceeded the lag limit, but is still in the in-sync set.
+    ReplicaLagging,
     /// A replica is not in the in-sync set.
     ReplicaOutOfSync,
     /// A replica has restarted or lost records, and has not caught up.
@@ -230,11 +242,17 @@ pub struct ReplicaStatus {
     pub in_sync: bool,
     /// False after a restart, a resynchronization or a rollback, until the replica has caught up.
     pub proven: bool,
+    /// The server's priority in elections.
+    pub priority: u32,
+    /// Why the host reports itself unhealthy.
+    pub unhealthy: Option<String>,
+    /// True if the host reports that it cannot reach the primary.
+    pub link_down: bool,
     /// What the replica last reported.
     pub data: ReplicaData,
     /// The end of the replica's log; `None` unless `data` is `known`.
     pub position: Option<LogPosition>,
-    /// How long the replica has been behind the primary; `None` if unknown.
+    /// Age of the oldest client write that the replica lacks; `None` if unknown.
     #[serde(rename = "lag_ms", with = "optional_millis")]
     pub lag: Option<Duration>,
     /// The primary's offset minus the replica's; `None` if either is unknown or their epochs
@@ -243,6 +261,16 @@ pub struct ReplicaStatus {
     /// The last error of each host callback on the node. Errors that concern other groups are
     /// omitted.
     pub errors: Vec<CallbackError>,
+}
+
+/// A failover that had no bound on the lost writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct LossStatus {
+    /// Time since the failover.
+    #[serde(rename = "age_ms", with = "millis")]
+    pub age: Duration,
+    /// Why there was no bound.
+    pub reason: &'static str,
 }
 
 /// The state of a replica group. Positions come from the replicas' last reports. By default, a
@@ -269,6 +297,12 @@ pub struct GroupStatus {
     pub max_loss: Option<Duration>,
     /// Target of the pending switchover.
     pub successor: Option<String>,
+    /// True while automatic failover and repair are suspended.
+    pub paused: bool,
+    /// Why the primary has been unable to serve for `failure_timeout`.
+    pub primary_fault: Option<String>,
+    /// The last failover that had no bound on the lost writes.
+    pub last_loss: Option<LossStatus>,
     /// Number of shards that the group owns.
     pub shards: u32,
     /// The settings. In JSON, each is a field of the group.
@@ -349,6 +383,12 @@ pub struct ServerStatus {
     pub dropping: Vec<String>,
     /// True if the node has data that belongs to no group.
     pub has_data: bool,
+    /// The end of that data's log, if the host has a single log.
+    pub position: Option<LogPosition>,
+    /// The server's priority in elections.
+    pub priority: u32,
+    /// Why the host reports itself unhealthy.
+    pub unhealthy: Option<String>,
     /// True while the node's process is draining or closing.
     pub draining: bool,
     /// The last error of each of the host's callbacks on this node.
@@ -482,12 +522,18 @@ impl TableView<'_> {
             floor: progress.and_then(|progress| progress.floor),
             max_loss: group.last_promotion.as_ref().map(|promotion| promotion.max_loss),
             successor: group.successor.clone(),
+            paused: group.is_paused,
+            primary_fault: primary.and(group.primary_fault.clone()),
+            last_loss: group.last_loss.map(|loss| LossStatus {
+                age: page.clock - loss.at,
+                reason: loss.rule.loss_reason(),
+            }),
             shards: self.table.owned(group.id),
             settings: group.settings,
             unsafe_options: group.settings.unsafe_options(),
             rev: group.rev,
             replicas: group.replicas.iter().map(replica).collect(),
-            problems: self.group_problems(group, progress),
+            problems: self.group_problems(group, page),
         }
     }
 
@@ -513,7 +559,7 @@ impl TableView<'_> {
         let progress = page.group(group.id);
         let reported = progress.and_then(|progress| progress.position(node));
         let position = reported.and_then(ReplicaPosition::log);
-        let offsets = progress.and_then(GroupProgress::primary_position).zip(position);
+        let offsets = progress.and_then(|progress| progress.primary_position).zip(position);
         let errors = self.table.nodes.get(node).into_iter().flat_map(|node| &node.spec.errors);
         let errors = errors.filter(|e| e.group.as_ref().is_none_or(|name| *name == group.name));
         ReplicaStatus {
@@ -533,6 +579,9 @@ impl TableView<'_> {
             unreachable: unreachable.contains(node),
             in_sync: replica.in_sync,
             proven: replica.is_proven(),
+            priority: self.table.priority(node),
+            unhealthy: self.table.unhealthy(node).map(str::to_owned),
+            link_down: replica.is_link_down && replica.session.is_some(),
             data: match reported {
                 Some(ReplicaPosition::At(_)) => ReplicaData::Known,
                 Some(ReplicaPosition::Empty) => ReplicaData::Empty,
@@ -588,6 +637,9 @@ impl TableView<'_> {
             primary_of: primary_of.map(|(group, _)| group.clone()).collect(),
             dropping: node.drops.clone(),
             has_data: spec.has_data,
+            position: spec.position.and_then(ReplicaPosition::log),
+            priority: spec.priority,
+            unhealthy: self.table.unhealthy(&node.name).map(str::to_owned),
             draining: spec.is_draining,
             errors: spec.errors.clone(),
             process: spec.process.id,

@@ -22,7 +22,8 @@
 //! | [`writers`] | clients that write through the routing table and gates |
 //! | [`checks`] | invariants checked after every event |
 //! | [`faults`] | random faults and operator commands, and healing |
-//! | [`rules`] | scenarios for each rule of failover |
+//! | [`scenario`] | helpers for the scenarios with one group |
+//! | [`rules`] | scenarios for each rule that makes failover safe |
 //! | [`races`] | scenarios in which a migration races with another operation |
 
 mod checks;
@@ -33,6 +34,7 @@ mod host;
 mod process;
 mod races;
 mod rules;
+mod scenario;
 mod tree;
 mod writers;
 
@@ -128,7 +130,7 @@ fn random_groups(seed: u64) -> Cluster {
         let replicas: Vec<usize> = (first..first + size).map(|index| index % 5 + 1).collect();
         let mode = if c.chance(50) { Sync } else { Async };
         let mut spec = group_spec(number, &replicas, shards, mode);
-        spec.config = spec.config.durable(c.chance(70));
+        spec.config = c.random_settings(mode);
         if !seed.is_multiple_of(2) {
             spec.config = spec.config.lag_limit(Duration::from_millis(1_500));
         }
@@ -488,8 +490,7 @@ fn last_replica_becomes_primary_once_another_catches_up() {
 
 #[test]
 fn no_write_is_acknowledged_below_min_in_sync() {
-    // Both followers become unreachable. `min_in_sync` keeps one of them in the in-sync set, so
-    // writes wait for that follower.
+    // Both followers become unreachable. Excluding one would not let writes complete.
     let mut c = three_groups(1, ShardOptions::default(), Sync);
     c.start_writers(5_000);
     c.run_for(1_000_000);
@@ -501,7 +502,7 @@ fn no_write_is_acknowledged_below_min_in_sync() {
     let before = c.checks.last_ack_us[0];
     c.run_for(4_000_000);
     assert_eq!(c.checks.last_ack_us[0], before);
-    assert_eq!(c.table.group("g1").unwrap().in_sync(), 2);
+    assert_eq!(c.table.group("g1").unwrap().in_sync(), 3);
     c.await_convergence();
 }
 

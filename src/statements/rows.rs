@@ -406,7 +406,7 @@ fn group(group: &GroupStatus) -> Row {
         SqlValue::integer(group.settings.size),
         SqlValue::integer(group.in_sync_count()),
         SqlValue::integer(group.settings.min_in_sync),
-        SqlValue::Boolean(group.settings.durable),
+        SqlValue::text(group.settings.persistence.as_str()),
         SqlValue::optional(group.floor.map(|floor| floor.epoch)),
         SqlValue::optional(group.floor.map(|floor| floor.offset)),
         SqlValue::optional(group.epoch.and(group.max_loss).map(millis)),
@@ -415,6 +415,10 @@ fn group(group: &GroupStatus) -> Row {
         SqlValue::optional_text(group.problem_summary()),
         SqlValue::text(group.state.as_str()),
         SqlValue::text(group.settings.to_string()),
+        SqlValue::Boolean(group.paused),
+        SqlValue::optional_text(group.primary_fault.as_ref()),
+        SqlValue::optional(group.last_loss.as_ref().map(|loss| millis(loss.age))),
+        SqlValue::optional_text(group.last_loss.as_ref().map(|loss| loss.reason)),
     ]
 }
 
@@ -434,6 +438,9 @@ fn replicas(group: &GroupStatus) -> Vec<Row> {
             SqlValue::optional(replica.lag.map(millis)),
             SqlValue::optional(replica.lag_offset),
             SqlValue::text(replica.state.as_str()),
+            SqlValue::integer(replica.priority),
+            SqlValue::optional_text(replica.unhealthy.as_ref()),
+            SqlValue::Boolean(replica.link_down),
         ]
     };
     group.replicas.iter().map(row).collect()

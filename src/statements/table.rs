@@ -334,7 +334,7 @@ const GROUPS: &[Column] = &[
     integer("size", "target number of replicas"),
     integer("in_sync", "number of replicas that are running and have the group's data"),
     integer("min_in_sync", "number of in-sync replicas required to acknowledge writes"),
-    boolean("durable", "whether replicas confirm only what they have persisted"),
+    text("persistence", "how replicas store what they confirm: `fsync`, `buffered` or `none`"),
     integer("floor_epoch", "epoch of the floor: no replica behind it is elected automatically"),
     integer("floor_offset", "offset of the floor"),
     integer("max_loss_ms", "longest time span of writes that can be lost if the primary fails"),
@@ -343,6 +343,10 @@ const GROUPS: &[Column] = &[
     text("problems", "what keeps the group from being healthy; null if nothing does"),
     text("state", "serving, promoting, electing, blocked or frozen"),
     text("settings", "all group settings, as name=value pairs"),
+    boolean("paused", "whether automatic failover and repair are suspended"),
+    text("primary_fault", "why the primary cannot serve; null if it can"),
+    integer("last_loss_age_ms", "time since the last failover with an unbounded loss, if any"),
+    text("last_loss_reason", "why the loss of that failover has no bound"),
 ];
 
 const REPLICAS: &[Column] = &[
@@ -363,6 +367,9 @@ const REPLICAS: &[Column] = &[
         "`primary`, `in_sync`, `syncing` (in the in-sync set, but empty or resyncing), \
          `unproven`, `out_of_sync` (outside the in-sync set), `down` or `unknown`",
     ),
+    integer("priority", "decides an election among equal replicas; 0 is never elected"),
+    text("unhealthy", "why the host reports itself as unhealthy; null if it does not"),
+    boolean("link_down", "whether the host reports that its link to the primary is down"),
 ];
 
 const GATES: &[Column] = &[

@@ -11,13 +11,13 @@ use super::format::{
     count, escaped, format_duration, list, name_argument, name_list, responding_members,
     shell_quote,
 };
+use super::group_alerts;
 use super::view::{GateRow, MemberRole, MemberRow, PhaseReason, ScheduleRow, StatusView};
 use crate::catalog::CatalogHostRow;
 use crate::gate::{DenialReason, GateMode};
 use crate::node::{LeaseState, MemberHealth, ProcessInfo};
 use crate::orchestrator::RunState;
 use crate::replication::GroupStatus;
-use crate::status::NodeCallbackError;
 
 /// Alert when a certificate expires in fewer than this many seconds.
 const CERTIFICATE_WARNING_S: i64 = 14 * 86_400;
@@ -75,12 +75,12 @@ pub struct Alert {
 
 /// An alert without its rule's ID and severity.
 #[derive(Default)]
-struct Finding {
-    node: Option<String>,
-    subject: Option<String>,
-    title: String,
-    text: String,
-    fix: Option<String>,
+pub(super) struct Finding {
+    pub(super) node: Option<String>,
+    pub(super) subject: Option<String>,
+    pub(super) title: String,
+    pub(super) text: String,
+    pub(super) fix: Option<String>,
 }
 
 /// A rule that derives alerts from a status.
@@ -101,21 +101,25 @@ const fn rule(
 }
 
 /// All alert rules, most severe first.
-pub const RULES: [AlertRule; 28] = [
+pub const RULES: [AlertRule; 32] = [
     rule("no_quorum", AlertLevel::Critical, no_quorum),
     rule("node_poisoned", AlertLevel::Critical, node_poisoned),
     rule("member_unreachable", AlertLevel::Critical, member_unreachable),
     rule("member_lagging", AlertLevel::Critical, member_lagging),
-    rule("group_no_primary", AlertLevel::Critical, group_no_primary),
-    rule("group_below_min_in_sync", AlertLevel::Critical, group_below_min_in_sync),
+    rule("group_no_primary", AlertLevel::Critical, group_alerts::no_primary),
+    rule("group_primary_failing", AlertLevel::Critical, group_alerts::primary_failing),
+    rule("group_below_min_in_sync", AlertLevel::Critical, group_alerts::below_min_in_sync),
     rule("gate_no_holder", AlertLevel::Critical, gate_no_holder),
     rule("writes_rejected", AlertLevel::Critical, writes_rejected),
     rule("writes_unguarded", AlertLevel::Critical, writes_unguarded),
     rule("entries_skipped", AlertLevel::Critical, entries_skipped),
     rule("disk_full", AlertLevel::Critical, disk_full),
     rule("no_fault_tolerance", AlertLevel::Warning, no_fault_tolerance),
-    rule("group_under_replicated", AlertLevel::Warning, group_under_replicated),
-    rule("callback_failing", AlertLevel::Warning, callback_failing),
+    rule("group_unbounded_loss", AlertLevel::Warning, group_alerts::unbounded_loss),
+    rule("group_under_replicated", AlertLevel::Warning, group_alerts::under_replicated),
+    rule("group_replica_degraded", AlertLevel::Warning, group_alerts::replica_degraded),
+    rule("group_paused", AlertLevel::Warning, group_alerts::paused),
+    rule("callback_failing", AlertLevel::Warning, group_alerts::callback_failing),
     rule("renewal_late", AlertLevel::Warning, renewal_late),
     rule("clock_unreliable", AlertLevel::Warning, clock_unreliable),
     rule("disk_slow", AlertLevel::Warning, disk_slow),
@@ -181,7 +185,7 @@ pub fn voter_counts(status: &StatusView) -> VoterCounts {
 }
 
 /// Returns a `tenure` command that connects to the cluster, or `None` for a standalone node.
-fn command(status: &StatusView, arguments: &str) -> Option<String> {
+pub(super) fn command(status: &StatusView, arguments: &str) -> Option<String> {
     status.command.as_ref().map(|tenure| format!("{tenure} {arguments}"))
 }
 
@@ -271,75 +275,6 @@ fn member_lagging(status: &StatusView) -> Vec<Finding> {
         fix: command(status, "member list"),
     };
     status.members.iter().filter(|member| member.is_lagging()).map(finding).collect()
-}
-
-fn group_finding(status: &StatusView, group: &GroupStatus, title: String, effect: &str) -> Finding {
-    let details = match group.problem_summary() {
-        None => String::new(),
-        Some(problems) => format!(" Status: {problems}."),
-    };
-    Finding {
-        node: None,
-        subject: Some(group.name.clone()),
-        title,
-        text: format!("{effect}{details}"),
-        fix: command(status, &format!("group status {}", name_argument(&group.name))),
-    }
-}
-
-fn group_no_primary(status: &StatusView) -> Vec<Finding> {
-    let finding = |group: &GroupStatus| {
-        let title = format!("Group {} has no primary", escaped(&group.name));
-        group_finding(status, group, title, "The group rejects writes.")
-    };
-    status.known_groups().filter(|group| group.primary.is_none()).map(finding).collect()
-}
-
-fn group_below_min_in_sync(status: &StatusView) -> Vec<Finding> {
-    let finding = |group: &GroupStatus| {
-        let running = group.replicas.iter().filter(|r| r.alive && r.in_sync).count();
-        let title = format!("Group {} cannot acknowledge writes", escaped(&group.name));
-        let consequence = format!(
-            "Writes wait until {} replicas are running and in sync; currently {running}.",
-            group.settings.min_in_sync
-        );
-        (running < group.settings.min_in_sync as usize)
-            .then(|| group_finding(status, group, title, &consequence))
-    };
-    status.known_groups().filter(|group| group.primary.is_some()).filter_map(finding).collect()
-}
-
-fn group_under_replicated(status: &StatusView) -> Vec<Finding> {
-    let finding = |group: &GroupStatus| {
-        let current = group.in_sync_count();
-        let title = format!("Group {} is under-replicated", escaped(&group.name));
-        let consequence = format!(
-            "In sync: {current} of {}. If the primary fails, an automatic failover may not be \
-             possible.",
-            count(group.settings.size.into(), "replica"),
-        );
-        (current < group.settings.size as usize)
-            .then(|| group_finding(status, group, title, &consequence))
-    };
-    status.known_groups().filter(|group| group.primary.is_some()).filter_map(finding).collect()
-}
-
-fn callback_failing(status: &StatusView) -> Vec<Finding> {
-    let failing = status.callback_errors.iter().flatten().filter(|row| row.error.is_failing);
-    let finding = |NodeCallbackError { node, error }: &NodeCallbackError| {
-        let group = match &error.group {
-            None => String::new(),
-            Some(group) => format!(" for group {}", escaped(group)),
-        };
-        Finding {
-            node: Some(node.clone()),
-            subject: error.group.clone(),
-            title: format!("The {} callback of {} is failing", error.callback, escaped(node)),
-            text: format!("Last error{group}: {}", error.message),
-            fix: command(status, "exec 'SHOW CALLBACK_ERRORS'"),
-        }
-    };
-    failing.map(finding).collect()
 }
 
 fn is_rejecting_writes(status: &StatusView, gate: &GateRow) -> bool {
@@ -734,7 +669,10 @@ mod tests {
     use super::*;
     use crate::base::SessionId;
     use crate::node::EngineKind;
-    use crate::replication::{CallbackError, GroupSettings, ReplicaState, ReplicaStatus};
+    use crate::replication::{
+        CallbackError, GroupSettings, LossStatus, Problem, ProblemCode, ReplicaState, ReplicaStatus,
+    };
+    use crate::status::NodeCallbackError;
     use crate::status::view::{MigrationRow, NextTicks, ObservedPhase, ScheduleScope};
 
     fn member(name: &str) -> MemberRow {
@@ -783,6 +721,14 @@ mod tests {
 
     fn group(status: &mut StatusView) -> &mut GroupStatus {
         &mut status.groups.as_mut().unwrap()[0]
+    }
+
+    fn loss(age_s: u64) -> LossStatus {
+        LossStatus { age: Duration::from_secs(age_s), reason: "cold start" }
+    }
+
+    fn problem(code: ProblemCode) -> Problem {
+        Problem { code, message: "y has a problem".to_owned() }
     }
 
     /// A healthy three-member cluster.
@@ -860,6 +806,16 @@ mod tests {
             &["writes_rejected"],
         ),
         (|s| group(s).primary = None, &["group_no_primary"]),
+        (|s| group(s).primary_fault = Some("disk full".to_owned()), &["group_primary_failing"]),
+        (|s| group(s).last_loss = Some(loss(3_599)), &["group_unbounded_loss"]),
+        (|s| group(s).last_loss = Some(loss(3_600)), &[]),
+        (|s| group(s).paused = true, &["group_paused"]),
+        (|s| group(s).replicas[1].unhealthy = Some("hot".to_owned()), &["group_replica_degraded"]),
+        (|s| group(s).replicas[1].link_down = true, &["group_replica_degraded"]),
+        (
+            |s| group(s).problems.push(problem(ProblemCode::ReplicaLagging)),
+            &["group_replica_degraded"],
+        ),
         (|s| s.groups = None, &[]),
         (|s| group(s).replicas[1].state = ReplicaState::OutOfSync, &["group_under_replicated"]),
         (|s| group(s).replicas[1].state = ReplicaState::Unproven, &["group_under_replicated"]),

@@ -143,7 +143,7 @@ fn describe_loss(max_loss: Option<Duration>) -> (EventLevel, String) {
             EventLevel::Warning,
             format!("at most {} s of writes were lost", loss.as_millis() as f64 / 1e3),
         ),
-        None => (EventLevel::Critical, "an unbounded loss was accepted".to_owned()),
+        None => (EventLevel::Critical, "any number of writes may be lost".to_owned()),
     }
 }
 
@@ -272,7 +272,7 @@ mod tests {
             (Some(0), EventLevel::Busy, "no acknowledged write was lost"),
             (Some(7_000), EventLevel::Warning, "at most 7 s of writes were lost"),
             (Some(12_250), EventLevel::Warning, "at most 12.25 s of writes were lost"),
-            (None, EventLevel::Critical, "an unbounded loss was accepted"),
+            (None, EventLevel::Critical, "any number of writes may be lost"),
         ] {
             let text = format!(
                 "Failover of group orders from a to b, epoch 9: {loss} (b is at position 3:7)."

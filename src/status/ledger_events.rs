@@ -67,7 +67,7 @@ pub struct LedgerEvent {
     #[serde(rename = "downtime_us", with = "json::optional_micros")]
     pub downtime: Option<Duration>,
     /// For a failover, an upper bound on the acknowledged writes that were lost, as a time span.
-    /// `None` if an unbounded loss was accepted, or if the event is not a failover.
+    /// `None` if the election could prove no bound, or if the event is not a failover.
     #[serde(rename = "max_loss_ms", with = "json::optional_millis")]
     pub max_loss: Option<Duration>,
 }

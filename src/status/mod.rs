@@ -6,6 +6,7 @@ pub mod alerts;
 pub mod events;
 mod format;
 mod gates;
+mod group_alerts;
 mod ledger_events;
 mod overview;
 mod reader;

@@ -1,16 +1,18 @@
 //! A summary of the ledger for operators: locks, schedules, groups and shards.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use serde::Serialize;
 
+use super::group_alerts::urgency;
 use super::ledger_events::LedgerEvent;
 use crate::base::clock::NS_PER_MS;
 use crate::base::{Key, Result};
 use crate::engine::{LedgerReader, LocalLedger};
 use crate::ledger::catalog::CatalogHostRow;
 use crate::ledger::queries::LiveCatalogHosts;
-use crate::ledger::replication::{CallbackError, GroupId, GroupReplica, GroupRow, RouteTable};
+use crate::ledger::replication::{CallbackError, GroupId, RouteTable};
 use crate::ledger::schedules::calendar::Calendar;
 use crate::ledger::schedules::{HistoryRecord, OrchestratorStatus, Schedule, ScheduleInfo};
 use crate::ledger::{BusiestLocks, PAGE_MAX, Query, QueryResult};
@@ -165,10 +167,10 @@ impl Node {
         let snapshot = RoutingSnapshot::read(self, ledger)?;
         let view = snapshot.view();
         let table = view.table;
-        let has_primary = |group: &GroupRow| view.primaries.contains_key(&group.name);
-        let mut listed: Vec<&GroupRow> = table.groups.values().collect();
-        listed.sort_by_cached_key(|group| (has_primary(group), !is_degraded_or_unsafe(group)));
-        listed.truncate(OVERVIEW_STATUSES_MAX);
+        let mut statuses = snapshot.groups(ledger, table.groups.values())?;
+        statuses.sort_by_key(|group| Reverse(urgency(group)));
+        statuses.truncate(OVERVIEW_STATUSES_MAX);
+        statuses.sort_by(|a, b| a.name.cmp(&b.name));
         let mut callback_errors = callback_errors(table);
         callback_errors.truncate(OVERVIEW_STATUSES_MAX);
         let groups = table.groups.values().take(OVERVIEW_GROUPS_MAX).map(|group| GroupOverview {
@@ -188,7 +190,7 @@ impl Node {
             owners: listed_shards.map(|shard| table.owner(shard).and_then(group_index)).collect(),
             groups: groups.collect(),
             group_count: table.groups.len() as u64,
-            statuses: snapshot.groups(ledger, listed)?,
+            statuses,
             callback_errors,
             migrations: view.migrations(snapshot.clock).open,
         })
@@ -236,13 +238,6 @@ pub(crate) fn next_ticks(schedule: &Schedule, now_ms: i64) -> Vec<i64> {
         calendar.next(*tick).filter(|next| *next < now_ms + DAY_MS)
     });
     ticks.take(OVERVIEW_TICKS_MAX + 1).collect()
-}
-
-/// Returns whether a group is under-replicated or has an unsafe option enabled.
-fn is_degraded_or_unsafe(group: &GroupRow) -> bool {
-    let is_current = |r: &&GroupReplica| r.session.is_some() && r.in_sync && r.is_proven();
-    group.replicas.iter().filter(is_current).count() < group.settings.size as usize
-        || !group.settings.unsafe_options().is_empty()
 }
 
 /// Returns the callback errors of all nodes. Callbacks that are still failing come first. Nodes

@@ -50,6 +50,10 @@ fn headline(status: &StatusView) -> (AlertLevel, String) {
         _ if status.alerts.iter().any(|alert| OUTAGES.contains(&alert.id)) => {
             return (AlertLevel::Critical, format!("Rejecting writes. {alerts}."));
         }
+        // Such a primary's gate is open, which does not mean that it serves writes.
+        _ if status.alerts.iter().any(|alert| alert.id == "group_primary_failing") => {
+            return (AlertLevel::Critical, format!("A primary cannot serve. {alerts}."));
+        }
         1.. if is_any_open => return (AlertLevel::Warning, format!("Serving writes. {alerts}.")),
         1.. => return (AlertLevel::Warning, format!("Degraded. {alerts}.")),
         0 if status.is_cluster() && !status.whole_cluster => {

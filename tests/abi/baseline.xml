@@ -83,8 +83,11 @@
     <elf-symbol name='abi_tenure_groups_alter' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_create' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_drop' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_groups_failover' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_list' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_groups_pause' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_remove' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_groups_resume' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_status' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_switchover' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_groups_wait' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -158,6 +161,9 @@
     <elf-symbol name='abi_tenure_replica_open' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_peers' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_primary' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_replica_report_healthy' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_replica_report_link' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_replica_report_unhealthy' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_resign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_role_of' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_replica_start' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -218,6 +224,9 @@
     <elf-symbol name='abi_tenure_shards_read_index_request' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_read_index_respond' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_redirect' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_shards_report_healthy' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_shards_report_link' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
+    <elf-symbol name='abi_tenure_shards_report_unhealthy' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_resign' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_role_of' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
     <elf-symbol name='abi_tenure_shards_routes_abi' size='8' type='object-type' binding='global-binding' visibility='default-visibility' is-defined='yes'/>
@@ -709,6 +718,9 @@
       <data-member access='public' layout-offset-in-bits='1088'>
         <var-decl name='shared_slots' type-id='8f92235e' visibility='default'/>
       </data-member>
+      <data-member access='public' layout-offset-in-bits='1120'>
+        <var-decl name='awaits_write' type-id='8f92235e' visibility='default'/>
+      </data-member>
       <data-member access='public' layout-offset-in-bits='1152'>
         <var-decl name='async_epoch' type-id='9c313c2d' visibility='default'/>
       </data-member>
@@ -858,7 +870,7 @@
         <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='reserved0' type-id='8f92235e' visibility='default'/>
+        <var-decl name='flags' type-id='8f92235e' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='64'>
         <var-decl name='name' type-id='f5c976c3' visibility='default'/>
@@ -1329,7 +1341,7 @@
         <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='32'>
-        <var-decl name='reserved0' type-id='8f92235e' visibility='default'/>
+        <var-decl name='priority' type-id='8f92235e' visibility='default'/>
       </data-member>
       <data-member access='public' layout-offset-in-bits='64'>
         <var-decl name='address' type-id='f5c976c3' visibility='default'/>
@@ -1694,7 +1706,7 @@
         <var-decl name='id' type-id='9c313c2d' visibility='default'/>
       </data-member>
     </class-decl>
-    <class-decl name='tenure_shards_opts' size-in-bits='1152' is-struct='yes' visibility='default' id='5fca2331'>
+    <class-decl name='tenure_shards_opts' size-in-bits='1216' is-struct='yes' visibility='default' id='5fca2331'>
       <data-member access='public' layout-offset-in-bits='0'>
         <var-decl name='struct_size' type-id='8f92235e' visibility='default'/>
       </data-member>
@@ -1763,6 +1775,12 @@
       </data-member>
       <data-member access='public' layout-offset-in-bits='1120'>
         <var-decl name='balance_weight_count' type-id='a6c45d85' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='1152'>
+        <var-decl name='priority' type-id='8f92235e' visibility='default'/>
+      </data-member>
+      <data-member access='public' layout-offset-in-bits='1184'>
+        <var-decl name='reserved0' type-id='8f92235e' visibility='default'/>
       </data-member>
     </class-decl>
     <class-decl name='tenure_statements' size-in-bits='64' is-struct='yes' visibility='default' id='46f9f495'>
@@ -2343,11 +2361,13 @@
     <pointer-type-def type-id='baf5f584' size-in-bits='64' id='9d0f4ce0'/>
     <pointer-type-def type-id='509c09cb' size-in-bits='64' id='5d757997'/>
     <pointer-type-def type-id='eec4d768' size-in-bits='64' id='f2c523ea'/>
+    <pointer-type-def type-id='cffedd91' size-in-bits='64' id='e80fa42d'/>
     <pointer-type-def type-id='8df3e025' size-in-bits='64' id='06e7e709'/>
     <pointer-type-def type-id='7530d172' size-in-bits='64' id='dbaec48c'/>
     <pointer-type-def type-id='a4a295e1' size-in-bits='64' id='6bd7ddfd'/>
     <pointer-type-def type-id='be591972' size-in-bits='64' id='106b3a9c'/>
     <pointer-type-def type-id='e6393a6f' size-in-bits='64' id='6571bfe3'/>
+    <pointer-type-def type-id='6f441bf6' size-in-bits='64' id='a9dbef80'/>
     <pointer-type-def type-id='67750cd6' size-in-bits='64' id='172556e8'/>
     <pointer-type-def type-id='1836e29b' size-in-bits='64' id='8a3b213f'/>
     <pointer-type-def type-id='8c9724c7' size-in-bits='64' id='7ecb9e3b'/>
@@ -2360,6 +2380,7 @@
     <pointer-type-def type-id='d95753c0' size-in-bits='64' id='b8fc5a6a'/>
     <pointer-type-def type-id='2f30ac4a' size-in-bits='64' id='23896aac'/>
     <pointer-type-def type-id='3e74b31b' size-in-bits='64' id='9b5f80ff'/>
+    <pointer-type-def type-id='720e2873' size-in-bits='64' id='526cbc27'/>
     <pointer-type-def type-id='46ee77ff' size-in-bits='64' id='f592caeb'/>
     <pointer-type-def type-id='bd727ec4' size-in-bits='64' id='6f6c2e7e'/>
     <pointer-type-def type-id='651bb197' size-in-bits='64' id='ed8466d3'/>
@@ -2414,8 +2435,8 @@
     <pointer-type-def type-id='c4851ed0' size-in-bits='64' id='9325781a'/>
     <pointer-type-def type-id='9b565a7b' size-in-bits='64' id='b738b52f'/>
     <pointer-type-def type-id='4b688cd8' size-in-bits='64' id='67e3a20a'/>
-    <pointer-type-def type-id='8d92a171' size-in-bits='64' id='a8169b8d'/>
-    <pointer-type-def type-id='38cd5807' size-in-bits='64' id='60096183'/>
+    <pointer-type-def type-id='c69515ff' size-in-bits='64' id='e3ea8383'/>
+    <pointer-type-def type-id='ebb63525' size-in-bits='64' id='1486b191'/>
     <pointer-type-def type-id='36917d29' size-in-bits='64' id='d26cd305'/>
     <pointer-type-def type-id='f634668c' size-in-bits='64' id='b10a0b6e'/>
     <pointer-type-def type-id='e8b58474' size-in-bits='64' id='9c83baf6'/>
@@ -2614,12 +2635,15 @@
     <var-decl name='abi_tenure_group_storage_failed_slow_v2' type-id='550b694f' mangled-name='abi_tenure_group_storage_failed_slow_v2' visibility='default' elf-symbol-id='abi_tenure_group_storage_failed_slow_v2'/>
     <var-decl name='abi_tenure_groups_create' type-id='19cc6263' mangled-name='abi_tenure_groups_create' visibility='default' elf-symbol-id='abi_tenure_groups_create'/>
     <var-decl name='abi_tenure_groups_alter' type-id='cd50fa63' mangled-name='abi_tenure_groups_alter' visibility='default' elf-symbol-id='abi_tenure_groups_alter'/>
-    <var-decl name='abi_tenure_groups_drop' type-id='0b0cce44' mangled-name='abi_tenure_groups_drop' visibility='default' elf-symbol-id='abi_tenure_groups_drop'/>
-    <var-decl name='abi_tenure_groups_add' type-id='a8169b8d' mangled-name='abi_tenure_groups_add' visibility='default' elf-symbol-id='abi_tenure_groups_add'/>
+    <var-decl name='abi_tenure_groups_drop' type-id='9c83baf6' mangled-name='abi_tenure_groups_drop' visibility='default' elf-symbol-id='abi_tenure_groups_drop'/>
+    <var-decl name='abi_tenure_groups_add' type-id='e3ea8383' mangled-name='abi_tenure_groups_add' visibility='default' elf-symbol-id='abi_tenure_groups_add'/>
     <var-decl name='abi_tenure_groups_remove' type-id='b10a0b6e' mangled-name='abi_tenure_groups_remove' visibility='default' elf-symbol-id='abi_tenure_groups_remove'/>
     <var-decl name='abi_tenure_groups_wait' type-id='73222f69' mangled-name='abi_tenure_groups_wait' visibility='default' elf-symbol-id='abi_tenure_groups_wait'/>
-    <var-decl name='abi_tenure_groups_switchover' type-id='60096183' mangled-name='abi_tenure_groups_switchover' visibility='default' elf-symbol-id='abi_tenure_groups_switchover'/>
-    <var-decl name='abi_tenure_groups_accept_loss' type-id='60096183' mangled-name='abi_tenure_groups_accept_loss' visibility='default' elf-symbol-id='abi_tenure_groups_accept_loss'/>
+    <var-decl name='abi_tenure_groups_switchover' type-id='1486b191' mangled-name='abi_tenure_groups_switchover' visibility='default' elf-symbol-id='abi_tenure_groups_switchover'/>
+    <var-decl name='abi_tenure_groups_failover' type-id='1486b191' mangled-name='abi_tenure_groups_failover' visibility='default' elf-symbol-id='abi_tenure_groups_failover'/>
+    <var-decl name='abi_tenure_groups_pause' type-id='0b0cce44' mangled-name='abi_tenure_groups_pause' visibility='default' elf-symbol-id='abi_tenure_groups_pause'/>
+    <var-decl name='abi_tenure_groups_resume' type-id='0b0cce44' mangled-name='abi_tenure_groups_resume' visibility='default' elf-symbol-id='abi_tenure_groups_resume'/>
+    <var-decl name='abi_tenure_groups_accept_loss' type-id='1486b191' mangled-name='abi_tenure_groups_accept_loss' visibility='default' elf-symbol-id='abi_tenure_groups_accept_loss'/>
     <var-decl name='abi_tenure_groups_status' type-id='ac274dfe' mangled-name='abi_tenure_groups_status' visibility='default' elf-symbol-id='abi_tenure_groups_status'/>
     <var-decl name='abi_tenure_groups_list' type-id='07a327ad' mangled-name='abi_tenure_groups_list' visibility='default' elf-symbol-id='abi_tenure_groups_list'/>
     <var-decl name='abi_tenure_servers_evacuate' type-id='0b0cce44' mangled-name='abi_tenure_servers_evacuate' visibility='default' elf-symbol-id='abi_tenure_servers_evacuate'/>
@@ -2711,11 +2735,17 @@
     <var-decl name='abi_tenure_replica_peers' type-id='6571bfe3' mangled-name='abi_tenure_replica_peers' visibility='default' elf-symbol-id='abi_tenure_replica_peers'/>
     <var-decl name='abi_tenure_replica_status' type-id='06e7e709' mangled-name='abi_tenure_replica_status' visibility='default' elf-symbol-id='abi_tenure_replica_status'/>
     <var-decl name='abi_tenure_replica_resign' type-id='172556e8' mangled-name='abi_tenure_replica_resign' visibility='default' elf-symbol-id='abi_tenure_replica_resign'/>
+    <var-decl name='abi_tenure_replica_report_unhealthy' type-id='a9dbef80' mangled-name='abi_tenure_replica_report_unhealthy' visibility='default' elf-symbol-id='abi_tenure_replica_report_unhealthy'/>
+    <var-decl name='abi_tenure_replica_report_healthy' type-id='6bd7ddfd' mangled-name='abi_tenure_replica_report_healthy' visibility='default' elf-symbol-id='abi_tenure_replica_report_healthy'/>
+    <var-decl name='abi_tenure_replica_report_link' type-id='e80fa42d' mangled-name='abi_tenure_replica_report_link' visibility='default' elf-symbol-id='abi_tenure_replica_report_link'/>
     <var-decl name='abi_tenure_replica_close' type-id='7ecb9e3b' mangled-name='abi_tenure_replica_close' visibility='default' elf-symbol-id='abi_tenure_replica_close'/>
     <var-decl name='abi_tenure_replica_free' type-id='9d376300' mangled-name='abi_tenure_replica_free' visibility='default' elf-symbol-id='abi_tenure_replica_free'/>
     <var-decl name='abi_tenure_replica_confirmed' type-id='8a3b213f' mangled-name='abi_tenure_replica_confirmed' visibility='default' elf-symbol-id='abi_tenure_replica_confirmed'/>
     <var-decl name='abi_tenure_shards_open' type-id='23c1a81b' mangled-name='abi_tenure_shards_open' visibility='default' elf-symbol-id='abi_tenure_shards_open'/>
     <var-decl name='abi_tenure_shards_start' type-id='b8fc5a6a' mangled-name='abi_tenure_shards_start' visibility='default' elf-symbol-id='abi_tenure_shards_start'/>
+    <var-decl name='abi_tenure_shards_report_unhealthy' type-id='ed8466d3' mangled-name='abi_tenure_shards_report_unhealthy' visibility='default' elf-symbol-id='abi_tenure_shards_report_unhealthy'/>
+    <var-decl name='abi_tenure_shards_report_healthy' type-id='b8fc5a6a' mangled-name='abi_tenure_shards_report_healthy' visibility='default' elf-symbol-id='abi_tenure_shards_report_healthy'/>
+    <var-decl name='abi_tenure_shards_report_link' type-id='526cbc27' mangled-name='abi_tenure_shards_report_link' visibility='default' elf-symbol-id='abi_tenure_shards_report_link'/>
     <var-decl name='abi_tenure_shards_close' type-id='944f80c9' mangled-name='abi_tenure_shards_close' visibility='default' elf-symbol-id='abi_tenure_shards_close'/>
     <var-decl name='abi_tenure_shards_free' type-id='4e297fdb' mangled-name='abi_tenure_shards_free' visibility='default' elf-symbol-id='abi_tenure_shards_free'/>
     <var-decl name='abi_tenure_shards_routes_abi' type-id='0c87930d' mangled-name='abi_tenure_shards_routes_abi' visibility='default' elf-symbol-id='abi_tenure_shards_routes_abi'/>
@@ -3145,11 +3175,12 @@
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
-    <function-type size-in-bits='64' id='8d92a171'>
+    <function-type size-in-bits='64' id='c69515ff'>
       <parameter type-id='62f8cf84'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='f5c976c3'/>
+      <parameter type-id='8f92235e'/>
       <parameter type-id='5d6479ae'/>
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
@@ -3159,16 +3190,6 @@
       <parameter type-id='f5c976c3'/>
       <parameter type-id='f5c976c3'/>
       <parameter type-id='5d6479ae'/>
-      <parameter type-id='45eeb268'/>
-      <return type-id='3ff5601b'/>
-    </function-type>
-    <function-type size-in-bits='64' id='38cd5807'>
-      <parameter type-id='62f8cf84'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='f5c976c3'/>
-      <parameter type-id='9c313c2d'/>
-      <parameter type-id='9b23c9ad'/>
-      <parameter type-id='78c01427'/>
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -3189,6 +3210,17 @@
       <parameter type-id='9c313c2d'/>
       <parameter type-id='5d6479ae'/>
       <parameter type-id='5d6479ae'/>
+      <parameter type-id='45eeb268'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='ebb63525'>
+      <parameter type-id='62f8cf84'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='8f92235e'/>
+      <parameter type-id='9c313c2d'/>
+      <parameter type-id='9b23c9ad'/>
+      <parameter type-id='78c01427'/>
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -3594,10 +3626,22 @@
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
+    <function-type size-in-bits='64' id='cffedd91'>
+      <parameter type-id='b91f6d4d'/>
+      <parameter type-id='c894953d'/>
+      <parameter type-id='45eeb268'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
     <function-type size-in-bits='64' id='8df3e025'>
       <parameter type-id='b91f6d4d'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
+      <parameter type-id='45eeb268'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='6f441bf6'>
+      <parameter type-id='b91f6d4d'/>
+      <parameter type-id='f5c976c3'/>
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>
@@ -3829,6 +3873,13 @@
       <parameter type-id='ab04536e'/>
       <parameter type-id='9b23c9ad'/>
       <parameter type-id='78c01427'/>
+      <parameter type-id='45eeb268'/>
+      <return type-id='3ff5601b'/>
+    </function-type>
+    <function-type size-in-bits='64' id='720e2873'>
+      <parameter type-id='ab04536e'/>
+      <parameter type-id='f5c976c3'/>
+      <parameter type-id='c894953d'/>
       <parameter type-id='45eeb268'/>
       <return type-id='3ff5601b'/>
     </function-type>

@@ -19,6 +19,7 @@ int main(void) {
   const tenure_bytes g = text("g"), a = text("a");
   const tenure_pair size = {text("size"), text("1")};
   const tenure_bytes bad[] = {{NULL, 5}, {"x", SIZE_MAX}, {"\xff\xfe", 2}, {"", 0}};
+  const uint32_t unknown_flag = 2;
   const tenure_replica_host host = idle_host();
   const tenure_node node = open_node("node_id", "a", "session_ttl_ms", "60000", NULL);
   tenure_group_spec spec = TENURE_GROUP_SPEC_INIT;
@@ -37,12 +38,15 @@ int main(void) {
     const tenure_node n = {ids[i]};
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_create(n, &spec, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_alter(n, g, &size, 1, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_drop(n, g, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_add(n, g, a, NO_BYTES, &o.id, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_drop(n, g, 0, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_pause(n, g, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_resume(n, g, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_add(n, g, a, NO_BYTES, 0, &o.id, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_remove(n, g, a, &o.id, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_wait(n, 1, 0, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_switchover(n, g, a, 0, &o.text, &o.length, err));
-    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_accept_loss(n, g, a, 0, &o.text, &o.length, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_switchover(n, g, a, 0, 0, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_failover(n, g, a, 0, 0, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_accept_loss(n, g, a, 0, 0, &o.text, NULL, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_status(n, g, &o.text, &o.length, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_groups_list(n, &o.text, &o.length, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_servers_evacuate(n, a, err));
@@ -56,35 +60,44 @@ int main(void) {
     INVALID(tenure_groups_alter(node, g, &bad_name, 1, err));
     INVALID(tenure_groups_alter(node, g, &bad_value, 1, err));
     INVALID(tenure_groups_alter(node, bad[i], &size, 1, err));
-    INVALID(tenure_groups_drop(node, bad[i], err));
-    INVALID(tenure_groups_add(node, bad[i], a, NO_BYTES, &o.id, err));
-    INVALID(tenure_groups_add(node, g, bad[i], NO_BYTES, &o.id, err));
+    INVALID(tenure_groups_drop(node, bad[i], 0, err));
+    INVALID(tenure_groups_pause(node, bad[i], err));
+    INVALID(tenure_groups_resume(node, bad[i], err));
+    INVALID(tenure_groups_add(node, bad[i], a, NO_BYTES, 0, &o.id, err));
+    INVALID(tenure_groups_add(node, g, bad[i], NO_BYTES, 0, &o.id, err));
     INVALID(tenure_groups_remove(node, bad[i], a, &o.id, err));
     INVALID(tenure_groups_remove(node, g, bad[i], &o.id, err));
-    INVALID(tenure_groups_switchover(node, bad[i], a, 0, &o.text, &o.length, err));
-    INVALID(tenure_groups_switchover(node, g, bad[i], 0, &o.text, &o.length, err));
-    INVALID(tenure_groups_accept_loss(node, bad[i], a, 0, &o.text, &o.length, err));
-    INVALID(tenure_groups_accept_loss(node, g, bad[i], 0, &o.text, &o.length, err));
+    INVALID(tenure_groups_switchover(node, bad[i], a, 0, 0, &o.text, &o.length, err));
+    INVALID(tenure_groups_failover(node, bad[i], a, 0, 0, &o.text, &o.length, err));
+    INVALID(tenure_groups_switchover(node, g, bad[i], 0, 0, &o.text, &o.length, err));
+    INVALID(tenure_groups_failover(node, g, bad[i], 0, 0, &o.text, &o.length, err));
+    INVALID(tenure_groups_accept_loss(node, bad[i], a, 0, 0, &o.text, &o.length, err));
+    INVALID(tenure_groups_accept_loss(node, g, bad[i], 0, 0, &o.text, &o.length, err));
     INVALID(tenure_groups_status(node, bad[i], &o.text, &o.length, err));
     INVALID(tenure_servers_evacuate(node, bad[i], err));
     INVALID(tenure_servers_restore(node, bad[i], err));
     INVALID(tenure_servers_decommission(node, &bad[i], 1, err));
     INVALID(tenure_servers_wait(node, bad[i], 0, err));
-    INVALID(tenure_groups_add(node, g, a, bad[i], &o.id, err));
+    INVALID(tenure_groups_add(node, g, a, bad[i], 0, &o.id, err));
   }
   const tenure_pair twice[] = {size, size}, fixed = {text("mode"), text("sync")};
   INVALID(tenure_groups_create(node, NULL, err));
   INVALID(tenure_groups_alter(node, g, twice, 2, err));
   INVALID(tenure_groups_alter(node, g, &fixed, 1, err));
   INVALID(tenure_groups_alter(node, g, NULL, 0, err));
-  INVALID(tenure_groups_add(node, g, a, NO_BYTES, (uint64_t *)((char *)&o.id + 1), err));
+  INVALID(tenure_groups_add(node, g, a, NO_BYTES, 0, (uint64_t *)((char *)&o.id + 1), err));
+  INVALID(tenure_groups_drop(node, g, unknown_flag, err));
+  INVALID(tenure_groups_add(node, g, a, NO_BYTES, unknown_flag, &o.id, err));
+  INVALID(tenure_groups_switchover(node, g, a, unknown_flag, 0, &o.text, &o.length, err));
+  INVALID(tenure_groups_failover(node, g, a, unknown_flag, 0, &o.text, &o.length, err));
+  INVALID(tenure_groups_accept_loss(node, g, a, unknown_flag, 0, &o.text, &o.length, err));
   INVALID(tenure_groups_wait(node, 99, 0, err));
   INVALID(tenure_groups_status(node, g, NULL, &o.length, err));
   INVALID(tenure_groups_list(node, NULL, &o.length, err));
   INVALID(tenure_servers_decommission(node, NULL, 1, err));
   INVALID(tenure_servers_list(node, NULL, &o.length, err));
 
-  OK(tenure_groups_drop(node, g, err));
+  OK(tenure_groups_drop(node, g, TENURE_GROUPS_FORCE, err));
   for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
     const tenure_pair bad_value = {size.name, bad[i]};
     for (int field = 0; field < 5; field++) {
@@ -100,7 +113,7 @@ int main(void) {
   for (int i = 0; i < 4; i++) {
     tenure_group_spec wrong = spec;
     if (i == 0) wrong.struct_size = 8;
-    if (i == 1) wrong.reserved0 = 1;
+    if (i == 1) wrong.flags = unknown_flag;
     if (i == 2) wrong.replicas = NULL;
     if (i == 3) wrong.setting_count = 1;
     INVALID(tenure_groups_create(node, &wrong, err));

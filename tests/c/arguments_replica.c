@@ -72,7 +72,7 @@ int main(void) {
   for (int i = 0; i < 4; i++) {
     tenure_replica_opts opts = TENURE_REPLICA_OPTS_INIT;
     if (i == 0) opts.struct_size = 8;
-    if (i == 1) opts.reserved0 = 1;
+    if (i == 1) opts = (tenure_replica_opts){.struct_size = sizeof opts}; /* Not priority 0. */
     if (i == 2) opts.unreachable_ms = UINT64_MAX;
     if (i == 3) opts.callback_timeout_ms = 0;
     INVALID(OPEN(node, db, &host, &opts));
@@ -95,6 +95,9 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_primary(g, &o.primary, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_status(g, &o.text, &o.length, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_resign(g, NO_BYTES, 0, &o.text, NULL, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_report_unhealthy(g, text("full"), err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_report_healthy(g, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_report_link(g, true, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_confirmed(g, 1, start, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_replica_close(g, 0, err));
     tenure_replica_free(g);
@@ -102,8 +105,10 @@ int main(void) {
   check_invalid_permits();
   for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
     INVALID(OPEN(node, bad[i], &host, NULL));
+    INVALID(tenure_replica_report_unhealthy(r, bad[i], err));
     INVALID(tenure_replica_resign(r, bad[i], 0, &o.text, NULL, err));
   }
+  INVALID(tenure_replica_report_unhealthy(r, NO_BYTES, err));
   INVALID(tenure_replica_role_of(r, NULL, err));
   INVALID(tenure_replica_peers(r, NULL, &o.length, err));
   INVALID(tenure_replica_peers(r, &o.peers, NULL, err));

@@ -108,6 +108,9 @@ int main(void) {
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_routing(g, &o.routing, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_routing_version(g, &o.id, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_wait_routing(g, 0, 0, &o.id, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_report_unhealthy(g, text("full"), err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_report_healthy(g, err));
+    REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_report_link(g, g1, true, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_confirmed(g, g1, 1, start, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_shards_enter_copy(g, 1, 1, 0, &o.copy, &o.id, err));
     REJECTED(TENURE_ERR_BAD_HANDLE, tenure_copy_permit_storage_failed(c, err));
@@ -134,6 +137,8 @@ int main(void) {
     INVALID(tenure_shards_assign(s, text("0"), bad[i], err));
     INVALID(tenure_shards_plan(s, false, &bad[i], 1, &o.text, NULL, err));
     INVALID(tenure_shards_explain(s, bad[i], &o.text, NULL, err));
+    INVALID(tenure_shards_report_unhealthy(s, bad[i], err));
+    INVALID(tenure_shards_report_link(s, bad[i], true, err));
     INVALID(tenure_shards_role_of(s, bad[i], &o.decision, err));
     INVALID(tenure_shards_peers(s, bad[i], &o.peers, &o.needed, err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_begin_read(s, bad[i], &o.read, err));
@@ -145,11 +150,13 @@ int main(void) {
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_read_index_receive(s, bad[i], err));
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, tenure_shards_closed_time(s, bad[i], &o.id, err));
   }
-  for (int i = 0; i < 3; i++) {
+  for (int i = 0; i < 5; i++) {
     tenure_shards_opts opts = TENURE_SHARDS_OPTS_INIT;
     if (i == 0) opts.struct_size = 8;
     if (i == 1) opts.callback_timeout_ms = 0;
     if (i == 2) opts.copies = 0;
+    if (i == 3) opts.reserved0 = 1;
+    if (i == 4) opts = (tenure_shards_opts){.struct_size = sizeof opts}; /* Not priority 0. */
     REJECTED(TENURE_ERR_INVALID_ARGUMENT, OPEN(node, NULL, &opts));
   }
   INVALID(MIGRATE(empty, g1, NULL));

@@ -75,7 +75,7 @@ static int32_t call_replica(source *s, tenure_node n, tenure_bytes name, tenure_
   tenure_group_permit permit = {0};
   tenure_location *primary = NULL;
   int32_t status = TENURE_OK;
-  switch (next(s) % 8) {
+  switch (next(s) % 11) {
     case 0:
       status = tenure_replica_open(n, name, &host, NULL, &r, e);
       if (status == TENURE_OK) keep(s, r.id);
@@ -87,6 +87,9 @@ static int32_t call_replica(source *s, tenure_node n, tenure_bytes name, tenure_
     case 5: tenure_group_finish_at_async(&permit, 1, 0, on_verdict, NULL); break;
     case 6: status = tenure_replica_close(r, next(s) % 3, e); break;
     case 7: tenure_replica_free(r); break;
+    case 8: status = tenure_replica_report_unhealthy(r, name, e); break;
+    case 9: status = tenure_replica_report_healthy(r, e); break;
+    case 10: status = tenure_replica_report_link(r, next(s) % 2 == 0, e); break;
   }
   tenure_free(primary);
   return status;

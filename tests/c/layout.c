@@ -220,12 +220,12 @@ IS(sizeof(tenure_run_opts), 64);
 IS(sizeof(tenure_schedule), 304);
 IS(sizeof(tenure_replica_opts), 56);
 IS(sizeof(tenure_group_spec), 88);
-IS(sizeof(tenure_shards_opts), 144);
+IS(sizeof(tenure_shards_opts), 152);
 ENDS_WITH(tenure_orchestrator_opts, reserved);
 ENDS_WITH(tenure_schedule, reserved);
 ENDS_WITH(tenure_replica_opts, unreachable_ms);
 ENDS_WITH(tenure_group_spec, setting_count);
-ENDS_WITH(tenure_shards_opts, balance_weight_count);
+ENDS_WITH(tenure_shards_opts, reserved0);
 ENDS_WITH(tenure_heartbeat_reply, reserved);
 ENDS_WITH(tenure_event, reserved);
 

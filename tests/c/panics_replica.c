@@ -30,6 +30,9 @@ int main(void) {
   POISONS(tenure_replica_primary(r, &primary, err));
   POISONS(tenure_replica_status(r, &json, NULL, err));
   POISONS(tenure_replica_resign(r, NO_BYTES, 0, NULL, NULL, err));
+  POISONS(tenure_replica_report_unhealthy(r, text("full"), err));
+  POISONS(tenure_replica_report_healthy(r, err));
+  POISONS(tenure_replica_report_link(r, true, err));
   POISONS(tenure_replica_confirmed(r, 1, start, err));
   POISONS(tenure_replica_close(r, 0, err));
 

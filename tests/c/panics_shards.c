@@ -57,6 +57,9 @@ int main(void) {
   POISONS(tenure_shards_routing(s, &routing, err));
   POISONS(tenure_shards_routing_version(s, &id, err));
   POISONS(tenure_shards_wait_routing(s, 0, 0, &id, err));
+  POISONS(tenure_shards_report_unhealthy(s, text("full"), err));
+  POISONS(tenure_shards_report_healthy(s, err));
+  POISONS(tenure_shards_report_link(s, g1, true, err));
   POISONS(tenure_shards_confirmed(s, text("g1"), 1, start, err));
   POISONS(tenure_shards_enter_all(s, text("g1"), &permit, &decision, err));
   POISONS(tenure_shards_enter_copy(s, 1, 1, 0, &copy, NULL, err));

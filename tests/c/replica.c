@@ -234,6 +234,7 @@ int main(int argc, char **argv) {
   CHECK(is_open(c) && write_and_wait(c) > acknowledged + 1);
 
   OK(tenure_replica_close(a->replica, wait_limit_ms(), err));
+  LOCKED(CHECK(a->upstream == NULL));
   for (int i = 0; i < SERVERS; i++) {
     tenure_replica_free(servers[i].replica);
     LOCKED(CHECK(servers[i].is_freed));

@@ -1,6 +1,12 @@
 /* The operations of `tenure shard`, on a node whose migration never finishes by itself. */
 #include "migration.h"
 
+static bool is_unhealthy(tenure_node node) {
+  static char *json;
+  OK(tenure_servers_list(node, fresh(&json), NULL, err));
+  return strstr(json, "\"unhealthy\":\"disk full\"") != NULL;
+}
+
 int main(void) {
   const tenure_bytes shard = text("0"), source = text("1"), target = text("2"), server = text("n");
   const uint64_t max_pause_ms = 500;
@@ -47,6 +53,12 @@ int main(void) {
   /* There has been no forced recovery. */
   CHECK_STATUS(TENURE_ERR_MISUSE, tenure_shards_assign(s, shard, target, err));
   CHECK_STATUS(TENURE_ERR_MISUSE, tenure_shards_confirm(s, err));
+
+  OK(tenure_shards_report_link(s, source, true, err));
+  OK(tenure_shards_report_unhealthy(s, text("disk full"), err));
+  WAIT_UNTIL(is_unhealthy(node));
+  OK(tenure_shards_report_healthy(s, err));
+  WAIT_UNTIL(!is_unhealthy(node));
 
   tenure_shards_free(s);
   OK(tenure_node_close(node, TENURE_FOREVER, err));

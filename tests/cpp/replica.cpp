@@ -148,7 +148,7 @@ static void group_survives_the_loss_of_its_primaries(const std::string& ledger) 
   replica_admits_only_empty_batches(b);
   switchover_waits_for_scripts_and_replicas(a, b);
 
-  // A failover elects the furthest replica. In `async` mode, it needs both reports.
+  // A failover elects the furthest replica. In `async` mode, it waits for both reports.
   WAIT_UNTIL(b.is_healthy());
   a.log->is_stalled = true;
   const uint64_t replicated = b.write();

@@ -230,6 +230,7 @@ int main() {
   MemoryHost& host = *shared_host;
   tenure::ShardOptions options;
   options.address = "here:1";
+  options.priority = 7;
   options.max_groups = 2;
   options.pause_ms = UINT64_MAX;
   CHECK(!tenure::Shards::open(*node, shared_host, options));
@@ -248,6 +249,11 @@ int main() {
   CHECK(shards.enter(3).reason() == DenialReason::UnknownShard);
   admin->define(16).value();
   WAIT_UNTIL(contains(node->servers().list(), "\"here:1\""));
+  CHECK(contains(node->servers().list(), R"("priority":7)"));
+  shards.report_unhealthy("disk full").value();
+  WAIT_UNTIL(contains(node->servers().list(), "disk full"));
+  shards.report_healthy().value();
+  WAIT_UNTIL(!contains(node->servers().list(), "disk full"));
   const tenure::Groups groups = node->groups();
   tenure::GroupOptions group;
   group.shards = "0-15";
@@ -320,6 +326,7 @@ int main() {
 
   WAIT_UNTIL(shards.role("g1").value() == tenure::ReplicaRole::Primary);
   CHECK(shards.peers("g1").value().empty() && target.epoch);
+  shards.report_link("g1", true).value();
   administer(*admin, host);
   const auto rejected = node->servers().decommission({"c++"});
   CHECK(!rejected && rejected.error().status() == tenure::Status::Unsafe);

@@ -38,6 +38,7 @@ impl Groups {
 
 #[pymethods]
 impl Groups {
+    #[allow(clippy::too_many_arguments)]
     fn create(
         &self,
         py: Python<'_>,
@@ -45,6 +46,7 @@ impl Groups {
         replicas: Vec<String>,
         primary: Option<String>,
         shards: Option<&str>,
+        force: bool,
         settings: BTreeMap<String, String>,
     ) -> PyResult<()> {
         self.0.call(py, |groups| {
@@ -53,7 +55,8 @@ impl Groups {
                 None => Vec::new(),
             };
             let config = config(&settings)?;
-            groups.create(GroupSpec { name: group, replicas, primary, shards, config })
+            let spec = GroupSpec { name: group, replicas, primary, shards, config };
+            groups.clone().force(force).create(spec)
         })
     }
 
@@ -66,8 +69,8 @@ impl Groups {
         self.0.call(py, |groups| groups.alter(group, config(&settings)?))
     }
 
-    fn drop(&self, py: Python<'_>, group: &str) -> PyResult<()> {
-        self.0.call(py, |groups| groups.drop(group))
+    fn drop(&self, py: Python<'_>, group: &str, force: bool) -> PyResult<()> {
+        self.0.call(py, |groups| groups.clone().force(force).drop(group))
     }
 
     fn add(
@@ -76,8 +79,9 @@ impl Groups {
         group: &str,
         node: &str,
         replaces: Option<&str>,
+        force: bool,
     ) -> PyResult<Option<u64>> {
-        self.0.call(py, |groups| groups.add(group, node, replaces))
+        self.0.call(py, |groups| groups.clone().force(force).add(group, node, replaces))
     }
 
     fn remove(&self, py: Python<'_>, group: &str, node: &str) -> PyResult<Option<u64>> {
@@ -99,19 +103,46 @@ impl Groups {
         py: Python<'_>,
         group: &str,
         to: Option<&str>,
+        force: bool,
         timeout: &Bound<'_, PyAny>,
     ) -> PyResult<String> {
-        self.0.wait(py, timeout, |groups, timeout| groups.switchover(group, to, timeout))
+        self.0.wait(py, timeout, |groups, timeout| {
+            groups.clone().force(force).switchover(group, to, timeout)
+        })
+    }
+
+    fn failover(
+        &self,
+        py: Python<'_>,
+        group: &str,
+        to: Option<&str>,
+        force: bool,
+        timeout: &Bound<'_, PyAny>,
+    ) -> PyResult<String> {
+        self.0.wait(py, timeout, |groups, timeout| {
+            groups.clone().force(force).failover(group, to, timeout)
+        })
     }
 
     fn accept_loss(
         &self,
         py: Python<'_>,
         group: &str,
-        node: &str,
+        node: Option<&str>,
+        force: bool,
         timeout: &Bound<'_, PyAny>,
     ) -> PyResult<String> {
-        self.0.wait(py, timeout, |groups, timeout| groups.accept_loss(group, node, timeout))
+        self.0.wait(py, timeout, |groups, timeout| {
+            groups.clone().force(force).accept_loss(group, node, timeout)
+        })
+    }
+
+    fn pause(&self, py: Python<'_>, group: &str) -> PyResult<()> {
+        self.0.call(py, |groups| groups.pause(group))
+    }
+
+    fn resume(&self, py: Python<'_>, group: &str) -> PyResult<()> {
+        self.0.call(py, |groups| groups.resume(group))
     }
 
     fn status(&self, py: Python<'_>, group: &str) -> PyResult<String> {

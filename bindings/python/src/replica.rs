@@ -4,7 +4,7 @@ use pyo3::prelude::*;
 use tenure::node::Node;
 use tenure::replication::{Replica as Core, ReplicaOptions};
 
-use crate::args;
+use crate::args::{self, HostText};
 use crate::errors::{guard, raise};
 use crate::fork_safe::NodeBound;
 use crate::gate::denied;
@@ -96,6 +96,18 @@ impl Replica {
     /// Registers the node and starts calling the host.
     fn start(&self, py: Python<'_>) -> PyResult<()> {
         self.inner.call(py, Core::start)
+    }
+
+    fn report_unhealthy(&self, py: Python<'_>, reason: HostText) -> PyResult<()> {
+        self.inner.call(py, |replica| replica.report_unhealthy(&reason.0))
+    }
+
+    fn report_healthy(&self, py: Python<'_>) -> PyResult<()> {
+        self.inner.call(py, Core::report_healthy)
+    }
+
+    fn report_link(&self, py: Python<'_>, is_up: bool) -> PyResult<()> {
+        self.inner.call(py, |replica| replica.report_link(is_up))
     }
 
     /// Records that a replica holds the log up to `position`.

@@ -13,7 +13,7 @@ use tenure::replication::{
     Shards as Core, parse_ranges,
 };
 
-use crate::args;
+use crate::args::{self, HostText};
 use crate::errors::{guard, invalid, raise, raise_with_reason};
 use crate::fork_safe::NodeBound;
 use crate::gate::denied;
@@ -239,6 +239,18 @@ impl Shards {
         timeout: &Bound<'_, PyAny>,
     ) -> PyResult<u64> {
         self.inner.wait(py, timeout, |s, timeout| s.wait_routing(version, timeout))
+    }
+
+    fn report_unhealthy(&self, py: Python<'_>, reason: HostText) -> PyResult<()> {
+        self.inner.call(py, |s| s.report_unhealthy(&reason.0))
+    }
+
+    fn report_healthy(&self, py: Python<'_>) -> PyResult<()> {
+        self.inner.call(py, Core::report_healthy)
+    }
+
+    fn report_link(&self, py: Python<'_>, group: &str, is_up: bool) -> PyResult<()> {
+        self.inner.call(py, |s| s.report_link(group, is_up))
     }
 
     /// Records that a replica holds the log up to `position`.

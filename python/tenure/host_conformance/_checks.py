@@ -208,8 +208,8 @@ def _lose_disk(bed: Testbed, history: History, name: str, backup: Path | None) -
     history.protect("g1", Mistake.WRONG_POSITION)
     bed.switch_over(name)
     bed.wait_healthy("g1")
-    # Crash the other servers only in `sync` mode. An `async` group is not durable, so it may lose
-    # writes if all its servers crash.
+    # Crash the other servers only in `sync` mode. An `async` group buffers its writes, so it may
+    # lose them if all its servers crash.
     others = [other for other in bed.servers if other != name and bed.mode == "sync"]
     bed.kill(name, *others)
     bed.replace_disk(name, backup)

@@ -23,7 +23,7 @@ class Mistake(enum.Enum):
     WRONG_POSITION = (
         "position() does not describe the data that the replica has",
         "return the epoch and offset of the end of the log; this position must include every "
-        "write that the server has acknowledged or confirmed and, in a durable group, only "
+        "write that the server has acknowledged or confirmed and, if persistence is fsync, only "
         "records that are on disk; apply all received records in promote()",
     )
     DIVERGED_LOG = (

@@ -36,7 +36,7 @@ pub enum HistoryKind {
     #[n(5)]
     Failover {
         /// Upper bound on the acknowledged writes that were lost, as a time span in ms; `None` if
-        /// an operator or an unsafe option accepted an unbounded loss.
+        /// the election could prove no bound.
         #[n(0)]
         max_loss_ms: Option<u64>,
     },

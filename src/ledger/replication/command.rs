@@ -1,7 +1,5 @@
 //! Dispatches the commands of operators and of the rebalancer, and the proposals of primaries.
 
-use std::time::Duration;
-
 use super::op::RouteOpResult;
 use super::state::RouteChange;
 use super::{
@@ -48,7 +46,12 @@ impl RouteChange<'_> {
             RouteCommand::Restore(node) => self.set_state(node, NodeState::Active),
             RouteCommand::Decommission(nodes) => self.decommission(nodes),
             RouteCommand::Abort(id) => self.abort(*id),
-            RouteCommand::AcceptLoss { group, node } => self.accept_loss(group, node),
+            RouteCommand::AcceptLoss { group, node } => self.accept_loss(group, node.as_deref()),
+            RouteCommand::Failover { group, to, epoch } => {
+                self.fail_over(group, to.as_ref(), *epoch)
+            }
+            RouteCommand::Pause(group) => self.set_paused(group, true),
+            RouteCommand::Resume(group) => self.set_paused(group, false),
             RouteCommand::Balance(on) => {
                 if self.table().settings.balance != *on {
                     self.settings().balance = *on;
@@ -63,6 +66,10 @@ impl RouteChange<'_> {
             RouteCommand::Assign { ranges, to } => self.assign(ranges, to),
             RouteCommand::Confirm => {
                 self.settings().frozen = false;
+                // The replicas may have reported already. Timers spread the elections over several
+                // entries.
+                let groups: Vec<_> = self.table().groups.keys().copied().collect();
+                groups.into_iter().for_each(|id| self.set_timer(id, Some(self.now)));
                 Ok(self.done())
             }
         }
@@ -82,8 +89,12 @@ impl RouteChange<'_> {
             RouteCommand::ChangeReplica { group: name, change } => {
                 group(name).max(change.added().and_then(node)).max(change.removed().and_then(node))
             }
-            RouteCommand::Switchover { group: name, node: new }
-            | RouteCommand::AcceptLoss { group: name, node: new } => group(name).max(node(new)),
+            RouteCommand::Switchover { group: name, node: new } => group(name).max(node(new)),
+            RouteCommand::AcceptLoss { group: name, node: new }
+            | RouteCommand::Failover { group: name, to: new, .. } => {
+                group(name).max(new.as_deref().and_then(node))
+            }
+            RouteCommand::Pause(name) | RouteCommand::Resume(name) => group(name),
             RouteCommand::DropGroup(name) | RouteCommand::Assign { to: name, .. } => group(name),
             RouteCommand::AlterGroup { group: name, .. } => group(name),
             RouteCommand::Evacuate(name) | RouteCommand::Restore(name) => node(name),
@@ -110,8 +121,11 @@ impl RouteChange<'_> {
             PrimaryOp::Promoted { lease_ttl } => {
                 self.record_promotion(group, session, lock.token, *lease_ttl)
             }
-            // The lock's holder is the primary only from its promotion until its handover.
-            _ if group.phase != GroupPhase::Serving => Err(RouteRejection::Stale),
+            // The lock's holder is the primary only from its promotion until its handover or
+            // deposal.
+            _ if group.phase != GroupPhase::Serving || group.deposal.is_some() => {
+                Err(RouteRejection::Stale)
+            }
             // If the group's row has changed, a replica may have restarted or been excluded after
             // the primary saw it catch up.
             PrimaryOp::Admit { rev, .. }
@@ -152,16 +166,13 @@ impl RouteChange<'_> {
                 }
                 Ok(self.done())
             }
-            PrimaryOp::RaiseFloor { position, is_final } => {
-                let progress = self.progress(group.id);
-                progress.floor = progress.floor.max(Some(*position));
-                if *is_final && let Some(promotion) = &mut group.last_promotion {
-                    // The next primary will have every write.
-                    promotion.max_loss = Duration::ZERO;
-                    self.put_group(group);
-                }
-                Ok(self.done())
+            PrimaryOp::RaiseFloor { position, is_final, has_writes } => {
+                self.secure_writes(group, *position, *is_final, *has_writes)
             }
+            PrimaryOp::SetFault { fault, has_served } => {
+                self.set_fault(group, fault.as_ref(), *has_served)
+            }
+            PrimaryOp::StepDown => self.step_down(group),
         }
     }
 }

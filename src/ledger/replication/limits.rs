@@ -61,6 +61,7 @@ impl NodeSpec {
         let mut texts =
             self.errors.iter().flat_map(|e| [&e.callback, &e.message].into_iter().chain(&e.group));
         texts.try_for_each(|text| check_bytes("errors", text, NOTE_MAX))?;
+        self.unhealthy.iter().try_for_each(|reason| check_bytes("reason", reason, NOTE_MAX))?;
         check_labels(&self.labels)
     }
 }
@@ -147,11 +148,18 @@ fn check_command(command: &RouteCommand) -> Result<()> {
                 }
             }
         }
-        RouteCommand::Switchover { group, node } | RouteCommand::AcceptLoss { group, node } => {
+        RouteCommand::Switchover { group, node } => {
             check_group_name(group)?;
             check_name("node", node)
         }
-        RouteCommand::DropGroup(group) => check_group_name(group),
+        RouteCommand::AcceptLoss { group, node }
+        | RouteCommand::Failover { group, to: node, .. } => {
+            check_group_name(group)?;
+            node.iter().try_for_each(|node| check_name("node", node))
+        }
+        RouteCommand::DropGroup(group)
+        | RouteCommand::Pause(group)
+        | RouteCommand::Resume(group) => check_group_name(group),
         RouteCommand::Evacuate(node) | RouteCommand::Restore(node) => check_name("node", node),
         RouteCommand::Decommission(nodes) => check_names("nodes", nodes, COMMAND_NODES_MAX),
         RouteCommand::DefineShards(shards) if !(1..=SHARDS_MAX).contains(shards) => {
@@ -169,6 +177,7 @@ fn check_primary_op(step: &PrimaryOp) -> Result<()> {
     match step {
         PrimaryOp::Migrate { step: MigrationOp::Unfence { note, .. }, .. }
         | PrimaryOp::Abort { note, .. }
+        | PrimaryOp::SetFault { fault: Some(note), .. }
         | PrimaryOp::CancelSwitchover(note) => check_bytes("note", note, NOTE_MAX),
         PrimaryOp::Admit { node, .. }
         | PrimaryOp::Exclude { node }
@@ -181,6 +190,8 @@ fn check_primary_op(step: &PrimaryOp) -> Result<()> {
         | PrimaryOp::RemoveReplica(_)
         | PrimaryOp::Promoted { .. }
         | PrimaryOp::HandOver { .. }
+        | PrimaryOp::SetFault { fault: None, .. }
+        | PrimaryOp::StepDown
         | PrimaryOp::RaiseFloor { .. } => Ok(()),
     }
 }

@@ -327,6 +327,11 @@ impl RouteChange<'_> {
                 Err(RouteRejection::IsPrimary)
             }
             MigrationStep::Copy | MigrationStep::Fence | MigrationStep::CatchUp => {
+                if let Some(node) = row.replica_change().and_then(ReplicaChange::added)
+                    && let Some(group) = self.table().groups.get(&row.group())
+                {
+                    self.check_removal(group, node)?;
+                }
                 self.roll_back(row, AbortReason::Requested);
                 Ok(self.done())
             }

@@ -35,18 +35,22 @@ mod table;
 mod tests;
 
 pub(crate) use group::command::SpecDifference;
-pub use group::election::{ElectionBlocker, REPORT_WAIT, UNSAFE_WAIT};
+pub use group::election::{REPORT_WAIT, UNSAFE_WAIT};
 pub use group::placement::{Placement, Replacement};
 pub use group::position::{LogPosition, PositionHistory, ReplicaPosition};
 pub use group::progress::{GroupProgress, ReplicaProgress};
 pub use group::row::{
-    ElectionBasis, GroupId, GroupPhase, GroupReplica, GroupRow, PrimaryElect, Promotion,
-    PromotionCause, ReplicationMode,
+    Deposal, ElectionBasis, ElectionResult, ElectionRule, FailoverBackoff, GroupId, GroupPhase,
+    GroupReplica, GroupRow, Persistence, PrimaryElect, Promotion, PromotionCause, ReplicationMode,
+    UnboundedLoss,
 };
-pub use group::server::{CallbackError, NodeRow, NodeSpec, NodeState, ProcessIdentity};
+pub use group::server::{
+    CallbackError, DEFAULT_PRIORITY, NodeRow, NodeSpec, NodeState, ProcessIdentity,
+};
 pub use group::settings::{
     GROUP_SETTINGS, GroupConfig, GroupSetting, GroupSettingKind, GroupSettings, SettingsConflict,
 };
+pub use group::tally::ElectionBlocker;
 pub use migration::{
     AbortReason, FinishedMigration, Migration, MigrationKind, MigrationOutcome, MigrationStep,
     ReplicaChange,

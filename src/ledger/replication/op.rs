@@ -27,6 +27,35 @@ pub struct PositionReport {
     /// True if the replica has lost records or started a resynchronization since its last report.
     #[n(3)]
     pub has_regressed: bool,
+    /// True if the process has detached in order to shut down.
+    #[n(4)]
+    pub is_final: bool,
+    /// From a primary: a position that covers its clients' writes, without later keep-alive
+    /// records.
+    #[cbor(n(5), decode_with = "tagged::optional")]
+    pub written: Option<LogPosition>,
+    /// The epoch of the primary that the host cannot reach.
+    #[n(6)]
+    pub link_down_in: Option<Token>,
+    /// The last epoch whose lease the replica gave up because its host had failed.
+    #[n(7)]
+    pub failed_in: Option<Token>,
+}
+
+impl PositionReport {
+    /// Returns a report of nothing but a position.
+    pub fn new(group: GroupId, position: ReplicaPosition) -> PositionReport {
+        PositionReport {
+            group,
+            position,
+            detached_in: None,
+            has_regressed: false,
+            is_final: false,
+            written: None,
+            link_down_in: None,
+            failed_in: None,
+        }
+    }
 }
 
 /// An operation on the routing table.
@@ -88,6 +117,10 @@ pub enum RouteOp {
         /// rejected if a row that it names has changed since that revision.
         #[n(1)]
         expected: Option<u64>,
+        /// True if the command may discard a better copy of a group's data, or drop a serving
+        /// group.
+        #[n(2)]
+        force: bool,
     },
     /// Applies a change proposed by a group's primary.
     #[n(6)]
@@ -222,9 +255,9 @@ pub enum RouteCommand {
         /// Name of the group.
         #[n(0)]
         group: String,
-        /// Node of the replica.
+        /// Node of the replica; `None` selects the best running copy.
         #[n(1)]
-        node: String,
+        node: Option<String>,
     },
     /// Enables or disables automatic load balancing.
     #[n(12)]
@@ -242,6 +275,25 @@ pub enum RouteCommand {
     /// Confirms that a frozen table is correct, and unfreezes it.
     #[n(14)]
     Confirm,
+    /// Deposes a group's primary without its cooperation.
+    #[n(15)]
+    Failover {
+        /// Name of the group.
+        #[n(0)]
+        group: String,
+        /// Node that is to become primary.
+        #[n(1)]
+        to: Option<String>,
+        /// Epoch of the primary. The command does nothing if there has been another promotion.
+        #[n(2)]
+        epoch: Token,
+    },
+    /// Suspends the automatic failover and repair of a group.
+    #[n(16)]
+    Pause(#[n(0)] String),
+    /// Ends a `Pause`.
+    #[n(17)]
+    Resume(#[n(0)] String),
 }
 
 /// A change that a group's primary proposes.
@@ -333,7 +385,7 @@ pub enum PrimaryOp {
     #[n(9)]
     CancelSwitchover(#[n(0)] String),
     /// Raises the group's floor ([`GroupProgress::floor`]) to the primary's position. A primary
-    /// proposes this when it shuts down without a successor.
+    /// proposes this when it shuts down.
     #[n(10)]
     RaiseFloor {
         /// The primary's position.
@@ -342,7 +394,23 @@ pub enum PrimaryOp {
         /// False if writes were still in flight, in which case the position may not cover them.
         #[n(1)]
         is_final: bool,
+        /// False if no write has finished in the primary's epoch.
+        #[n(2)]
+        has_writes: bool,
     },
+    /// Sets [`super::GroupRow::primary_fault`].
+    #[n(11)]
+    SetFault {
+        /// Why the primary cannot serve; `None` if it has recovered.
+        #[n(0)]
+        fault: Option<String>,
+        /// True if the primary served clients for a while before the fault, which ends the backoff.
+        #[n(1)]
+        has_served: bool,
+    },
+    /// Deposes the primary, which cannot serve, if another replica can take over.
+    #[n(12)]
+    StepDown,
 }
 
 /// A step of a shard migration.
@@ -530,6 +598,18 @@ pub enum RouteRejection {
     /// The table is not frozen.
     #[n(33)]
     NotFrozen,
+    /// The command would discard a better copy of the group's data, and is not forced.
+    #[n(34)]
+    BetterCopy,
+    /// No replica can take over within the loss that the command allows.
+    #[n(35)]
+    NoSuccessor,
+    /// The node is unhealthy, or has priority 0.
+    #[n(36)]
+    NotEligible,
+    /// The group is paused.
+    #[n(37)]
+    Paused,
 }
 
 /// Result of an operation on the routing table.

@@ -23,6 +23,7 @@ pub struct RouteSettings {
 
 /// A row, or a tombstone for a deleted row.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[expect(clippy::large_enum_variant, reason = "rows exist only in pages of a bounded size")]
 pub enum RouteRow {
     /// The settings.
     #[n(0)]

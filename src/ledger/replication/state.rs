@@ -4,18 +4,20 @@ use std::collections::VecDeque;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 
-use super::super::component::{Component, ComponentContext, Eligibility, LockEffect, QueryContext};
+use super::super::component::{
+    Component, ComponentContext, Eligibility, LedgerAccess, LockEffect, QueryContext,
+};
 use super::super::history::HistoryEvent;
 use super::super::issued_leases::RequiredLock;
 use super::super::parts::split;
 use super::super::recovery::Recovery;
 use super::super::rejection::Rejection;
 use super::{
-    ElectionBasis, FinishedMigration, GroupId, GroupPhase, GroupProgress, GroupRow, Migration,
-    MigrationKind, MigrationOp, MigrationOutcome, MigrationStep, NodeRow, PageCursor, PrimaryOp,
-    ProcessIdentity, ProgressPage, REPORTS_MAX, ROUTES_WATCH_KEY, RouteCommand, RouteOp,
-    RouteOutcome, RoutePage, RouteQuery, RouteQueryResult, RouteRejection, RouteRow, RouteSettings,
-    RouteTable, ShardRange, group_lock_key, group_of, limits,
+    FinishedMigration, GroupId, GroupPhase, GroupProgress, GroupRow, Migration, MigrationKind,
+    MigrationOp, MigrationOutcome, MigrationStep, NodeRow, PageCursor, PrimaryOp, ProcessIdentity,
+    ProgressPage, REPORTS_MAX, ROUTES_WATCH_KEY, RouteCommand, RouteOp, RouteOutcome, RoutePage,
+    RouteQuery, RouteQueryResult, RouteRejection, RouteRow, RouteSettings, RouteTable, ShardRange,
+    group_lock_key, group_of, limits,
 };
 use crate::base::mutant::mutant;
 use crate::base::tagged::{self, Decode, Encode};
@@ -88,6 +90,10 @@ pub(super) struct RouteChange<'a> {
     pub(super) now: LedgerTime,
     /// The table's new revision if the operation changes anything.
     pub(super) rev: u64,
+    /// `None` in a dry run.
+    ledger: Option<&'a dyn LedgerAccess>,
+    /// True if an operator has forced the command.
+    pub(super) is_forced: bool,
     changed: bool,
     pub(super) effects: RouteEffects,
 }
@@ -95,6 +101,20 @@ pub(super) struct RouteChange<'a> {
 impl RouteChange<'_> {
     pub(super) fn table(&self) -> &RouteTable {
         &self.routes.table
+    }
+
+    pub(super) fn last_token(&self) -> Token {
+        self.ledger.map(LedgerAccess::last_issued_token).unwrap_or_default()
+    }
+
+    pub(super) fn skip_tokens(&self, last: Token) {
+        if let Some(ledger) = self.ledger {
+            ledger.skip_tokens(last);
+        }
+    }
+
+    pub(super) fn renewed_at(&self, session: SessionId) -> Option<LedgerTime> {
+        self.ledger?.session_renewed_at(session)
     }
 
     pub(super) fn find_group(&self, name: &str) -> std::result::Result<GroupRow, RouteRejection> {
@@ -258,6 +278,7 @@ impl Routes {
             // In the lost changes, the node may have deleted data or rejoined a former group. Its
             // pending deletions may thus be wrong, so discard them.
             node.spec.process = ProcessIdentity::default();
+            node.spec.position = None;
             node.drops = Vec::new();
         }
         for group in self.table.groups.values_mut() {
@@ -267,11 +288,9 @@ impl Routes {
             group.successor = None;
             // Discard an operator's choice of primary, because the chosen replica may no longer
             // have the same data.
-            group.basis = match &group.basis {
-                ElectionBasis::FirstPrimary(_) => ElectionBasis::AllEmpty,
-                ElectionBasis::AcceptedLoss(_) => ElectionBasis::Unclean,
-                basis => basis.clone(),
-            };
+            group.discard_choice();
+            group.deposal = None;
+            group.primary_fault = None;
             // The in-sync set may be out of date, so the election needs a report from every
             // replica. Marking all replicas as in sync and unproven has that effect.
             for replica in &mut group.replicas {
@@ -282,10 +301,9 @@ impl Routes {
         for progress in self.progress.values_mut() {
             let group = progress.group;
             let floor = progress.floor;
-            // Any replica may have been promoted in the changes that were lost.
-            let winners = self.table.groups.get(&group).into_iter().flat_map(GroupRow::members);
-            *progress =
-                GroupProgress { group, floor, winners: winners.collect(), ..Default::default() };
+            // Any replica may have been promoted in the changes that were lost, so the epoch
+            // history is void.
+            *progress = GroupProgress { group, floor, ..Default::default() };
         }
         self.timers.clear();
         // The nodes' cached copies of the table may contain the lost changes. Force the nodes to
@@ -296,9 +314,16 @@ impl Routes {
 
     /// Returns whether an operation must be rejected because the table is frozen.
     fn is_frozen_for(&self, op: &RouteOp) -> bool {
+        // The operator needs the positions of the running servers in order to confirm the table.
         let is_allowed = matches!(
             op,
-            RouteOp::Command { command: RouteCommand::Confirm | RouteCommand::Assign { .. }, .. }
+            RouteOp::Join { .. }
+                | RouteOp::Leave(_)
+                | RouteOp::Report { .. }
+                | RouteOp::Command {
+                    command: RouteCommand::Confirm | RouteCommand::Assign { .. },
+                    ..
+                }
         );
         self.table.settings.frozen && !is_allowed
     }
@@ -307,11 +332,20 @@ impl Routes {
     fn change<R>(
         &mut self,
         now: LedgerTime,
+        ledger: Option<&dyn LedgerAccess>,
         action: impl FnOnce(&mut RouteChange<'_>) -> R,
     ) -> (R, RouteEffects) {
         let rev = self.table.rev + 1;
         let effects = RouteEffects::default();
-        let mut change = RouteChange { routes: self, now, rev, changed: false, effects };
+        let mut change = RouteChange {
+            routes: self,
+            now,
+            rev,
+            ledger,
+            is_forced: false,
+            changed: false,
+            effects,
+        };
         let result = action(&mut change);
         let RouteChange { changed, effects, .. } = change;
         if changed {
@@ -484,6 +518,9 @@ impl Component for Routes {
                     | RouteCommand::Restore(_)
                     | RouteCommand::Abort(_)
                     | RouteCommand::AcceptLoss { .. }
+                    | RouteCommand::Failover { .. }
+                    | RouteCommand::Pause(_)
+                    | RouteCommand::Resume(_)
                     | RouteCommand::Confirm
             ),
             RouteOp::Join { .. } | RouteOp::Rebalance { .. } => true,
@@ -546,32 +583,36 @@ impl Component for Routes {
             current: (token != Token::default()).then_some(token),
         });
         let next_id = || cx.ledger.next_token().0;
-        let (result, effects) = self.change(LedgerTime::from_millis(now), |change| {
-            Ok(match op {
-                RouteOp::Join { spec, exited } => change.join(requester?, spec, *exited, &is_alive),
-                RouteOp::Leave(process) => change.leave(requester?.1, *process),
-                RouteOp::Dropped(group) => change.record_drop(requester?.1, group),
-                RouteOp::Report { process, seq, seen_rev, reports } => {
-                    change.report(requester?, *process, *seq, *seen_rev, reports)
-                }
-                RouteOp::OpenElection { group, round } => {
-                    change.open_election(*group, *round, holder.is_some())
-                }
-                RouteOp::Command { command, expected } => {
-                    change.execute(command, *expected, holder.is_some(), &next_id)
-                }
-                RouteOp::Rebalance { command, expected, .. } => lock_check.and_then(|()| {
-                    change.execute(command, Some(*expected), holder.is_some(), &next_id)
-                }),
-                RouteOp::Primary { lock, step } => {
-                    let (session, _) = requester?;
-                    match lock_check {
-                        Err(rejection) if !mutant!("stale-primary-accepted") => Err(rejection),
-                        _ => change.apply_primary_op(lock, session, step, holder),
+        let (result, effects) =
+            self.change(LedgerTime::from_millis(now), Some(cx.ledger), |change| {
+                Ok(match op {
+                    RouteOp::Join { spec, exited } => {
+                        change.join(requester?, spec, *exited, &is_alive)
                     }
-                }
-            })
-        });
+                    RouteOp::Leave(process) => change.leave(requester?.1, *process),
+                    RouteOp::Dropped(group) => change.record_drop(requester?.1, group),
+                    RouteOp::Report { process, seq, seen_rev, reports } => {
+                        change.report(requester?, *process, *seq, *seen_rev, reports)
+                    }
+                    RouteOp::OpenElection { group, round } => {
+                        change.open_election(*group, *round, holder.is_some())
+                    }
+                    RouteOp::Command { command, expected, force } => {
+                        change.is_forced = *force;
+                        change.execute(command, *expected, holder.is_some(), &next_id)
+                    }
+                    RouteOp::Rebalance { command, expected, .. } => lock_check.and_then(|()| {
+                        change.execute(command, Some(*expected), holder.is_some(), &next_id)
+                    }),
+                    RouteOp::Primary { lock, step } => {
+                        let (session, _) = requester?;
+                        match lock_check {
+                            Err(rejection) if !mutant!("stale-primary-accepted") => Err(rejection),
+                            _ => change.apply_primary_op(lock, session, step, holder),
+                        }
+                    }
+                })
+            });
         debug_assert!(
             matches!(result, Ok(Ok(_))) || self.table.rev == rev,
             "a rejected operation must change nothing"
@@ -656,7 +697,7 @@ impl Component for Routes {
     fn expire(&mut self, limit: u32, cx: &mut ComponentContext<'_>) {
         let now = cx.now;
         let ledger = cx.ledger;
-        let ((), effects) = self.change(LedgerTime::from_millis(now), |change| {
+        let ((), effects) = self.change(LedgerTime::from_millis(now), Some(cx.ledger), |change| {
             change.remove_dead_sessions(&|session| ledger.is_session_alive(session, now));
             // Read the timers only now, because the removal can end an election and set a new
             // timer.
@@ -669,7 +710,7 @@ impl Component for Routes {
 
     fn remove_session(&mut self, session: SessionId, cx: &mut ComponentContext<'_>) {
         let remove = |change: &mut RouteChange<'_>| change.remove_dead_sessions(&|s| s != session);
-        self.change(LedgerTime::from_millis(cx.now), remove).1.apply(cx);
+        self.change(LedgerTime::from_millis(cx.now), Some(cx.ledger), remove).1.apply(cx);
     }
 }
 
@@ -687,7 +728,7 @@ impl RouteTable {
         let mut routes = Routes { table: self.clone(), ..Routes::default() };
         let next_id = || self.last_migration_id().map_or(1, |last| last + 1);
         let (outcome, _) =
-            routes.change(now, |change| change.execute(command, None, true, &next_id));
+            routes.change(now, None, |change| change.execute(command, None, true, &next_id));
         outcome.map(|_| routes.table)
     }
 }

@@ -1,6 +1,7 @@
 //! [`RouteTable`]: the routing rows and their indexes. The ledger owns the authoritative table.
 //! Each node keeps a copy and updates that copy by applying changed rows.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::collections::VecDeque;
 
@@ -8,6 +9,7 @@ use super::{
     FinishedMigration, GroupId, GroupReplica, GroupRow, HISTORY_MAX, Migration, MigrationKind,
     NodeRow, NodeState, RANGES_MAX, RouteRow, RouteSettings, SHARDS_MAX, ShardRange,
 };
+use crate::base::LedgerTime;
 
 /// The routing table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -140,10 +142,59 @@ impl RouteTable {
         self.nodes.get(node).is_some_and(is_available)
     }
 
+    /// Returns a node's priority in elections.
+    pub fn priority(&self, node: &str) -> u32 {
+        self.nodes.get(node).map_or(0, |row| row.spec.priority)
+    }
+
+    /// Returns why a running node's host reports itself unhealthy.
+    pub fn unhealthy(&self, node: &str) -> Option<&str> {
+        self.nodes.get(node).filter(|row| row.session.is_some())?.spec.unhealthy.as_deref()
+    }
+
+    /// Returns whether a node is *eligible*: it is healthy, and its priority is not 0. Only an
+    /// operator can make any other node a primary.
+    pub fn is_eligible(&self, node: &str) -> bool {
+        self.priority(node) > 0 && self.unhealthy(node).is_none()
+    }
+
+    /// Returns whether the last call of one of a node's callbacks for `group` has failed.
+    pub fn is_failing(&self, group: &GroupRow, node: &str, callback: &str) -> bool {
+        let mut errors = self.nodes.get(node).into_iter().flat_map(|row| &row.spec.errors);
+        errors.any(|error| {
+            error.is_failing
+                && error.callback == callback
+                && error.group.as_ref() == Some(&group.name)
+        })
+    }
+
+    /// Returns false if the node cannot read its position in `group`.
+    pub fn can_report(&self, group: &GroupRow, node: &str) -> bool {
+        !self.is_failing(group, node, "position")
+    }
+
+    /// Returns whether a replica could replace the group's primary without that primary's help.
+    pub fn can_take_over(&self, group: &GroupRow, replica: &GroupReplica) -> bool {
+        replica.session.is_some()
+            && replica.in_sync
+            && replica.is_proven()
+            && self.is_eligible(&replica.node)
+            && self.can_report(group, &replica.node)
+    }
+
     /// Returns whether a replica can be the target of a switchover: it is in sync, has a session
-    /// and is on an available node.
+    /// and is on an available, eligible node.
     pub fn is_primary_candidate(&self, replica: &GroupReplica) -> bool {
-        replica.in_sync && replica.session.is_some() && self.is_available(&replica.node)
+        replica.in_sync
+            && replica.session.is_some()
+            && self.is_available(&replica.node)
+            && self.is_eligible(&replica.node)
+    }
+
+    /// Returns a key by which the best target of a switchover sorts first.
+    pub fn successor_order(&self, replica: &GroupReplica, now: LedgerTime) -> impl Ord + use<> {
+        let priority = Reverse(self.priority(&replica.node));
+        (!replica.is_proven(), replica.is_link_down, replica.recent_failure(now), priority)
     }
 
     /// Returns the address at which the host's clients reach a node; empty if it is unknown.

@@ -26,12 +26,38 @@ pub struct AckRule {
     /// The group's *floor*, as last seen by this node: no replica behind this position is elected
     /// automatically, so the writes up to it survive a failover.
     pub floor: Option<LogPosition>,
+    /// In `async` mode, true while one more acknowledged write would exceed the loss bound.
+    pub is_at_bound: bool,
+}
+
+/// What the host's writers have done at a group's gate. The counters never decrease.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WriteActivity {
+    /// Increases whenever writes have reached the local log and have been finished.
+    pub finished: u64,
+    /// The end of the last write that has waited for replicas.
+    pub awaited: Option<LogPosition>,
+    /// True while a write is waiting for replicas.
+    pub is_waiting: bool,
+    /// Number of writes that have failed in storage.
+    pub storage_failures: u64,
+    /// How long the oldest permit has been in flight, at least.
+    pub oldest_permit: Duration,
+}
+
+/// The driver's view of the host's writers.
+pub trait WritePath {
+    /// Returns the position that a replica's session has confirmed in a group.
+    fn confirmed(&self, group: &str, replica: SessionId) -> Option<LogPosition>;
+
+    /// Returns what the writers of a group have done so far.
+    fn activity(&self, group: &str) -> WriteActivity;
 }
 
 /// The origin of a write, which determines what it waits for in `async` mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WriteKind {
-    /// A client's write. In `async` mode it does not wait.
+    /// A client's write. In `async` mode it waits only at the loss bound.
     Client,
     /// Data copied from another group. The source group deletes its copy afterwards, so this write
     /// must survive a failover even in `async` mode. In that mode, the write waits until the
@@ -53,11 +79,18 @@ pub struct AckTracker<W> {
     /// The writes and their deadlines, by kind, offset and arrival order.
     waiting: BTreeMap<(WriteKind, u64, u64), (Duration, W)>,
     arrivals: u64,
+    awaited: Option<LogPosition>,
 }
 
 impl<W> Default for AckTracker<W> {
     fn default() -> AckTracker<W> {
-        AckTracker { rule: None, confirmed: BTreeMap::new(), waiting: BTreeMap::new(), arrivals: 0 }
+        AckTracker {
+            rule: None,
+            confirmed: BTreeMap::new(),
+            waiting: BTreeMap::new(),
+            arrivals: 0,
+            awaited: None,
+        }
     }
 }
 
@@ -65,6 +98,26 @@ impl<W> AckTracker<W> {
     /// Returns the highest position that a replica's process has confirmed.
     pub fn confirmed(&self, replica: SessionId) -> Option<LogPosition> {
         self.confirmed.get(&replica).copied()
+    }
+
+    /// Records writes that have finished without a call of [`AckTracker::wait`].
+    pub fn record_writes(&mut self) {
+        self.arrivals += 1;
+    }
+
+    /// Returns the part of the activity that concerns finished writes.
+    pub fn activity(&self) -> WriteActivity {
+        WriteActivity {
+            finished: self.arrivals,
+            awaited: self.awaited,
+            is_waiting: !self.waiting.is_empty(),
+            ..WriteActivity::default()
+        }
+    }
+
+    /// Returns [`AckRule::is_at_bound`].
+    pub fn is_at_bound(&self) -> bool {
+        self.rule.as_ref().is_some_and(|rule| rule.is_at_bound)
     }
 
     fn epoch(&self) -> Option<Token> {
@@ -79,7 +132,7 @@ impl<W> AckTracker<W> {
             position.filter(|position| position.epoch == rule.epoch.0).map(|p| p.offset)
         };
         match (rule.mode, kind) {
-            (ReplicationMode::Async, WriteKind::Client) => Some(u64::MAX),
+            (ReplicationMode::Async, WriteKind::Client) => (!rule.is_at_bound).then_some(u64::MAX),
             (ReplicationMode::Async, WriteKind::Import) => {
                 if mutant!("import-not-replicated") {
                     return Some(u64::MAX);
@@ -104,10 +157,13 @@ impl<W> AckTracker<W> {
         write: W,
     ) -> Option<(W, bool)> {
         let is_current = self.epoch() == Some(epoch);
+        if is_current {
+            self.arrivals += 1;
+            self.awaited = self.awaited.max(Some(LogPosition { epoch: epoch.0, offset }));
+        }
         if !is_current || self.replicated(kind) >= Some(offset) {
             return Some((write, is_current));
         }
-        self.arrivals += 1;
         self.waiting.insert((kind, offset, self.arrivals), (deadline, write));
         None
     }
@@ -166,7 +222,13 @@ mod tests {
 
     fn rule(epoch: u64, replicas: &[u64]) -> AckRule {
         let replicas = Some(replicas.iter().copied().map(SessionId).collect());
-        AckRule { epoch: Token(epoch), replicas, mode: ReplicationMode::Sync, floor: None }
+        AckRule {
+            epoch: Token(epoch),
+            replicas,
+            mode: ReplicationMode::Sync,
+            floor: None,
+            is_at_bound: false,
+        }
     }
 
     fn ms(count: u64) -> Duration {

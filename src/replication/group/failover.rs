@@ -10,8 +10,12 @@
 //! - `Elected`: the winner acquires the lease, checks its position, promotes the host, checks that
 //!   the log ends in the new epoch, records the promotion and opens the gate.
 //!
-//! A winner or primary whose host fails *steps down*: it releases the lease and abstains from
-//! elections for `ABSTENTION`, so that another replica can win.
+//! A winner whose host fails *steps down*: it releases the lease, and the ledger prefers another
+//! replica in the next election. So does a primary whose log is damaged. The `health` module
+//! handles the faults from which a primary may recover.
+//!
+//! A process that is closing detaches, and reports its *final position*. If the next process
+//! returns at exactly that position, the ledger knows that it has lost nothing.
 //!
 //! # Why it is safe
 //! - For each group, this module runs the `follow`, `promote` and `position` callbacks one at a
@@ -31,18 +35,18 @@ use std::time::Duration;
 use super::primary::PrimaryMachine;
 use super::sampler::{PositionSample, PositionSampler, SentReport};
 use crate::base::mutant::mutant;
-use crate::base::{LocalTime, Status, Token};
+use crate::base::{LocalTime, Token};
 use crate::ledger::replication::{
-    GroupPhase, GroupRow, PrimaryElect, PrimaryOp, ReplicaPosition, ReplicationMode, RouteOp,
-    RouteOutcome,
+    GroupPhase, GroupRow, PositionReport, PrimaryElect, PrimaryOp, PromotionCause, ReplicaPosition,
+    ReplicationMode, RouteOp, RouteOutcome,
 };
 use crate::replication::calls::{CallCompletion, CallPacer, RETRY_DELAY};
 use crate::replication::command::{CallId, CallResult, DriverCommand, HostCall, Upstream};
 use crate::replication::context::PollContext;
 use crate::replication::status::ReplicaRole;
 
-/// How long a replica abstains from elections after it has failed as winner or primary.
-const ABSTENTION: Duration = Duration::from_secs(1);
+/// A link is reported once it has been down for this long, so that reconnections cost no operation.
+const LINK_REPORT_DELAY: Duration = Duration::from_secs(1);
 /// How long the replicas wait for the winner of an election to acquire the lease.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -78,15 +82,6 @@ struct SeenRound {
     first_seen: LocalTime,
 }
 
-/// How the `position` callback is failing.
-#[derive(Clone, Copy, Debug)]
-enum PositionFailure {
-    /// Every call since this time has returned an error.
-    Since(LocalTime),
-    /// A call has timed out, so the failure has already lasted too long.
-    TimedOut,
-}
-
 #[derive(Debug)]
 enum ReplicaCall {
     /// Changes the host's role to this one.
@@ -111,7 +106,8 @@ pub(crate) struct ReplicaMachine {
     lease: LeaseRole,
     /// Why this node must step down; `None` if nothing has failed.
     failure: Option<String>,
-    position_failure: Option<PositionFailure>,
+    /// True if the last `position` call has failed.
+    is_position_failing: bool,
     /// Time of the first `position` call since the last successful one.
     reading_since: Option<LocalTime>,
     /// The lease TTL that the campaign requests; `None` if this node is not campaigning.
@@ -121,7 +117,15 @@ pub(crate) struct ReplicaMachine {
     won_round: Option<u64>,
     /// The round in which this node last stepped down.
     failed_round: Option<u64>,
-    abstains_until: LocalTime,
+    /// The epoch in which this node last stepped down.
+    failed_epoch: Option<Token>,
+    /// Time at which the host reported that it cannot reach its current primary.
+    link_down_since: Option<LocalTime>,
+    /// While an election could lose this node's writes: the value of `WriteActivity::finished` up
+    /// to which the floor covers them.
+    pub(crate) secured_writes: Option<u64>,
+    /// True once a closing node has nothing left to do for this group.
+    pub(crate) has_stopped: bool,
     pub(crate) sampler: PositionSampler,
     /// True once the host has deleted the data of the removed replica.
     is_dropped: bool,
@@ -138,13 +142,16 @@ impl ReplicaMachine {
             next_follow: LocalTime::default(),
             lease: LeaseRole::None,
             failure: None,
-            position_failure: None,
+            is_position_failing: false,
             reading_since: None,
             campaign: None,
             round: None,
             won_round: None,
             failed_round: None,
-            abstains_until: LocalTime::default(),
+            failed_epoch: None,
+            link_down_since: None,
+            secured_writes: None,
+            has_stopped: false,
             sampler: PositionSampler::default(),
             is_dropped: false,
             is_done: false,
@@ -165,6 +172,13 @@ impl ReplicaMachine {
         if self.lease_epoch() == Some(epoch) {
             self.lease = LeaseRole::None;
         }
+    }
+
+    /// Records the state of the link to the primary. Returns whether that has changed.
+    pub(crate) fn set_link(&mut self, is_up: bool, now: LocalTime) -> bool {
+        let was_up = self.link_down_since.is_none();
+        self.link_down_since = if is_up { None } else { self.link_down_since.or(Some(now)) };
+        was_up != is_up
     }
 
     /// Returns the epoch of the lease that this node holds.
@@ -225,10 +239,11 @@ impl ReplicaMachine {
             }
             (ReplicaCall::Role(role), _) => {
                 self.host = role;
+                self.is_position_failing = false;
                 self.sampler.invalidate();
             }
             (ReplicaCall::Position(issued_at), CallResult::Position(position)) => {
-                self.position_failure = None;
+                self.is_position_failing = false;
                 self.reading_since = None;
                 if self.sampler.on_read(Some(position), issued_at)
                     && let Some(epoch) = self.lease_epoch()
@@ -242,13 +257,9 @@ impl ReplicaMachine {
                     primary.sample = Some(PositionSample { position, call, issued_at });
                 }
             }
-            (ReplicaCall::Position(issued_at), result) => {
+            (ReplicaCall::Position(issued_at), _) => {
                 self.sampler.on_read(None, issued_at);
-                if matches!(result, CallResult::Failed(e) if e.status() == Status::Timeout) {
-                    self.position_failure = Some(PositionFailure::TimedOut);
-                } else {
-                    self.position_failure.get_or_insert(PositionFailure::Since(issued_at));
-                }
+                self.is_position_failing = true;
             }
             (ReplicaCall::Promoted(epoch), CallResult::Submitted(RouteOutcome::Rejected(_))) => {
                 self.fail(epoch, "the election is no longer valid".to_owned());
@@ -297,17 +308,45 @@ impl ReplicaMachine {
         if let LeaseRole::Primary(primary) = &mut self.lease
             && primary.is_open
         {
-            primary.step(group, context);
+            primary.lag.is_position_failing = self.is_position_failing;
+            primary.step(group, self.reading_since, context);
+            if group.settings.mode == ReplicationMode::Sync || group.replicas.len() == 1 {
+                self.secured_writes = None;
+            } else if primary.is_secured(group, context) {
+                self.secured_writes = Some(primary.lag.activity.finished);
+            } else {
+                self.secured_writes.get_or_insert_default();
+            }
             if primary.switchover.is_closed {
                 self.withdraw(context);
             }
         }
-        if context.closing.is_some() && self.primary().is_none() {
-            return;
+        if let Some(deadlines) = context.closing
+            && self.primary().is_none()
+        {
+            return self.stop(deadlines.detach, context);
+        }
+        if !group.is_last_primary(context.name) {
+            self.secured_writes = None;
         }
         self.open_election(group, context);
         if context.can_call(&self.pacer) {
             self.drive_host(group, context);
+        }
+    }
+
+    /// Detaches a closing host and reads its final position. Gives up if the host fails.
+    fn stop(&mut self, deadline: LocalTime, context: &mut PollContext<'_>) {
+        let has_failed = self.is_position_failing || self.next_follow > context.now;
+        self.has_stopped |=
+            self.sampler.is_final_recorded() || has_failed || context.is_due(deadline);
+        if self.has_stopped || !context.can_call(&self.pacer) {
+            return;
+        }
+        if self.host != HostRole::Detached {
+            self.change_role(HostRole::Detached, context);
+        } else if self.sampler.position().is_none() {
+            self.read_position(context);
         }
     }
 
@@ -326,11 +365,7 @@ impl ReplicaMachine {
             return;
         }
         self.round = Some(SeenRound { round: group.round, first_seen: context.now });
-        if self.won_round.is_some() && group.phase == GroupPhase::Electing {
-            // This node won the previous election, but was not promoted. It must abstain, because a
-            // winner that cannot acquire the lease would otherwise win every election.
-            self.abstains_until = context.now + ABSTENTION;
-        }
+
         self.won_round = ReplicaMachine::own_election(group, context).map(|_| group.round);
         if self.won_round.is_some() {
             // Read the position again. This replica won with a position that the ledger or the old
@@ -347,7 +382,7 @@ impl ReplicaMachine {
         match &self.lease {
             LeaseRole::Winner { .. } if is_serving => {
                 self.lease =
-                    LeaseRole::Primary(Box::new(PrimaryMachine::new(group, epoch, context.now)));
+                    LeaseRole::Primary(Box::new(PrimaryMachine::new(group, epoch, context)));
             }
             LeaseRole::Winner { since, .. } => {
                 let timeout = context.options.callback_timeout;
@@ -367,18 +402,28 @@ impl ReplicaMachine {
             }
             LeaseRole::Primary(primary) if !is_serving && primary.switchover.is_drained() => {
                 self.lease = LeaseRole::None;
+                if let GroupPhase::Elected(elect) = &group.phase
+                    && let PromotionCause::Switchover { .. } = elect.cause
+                {
+                    self.secured_writes = None;
+                }
                 return context.commands.push(DriverCommand::Release { group: self.name.clone() });
             }
-            LeaseRole::Primary(_) if !is_serving => return self.withdraw(context),
+            LeaseRole::Primary(_) if !is_serving || group.deposal.is_some() => {
+                return self.withdraw(context);
+            }
             _ => {}
         }
-        if self.host == HostRole::Promoted(epoch) && !mutant!("failing-primary-keeps-lease") {
-            self.check_host(group, epoch, context);
+        if self.host == HostRole::Promoted(epoch) {
+            self.check_host(epoch, context);
         }
         if let Some(reason) = self.failure.take() {
             tracing::warn!(group = self.name, epoch = epoch.0, reason, "stepping down as primary");
             self.failed_round = Some(group.round);
-            self.abstains_until = context.now + ABSTENTION;
+            self.failed_epoch = Some(epoch);
+            if self.primary().is_some_and(|primary| !primary.is_open) {
+                context.calls.record_error("promote", Some(&self.name), &reason);
+            }
             self.withdraw(context);
         }
     }
@@ -393,36 +438,15 @@ impl ReplicaMachine {
                     format!("the log is at \"{position}\", expected at least {}", elect.position),
                 );
             }
-            None if self.position_failure.is_some() => {
+            None if self.is_position_failing => {
                 self.fail(epoch, "the position callback has failed".to_owned());
             }
             _ => {}
         }
     }
 
-    /// Steps down if the promoted host cannot return its position, or if the last record of the
-    /// host's log is not in `epoch`.
-    fn check_host(&mut self, group: &GroupRow, epoch: Token, context: &mut PollContext<'_>) {
-        let keeps_failing = match self.position_failure {
-            None => false,
-            Some(PositionFailure::Since(since)) => context.is_due(since + group.settings.lease_ttl),
-            Some(PositionFailure::TimedOut) => true,
-        };
-        if keeps_failing {
-            self.fail(epoch, "the position callback keeps failing".to_owned());
-        }
-        // An `async` primary measures lag against its own position. Without that position, every
-        // replica appears to lag, and is excluded from the in-sync set at the lag limit. No replica
-        // could then be elected, so step down after three quarters of the lag limit.
-        let limit = group.settings.lag_limit / 4 * 3;
-        if group.settings.mode == ReplicationMode::Async
-            && group.in_sync() > 1
-            && self.reading_since.is_some_and(|since| context.is_due(since + limit))
-        {
-            let reason = format!("no position within {} ms", limit.as_millis());
-            context.calls.record_error("position", Some(&self.name), &reason);
-            self.fail(epoch, reason);
-        }
+    /// Steps down if the last record of the promoted host's log is not in `epoch`.
+    fn check_host(&mut self, epoch: Token, context: &mut PollContext<'_>) {
         let in_epoch =
             |position: &ReplicaPosition| position.log().is_some_and(|p| p.epoch == epoch.0);
         if let Some(position) = self.sampler.position().filter(|position| !in_epoch(position)) {
@@ -553,10 +577,14 @@ impl ReplicaMachine {
             LeaseRole::Primary(primary) => needs_sample = primary.needs_sample(),
         }
         if self.sampler.is_due(group, context) || needs_sample {
-            self.reading_since.get_or_insert(context.now);
-            let kind = ReplicaCall::Position(context.now);
-            context.call_host(&mut self.pacer, kind, HostCall::Position { group: Some(name) });
+            self.read_position(context);
         }
+    }
+
+    fn read_position(&mut self, context: &mut PollContext<'_>) {
+        self.reading_since.get_or_insert(context.now);
+        let call = HostCall::Position { group: Some(self.name.clone()) };
+        context.call_host(&mut self.pacer, ReplicaCall::Position(context.now), call);
     }
 
     fn change_role(&mut self, role: HostRole, context: &mut PollContext<'_>) {
@@ -582,6 +610,7 @@ impl ReplicaMachine {
             }
         };
         self.host = HostRole::Changing;
+        self.link_down_since = None;
         context.call_host(&mut self.pacer, ReplicaCall::Role(role), call);
     }
 
@@ -593,12 +622,30 @@ impl ReplicaMachine {
         if mutant!("report-without-detaching") {
             is_detached = true;
         }
-        let can_vote = is_detached && context.is_due(self.abstains_until);
+        let is_fixed = is_detached && self.sampler.position().is_some();
+        let is_closing = context.closing.is_some();
+        let is_voting = is_fixed && !is_closing && group.phase == GroupPhase::Electing;
+        let link_down_in = match (&self.host, self.link_down_since) {
+            (HostRole::Following(_, epoch), Some(since))
+                if context.is_due(since + LINK_REPORT_DELAY) =>
+            {
+                Some(*epoch)
+            }
+            _ => None,
+        };
+        let written = self.primary().and_then(|primary| primary.lag.written());
         debug_assert!(
             self.host != HostRole::Detached || !context.calls.is_changing_role(&self.name),
             "a replica reports in an election only after it has finished detaching"
         );
-        self.sampler.next_report(group, can_vote, context)
+        self.sampler.next_report(group, context, |report| PositionReport {
+            detached_in: is_voting.then_some(group.round),
+            is_final: is_fixed && is_closing,
+            written,
+            link_down_in,
+            failed_in: self.failed_epoch,
+            ..report
+        })
     }
 
     /// Detaches the host. Called when this process is not registered, or when its replica has been
@@ -606,7 +653,11 @@ impl ReplicaMachine {
     /// lists that data for deletion.
     fn retire(&mut self, is_removed: bool, context: &mut PollContext<'_>) {
         self.withdraw(context);
-        if context.closing.is_some() || !context.can_call(&self.pacer) {
+        if is_removed {
+            self.secured_writes = None;
+        }
+        self.has_stopped = context.closing.is_some();
+        if self.has_stopped || !context.can_call(&self.pacer) {
             return;
         }
         let node = context.table.nodes.get(context.name);

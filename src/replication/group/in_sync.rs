@@ -16,20 +16,24 @@
 //! - The required position is read after the replica last became unproven, so it covers everything
 //!   that the replica may have lost. The replica's own process must report to the ledger that it
 //!   has reached that position.
-//! - In `async` mode, the primary samples its own position periodically. A replica's lag is the age
-//!   of the newest sample that the replica has reached. A missing sample or report makes the lag
-//!   look larger, so it can only hasten an exclusion.
+//! - In `async` mode, a replica that has exceeded the lag limit stays in the set only while no
+//!   further write is acknowledged. The writes that it lacks thus stay within the loss bound.
+//!
+//! # Why the group keeps its candidates
+//!
+//! If all replicas fall behind, the primary is the likely cause, and excluding them would leave
+//! nobody to replace it. A `sync` primary therefore excludes a running replica only if that lets
+//! writes complete. An `async` primary that receives no writes postpones the exclusions until the
+//! next write.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::lag::{LagMeter, reached, reported};
 use super::sampler::{PositionMark, PositionSample};
 use crate::base::mutant::mutant;
 use crate::base::{LocalTime, SessionId, Token};
-use crate::ledger::replication::{
-    AbortReason, GroupReplica, GroupRow, LogPosition, PositionHistory, PrimaryOp, ReplicaPosition,
-    ReplicationMode,
-};
+use crate::ledger::replication::{AbortReason, GroupReplica, GroupRow, PrimaryOp, ReplicationMode};
 use crate::replication::calls::CallPacer;
 use crate::replication::context::PollContext;
 
@@ -52,9 +56,13 @@ struct ReplicaAdmission {
 pub(crate) struct InSyncSet {
     epoch: Token,
     pub(crate) pacer: CallPacer<()>,
-    promoted_at: LocalTime,
-    /// The primary's own positions.
-    history: PositionHistory<LocalTime>,
+    polled_at: LocalTime,
+    /// Time at which the replicas' reports were last considered for a new read.
+    read_at: LocalTime,
+    /// In `async` mode, the time since which an in-sync replica has exceeded the lag limit.
+    overdue_since: Option<LocalTime>,
+    /// See [`super::acks::AckRule::is_at_bound`].
+    pub(crate) is_at_bound: bool,
     /// No replica is excluded for lag in `sync` mode before this time.
     tolerant_until: LocalTime,
     /// The lag limit that exclusions use. See [`InSyncSet::update_lag_limit`].
@@ -72,36 +80,15 @@ pub(crate) struct InSyncSet {
     new_replica_down: Option<(u64, LocalTime)>,
 }
 
-/// Returns the position that a replica has reported since it last became unproven.
-fn reported(
-    group: &GroupRow,
-    replica: &GroupReplica,
-    context: &PollContext<'_>,
-) -> Option<LogPosition> {
-    let progress = context.progress(group, replica.unproven_rev)?;
-    progress.position(&replica.node).and_then(ReplicaPosition::log)
-}
-
-/// Returns the position that a replica has reached, as far as the primary knows.
-pub(crate) fn reached(
-    group: &GroupRow,
-    replica: &GroupReplica,
-    context: &PollContext<'_>,
-) -> Option<LogPosition> {
-    let position = match group.settings.mode {
-        ReplicationMode::Sync => (context.confirmations)(&group.name, replica.session?),
-        ReplicationMode::Async => reported(group, replica, context),
-    };
-    position.filter(|position| group.is_in_epoch(*position))
-}
-
 impl InSyncSet {
     pub(crate) fn new(epoch: Token, lag_limit: Duration, now: LocalTime) -> InSyncSet {
         InSyncSet {
             epoch,
             pacer: CallPacer::default(),
-            promoted_at: now,
-            history: PositionHistory::default(),
+            polled_at: now,
+            read_at: now,
+            overdue_since: None,
+            is_at_bound: false,
             tolerant_until: LocalTime::default(),
             lag_limit,
             lower_limit: None,
@@ -133,42 +120,58 @@ impl InSyncSet {
         admissions.chain(change).any(|mark| mark.position.is_none())
     }
 
-    /// Records the primary's position, and requests the replicas' reports if they are needed.
+    /// Records the primary's position.
     pub(crate) fn on_sample(
         &mut self,
         group: &GroupRow,
         sample: &PositionSample,
+        lag: &LagMeter,
         context: &mut PollContext<'_>,
     ) {
-        let Some(position) = sample.position.log() else { return };
-        let interval = group.settings.report_interval();
-        if self.history.last().is_some_and(|(at, _)| context.now > at + 2 * interval) {
-            // This process has stalled, and has probably not read the replicas' confirmations yet.
-            // Wait one reporting interval before excluding a replica for lag.
-            self.tolerant_until = context.now + interval;
-        }
-        self.history.push(sample.issued_at, position);
-        self.history.forget_older_than(2 * self.lag_limit, context.now);
         self.admissions.values_mut().for_each(|admission| admission.required.observe(sample));
         self.membership_change.iter_mut().for_each(|(_, mark)| mark.observe(sample));
+        self.request_reports(group, lag, context);
+    }
 
+    /// Requests the replicas' reports if they are needed.
+    fn request_reports(&mut self, group: &GroupRow, lag: &LagMeter, context: &mut PollContext<'_>) {
+        self.read_at = context.now;
         let is_async = group.settings.mode == ReplicationMode::Async;
         let is_behind = |replica: &GroupReplica| {
+            let position = reached(group, replica, context);
             !(replica.in_sync && replica.is_proven())
-                || is_async && reached(group, replica, context) < Some(position)
+                || position.is_none()
+                || is_async && position < lag.end()
         };
         let floor = context.progress(group, None).and_then(|progress| progress.floor);
         if group.others().any(|replica| replica.session.is_some() && is_behind(replica))
-            || is_async && floor < Some(position)
+            || is_async && floor < lag.end()
         {
             context.request_progress(group);
         }
     }
 
     /// Proposes the next change.
-    pub(crate) fn step(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
+    pub(crate) fn step(
+        &mut self,
+        group: &GroupRow,
+        lag: &mut LagMeter,
+        context: &mut PollContext<'_>,
+    ) {
+        let interval = group.settings.report_interval();
+        if context.now - std::mem::replace(&mut self.polled_at, context.now) > 2 * interval {
+            // This process has stalled, and has probably not read the replicas' confirmations yet.
+            // Wait one reporting interval before excluding a replica for lag.
+            self.tolerant_until = context.now + interval;
+        }
+        if context.now - self.read_at > 2 * interval {
+            // The `position` callback is slow.
+            self.request_reports(group, lag, context);
+        }
         self.update_lag_limit(group.settings.lag_limit, context);
-        self.update_admissions(group, context);
+        lag.trim(self.lag_limit, context.now);
+        self.update_admissions(group, lag, context);
+        let laggard = self.laggard(group, lag, context);
         let change = self.confirm_membership(group, context);
         if !context.can_call(&self.pacer) {
             return;
@@ -180,7 +183,7 @@ impl InSyncSet {
         let admit = unproven_primary
             .or(admitted.map(|admission| &admission.replica))
             .map(|replica| PrimaryOp::Admit { node: replica.node.clone(), rev: group.rev });
-        let exclude = self.laggard(group, context).map(|node| PrimaryOp::Exclude { node });
+        let exclude = laggard.map(|node| PrimaryOp::Exclude { node });
         let op = exclude.or(admit).or(change).or_else(|| self.change_replica(group, context));
         if let Some(op) = op {
             context.propose(&mut self.pacer, (), &group.name, self.epoch, op);
@@ -200,34 +203,100 @@ impl InSyncSet {
         }
     }
 
-    /// Returns an in-sync replica that has no session or has exceeded the lag limit. Returns `None`
-    /// if the set is already at its minimum size.
-    fn laggard(&self, group: &GroupRow, context: &mut PollContext<'_>) -> Option<String> {
+    /// Returns the next replica to exclude, because it has no session or has exceeded the lag
+    /// limit.
+    fn laggard(
+        &mut self,
+        group: &GroupRow,
+        lag: &LagMeter,
+        context: &mut PollContext<'_>,
+    ) -> Option<String> {
+        let lagging = match group.settings.mode {
+            _ if mutant!("laggard-stays-in-sync") => None,
+            ReplicationMode::Sync => self.sync_laggard(group, lag, context),
+            ReplicationMode::Async => self.async_laggard(group, lag, context),
+        };
         if group.in_sync() <= group.settings.min_in_sync as usize && !mutant!("too-few-in-sync") {
             return None;
         }
-        let lag = self.lag_limit;
-        let exclude_at = |replica: &GroupReplica| {
+        let down = group.others().find(|replica| replica.in_sync && replica.session.is_none());
+        down.or(lagging).map(|replica| replica.node.clone())
+    }
+
+    fn sync_laggard<'a>(
+        &self,
+        group: &'a GroupRow,
+        lag: &LagMeter,
+        context: &mut PollContext<'_>,
+    ) -> Option<&'a GroupReplica> {
+        let in_sync = || group.others().filter(|replica| replica.in_sync);
+        let behind =
+            in_sync().filter_map(|r| Some((lag.behind_since(reached(group, r, context))?, r)));
+        let (since, laggard) = behind.min_by_key(|(since, _)| *since)?;
+        let is_confirming = |replica: &&GroupReplica| {
             let position = reached(group, replica, context);
-            match group.settings.mode {
-                _ if replica.session.is_none() => Some(LocalTime::default()),
-                _ if mutant!("laggard-stays-in-sync") => None,
-                ReplicationMode::Sync => {
-                    let since = self.history.behind_since(position)?;
-                    Some((since + lag).max(self.tolerant_until))
-                }
-                ReplicationMode::Async => {
-                    Some(self.history.caught_up_at(position).unwrap_or(self.promoted_at) + lag)
-                }
-            }
+            let is_advancing =
+                position.is_some() && lag.stalled_for(replica, context.now) < self.lag_limit / 2;
+            replica.node != laggard.node && (is_advancing || position >= lag.written())
         };
-        let in_sync = group.others().filter(|replica| replica.in_sync);
-        let (at, node) = in_sync.filter_map(|r| Some((exclude_at(r)?, &r.node))).min()?;
-        context.is_due(at).then(|| node.clone())
+        let helps = in_sync().filter(is_confirming).count() + 1
+            >= group.settings.min_in_sync as usize
+            || mutant!("isolated-primary-expels");
+        (helps && context.is_due((since + self.lag_limit).max(self.tolerant_until)))
+            .then_some(laggard)
+    }
+
+    /// Also decides whether writes must wait.
+    fn async_laggard<'a>(
+        &mut self,
+        group: &'a GroupRow,
+        lag: &LagMeter,
+        context: &mut PollContext<'_>,
+    ) -> Option<&'a GroupReplica> {
+        let table = context.table;
+        let is_candidate = |replica: &GroupReplica| table.can_take_over(group, replica);
+        let mut overdue = Vec::new();
+        let mut has_complete_candidate = false;
+        for replica in group.others().filter(|replica| replica.in_sync) {
+            let position = reached(group, replica, context);
+            if lag.all_written().is_some_and(|written| position >= Some(written)) {
+                has_complete_candidate |= is_candidate(replica);
+            } else if context.is_due(lag.caught_up_at(position) + self.lag_limit) {
+                overdue.push(replica);
+            }
+        }
+        if overdue.is_empty() {
+            self.overdue_since = None;
+            self.is_at_bound = false;
+            return None;
+        }
+        // The loss bound allows one lease TTL for an exclusion. Renewals can succeed while it
+        // fails.
+        let since = *self.overdue_since.get_or_insert(context.now);
+        let is_late = context.is_due(since + group.serving()?.lease_ttl / 4 * 3);
+        // If the position is unreadable, writes wait while the primary recovers or is replaced. A
+        // callback that is merely slow may itself be waiting for such a write.
+        let is_failing =
+            lag.is_position_failing && context.now - since < 2 * group.settings.failure_timeout;
+        let is_idle = !lag.activity.is_waiting
+            && lag.idle_for(context.now) >= group.settings.report_interval();
+        let postpones = (is_idle || is_failing)
+            && !has_complete_candidate
+            && overdue.iter().any(|replica| is_candidate(replica))
+            && !mutant!("idle-primary-expels");
+        if (postpones || is_late) && !mutant!("write-acknowledged-beyond-bound") {
+            self.is_at_bound = true;
+        }
+        overdue.into_iter().find(|replica| !postpones || !is_candidate(replica))
     }
 
     /// Starts, advances and abandons admissions.
-    fn update_admissions(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
+    fn update_admissions(
+        &mut self,
+        group: &GroupRow,
+        lag: &LagMeter,
+        context: &mut PollContext<'_>,
+    ) {
         let now = context.now;
         // Drop the admission of a replica that has been admitted or removed, or whose session or
         // log has changed.
@@ -255,7 +324,7 @@ impl InSyncSet {
                 ReplicationMode::Sync => 2 * group.settings.report_interval(),
                 ReplicationMode::Async => group.settings.lag_limit / 2,
             };
-            let since = self.history.behind_since(position).unwrap_or(now);
+            let since = lag.behind_since(position).unwrap_or(now);
             let is_close = position.is_some() && now - since <= max_lag;
             let is_forced = mutant!("admit-without-epoch-record");
             if (is_close || is_forced) && !self.next_admission.contains_key(&replica.node) {

@@ -2,7 +2,9 @@
 
 pub(super) mod acks;
 pub(super) mod failover;
+mod health;
 pub(super) mod in_sync;
+mod lag;
 pub(super) mod primary;
 pub(super) mod registration;
 pub(super) mod sampler;

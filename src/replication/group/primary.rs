@@ -1,9 +1,12 @@
 //! [`PrimaryMachine`]: the duties of a promoted primary, for one epoch.
 //!
-//! Two state machines share these duties: one maintains the in-sync set, and one runs switchovers.
+//! Three state machines share these duties: one maintains the in-sync set, one watches the
+//! primary's health, and one runs switchovers.
 
 use super::acks::AckRule;
+use super::health::PrimaryHealth;
 use super::in_sync::InSyncSet;
+use super::lag::LagMeter;
 use super::sampler::PositionSample;
 use super::switchover::SwitchoverMachine;
 use crate::base::{LocalTime, Token};
@@ -17,7 +20,9 @@ pub(crate) struct PrimaryMachine {
     pub(crate) epoch: Token,
     /// True once the gate has opened.
     pub(crate) is_open: bool,
+    pub(crate) lag: LagMeter,
     in_sync: InSyncSet,
+    health: PrimaryHealth,
     pub(crate) switchover: SwitchoverMachine,
     /// The primary's latest log position, which is kept here until `step` passes it to `in_sync`
     /// and `switchover`.
@@ -25,12 +30,16 @@ pub(crate) struct PrimaryMachine {
 }
 
 impl PrimaryMachine {
-    pub(crate) fn new(group: &GroupRow, epoch: Token, now: LocalTime) -> PrimaryMachine {
+    pub(crate) fn new(group: &GroupRow, epoch: Token, context: &PollContext<'_>) -> PrimaryMachine {
+        let now = context.now;
+        let lag = LagMeter::new(group, context);
         PrimaryMachine {
             epoch,
             is_open: false,
             in_sync: InSyncSet::new(epoch, group.settings.lag_limit, now),
             switchover: SwitchoverMachine::new(epoch),
+            health: PrimaryHealth::new(epoch, &lag, now),
+            lag,
             sample: None,
         }
     }
@@ -40,6 +49,7 @@ impl PrimaryMachine {
             epoch: self.epoch,
             mode: group.settings.mode,
             replicas: self.in_sync.ack_set(group),
+            is_at_bound: self.in_sync.is_at_bound,
             floor,
         }
     }
@@ -52,6 +62,8 @@ impl PrimaryMachine {
     pub(crate) fn on_result(&mut self, call: CallId, completion: CallCompletion, now: LocalTime) {
         if self.in_sync.pacer.awaits(call) {
             self.in_sync.pacer.complete(call, completion, now);
+        } else if self.health.pacer.awaits(call) {
+            self.health.pacer.complete(call, completion, now);
         } else {
             self.switchover.on_result(call, completion, now);
         }
@@ -60,16 +72,40 @@ impl PrimaryMachine {
     /// Issues the next calls. The state machines must not block each other. For example, a
     /// switchover's drain may wait for writes that are stuck on a lagging replica. Those writes
     /// complete only after `in_sync` has removed that replica from the in-sync set.
-    pub(crate) fn step(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
+    pub(crate) fn step(
+        &mut self,
+        group: &GroupRow,
+        reading_since: Option<LocalTime>,
+        context: &mut PollContext<'_>,
+    ) {
         debug_assert!(
             group.is_serving_in(self.epoch),
             "a primary must not act, or resume writes, after its handover or replacement"
         );
+        // Writers do not wake the driver, and a `position` callback that hangs does not either.
+        context.wake_at(
+            context.now + group.settings.report_interval().min(group.settings.failure_timeout / 4),
+        );
+        self.lag.observe(group, self.sample.as_ref(), context);
         if let Some(sample) = self.sample.take() {
-            self.in_sync.on_sample(group, &sample, context);
+            self.in_sync.on_sample(group, &sample, &self.lag, context);
             self.switchover.on_sample(&sample);
         }
-        self.in_sync.step(group, context);
-        self.switchover.step(group, context);
+        self.in_sync.step(group, &mut self.lag, context);
+        self.health.step(group, &self.lag, reading_since, context);
+        let fault = if group.may_replace_primary(context.clock) {
+            self.health.fault.as_ref()
+        } else {
+            None
+        };
+        self.switchover.step(group, &self.lag, fault, context);
+    }
+
+    /// Returns whether the floor covers every write so far, so that no election can lose one.
+    pub(crate) fn is_secured(&self, group: &GroupRow, context: &PollContext<'_>) -> bool {
+        let floor = context.progress(group, None).and_then(|progress| progress.floor);
+        let floor = floor.max(self.switchover.raised_floor());
+        self.lag.last_write_at.is_none()
+            || self.lag.all_written().is_some_and(|written| floor >= Some(written))
     }
 }

@@ -72,6 +72,10 @@ impl NodeRegistration {
                 // Unless the host reports `Empty`, assume that it has data.
                 self.has_data =
                     Some(!matches!(result, CallResult::Position(ReplicaPosition::Empty)));
+                self.spec.position = match result {
+                    CallResult::Position(position) if !self.spec.stores_shards() => Some(position),
+                    _ => None,
+                };
                 self.probe_pacer.retry_at = now + PROBE_INTERVAL;
             }
         } else if let Some((kind, result)) = self.pacer.complete(call, completion, now) {
@@ -116,6 +120,7 @@ impl NodeRegistration {
         }
         if is_member {
             self.has_data = Some(false);
+            self.spec.position = None;
         } else if row.is_some_and(|row| !row.drops.is_empty()) {
             // The data belongs to former groups and is awaiting deletion, which the ledger tracks.
             self.has_data.get_or_insert(false);

@@ -142,38 +142,41 @@ impl PositionSampler {
     }
 
     /// Returns the report to send, or `None` if the ledger is up to date. The replicas of an idle
-    /// group therefore send no reports. `can_vote` is true if the host is detached and this replica
-    /// is not abstaining from elections.
+    /// group therefore send no reports. `complete` adds to the report what the sampler does not
+    /// know.
     pub(crate) fn next_report(
         &mut self,
         group: &GroupRow,
-        can_vote: bool,
         context: &PollContext<'_>,
+        complete: impl FnOnce(PositionReport) -> PositionReport,
     ) -> Option<SentReport> {
-        let is_voting = can_vote && self.is_current && group.phase == GroupPhase::Electing;
-        let report = PositionReport {
-            group: group.id,
-            position: self.last?,
-            detached_in: is_voting.then_some(group.round),
+        let report = complete(PositionReport {
             has_regressed: self.regressions != self.recorded_regressions,
-        };
+            ..PositionReport::new(group.id, self.last?)
+        });
         // Report after a migration's cutover even if the position is unchanged: the primary deletes
         // migrated shards only after the replicas have seen the cutover.
         let has_news = context.table.migrations.values().any(|row| {
             !row.is_abortable() && row.group() == group.id && Some(row.rev) > self.recorded_rev
         });
-        let is_recorded = self.recorded.is_some_and(|recorded| {
-            recorded.group == report.group
-                && recorded.position == report.position
-                && (recorded.detached_in == report.detached_in
-                    || group.phase != GroupPhase::Electing)
+        let is_recorded = self.recorded.is_some_and(|mut recorded| {
+            recorded.has_regressed = false;
+            if group.phase != GroupPhase::Electing {
+                recorded.detached_in = None;
+            }
+            recorded == report
         });
-        if is_recorded && !report.has_regressed && !has_news {
+        if is_recorded && !has_news {
             return None;
         }
         // Until the response arrives, the ledger may hold either this report or the previous one.
         self.recorded = None;
         Some(SentReport { report, regressions: self.regressions, seen_rev: context.table.rev })
+    }
+
+    /// Returns whether the ledger has recorded the final position of this process.
+    pub(crate) fn is_final_recorded(&self) -> bool {
+        self.recorded.is_some_and(|report| report.is_final)
     }
 
     pub(crate) fn on_recorded(&mut self, sent: SentReport) {

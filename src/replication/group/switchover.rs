@@ -10,7 +10,7 @@
 //! The group's row names the *successor*, the replica that is to become primary. An operator or the
 //! rebalancer chooses the successor. The primary chooses a successor itself when its node is being
 //! evacuated, is draining or is *closing* (shutting down gracefully). It also chooses a successor
-//! when its own replica is being removed from the group.
+//! when its own replica is being removed from the group, or when it cannot serve.
 //! 1. Wait until the successor has reached the primary's current position. Writes continue, so a
 //!    stuck successor causes no pause.
 //! 2. Drain the gate (stop admitting writes and wait for those in flight), and then read the final
@@ -20,10 +20,12 @@
 //!    lease.
 //!
 //! On a timeout, the primary cancels the switchover, reopens its gate and keeps the lease. A
-//! primary that is closing cannot keep the lease. Instead, it raises the group's floor to its final
-//! position, so that no replica is elected without this primary's last writes. In `sync` mode, the
-//! primary leaves the floor unchanged if another replica is in sync, because that replica has every
-//! acknowledged write.
+//! primary that cannot serve then asks the ledger to depose it.
+//!
+//! A primary that is closing cannot keep the lease, so it drains first. It raises the group's floor
+//! to its last write, so that no replica is elected without that write, and serves its log until a
+//! replica has caught up. In `sync` mode, it leaves the floor unchanged if another replica is in
+//! sync, because that replica has every acknowledged write.
 //!
 //! # Why it is safe
 //! - The final position is read after the drain, so it covers every acknowledged write.
@@ -36,27 +38,40 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::in_sync::reached;
+use super::health::PrimaryFault;
+use super::lag::{LagMeter, reached};
 use super::sampler::{PositionMark, PositionSample, URGENT_INTERVAL};
 use crate::base::mutant::mutant;
 use crate::base::{LocalTime, Token};
 use crate::ledger::replication::{
-    GroupReplica, GroupRow, Migration, MigrationStep, PrimaryOp, ReplicationMode,
+    GroupReplica, GroupRow, LogPosition, Migration, MigrationStep, Persistence, PrimaryOp,
+    ReplicationMode,
 };
 use crate::replication::calls::{CallCompletion, CallPacer, RETRY_DELAY};
 use crate::replication::command::{CallId, DriverCommand};
-use crate::replication::context::{PollContext, truncate_note};
+use crate::replication::context::{CloseDeadlines, PollContext, truncate_note};
 
 /// Maximum number of concurrent switchovers that a node starts by itself.
 const MAX_SWITCHOVERS: usize = 16;
 /// How long the primary skips a replica as successor after a switchover to it has timed out.
 const SUCCESSOR_BACKOFF: Duration = Duration::from_secs(10);
+/// Timeout of a switchover that is unlikely to complete, while there is a quicker alternative.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Interval at which a primary that cannot serve asks the ledger to depose it.
+const STEP_DOWN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The floor that a closing primary sets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ClosingFloor {
+    position: LogPosition,
+    is_final: bool,
+}
 
 #[derive(Debug)]
 pub(crate) enum SwitchoverCall {
     Drain,
     Propose,
-    RaiseFloor,
+    RaiseFloor(ClosingFloor),
 }
 
 #[derive(Debug)]
@@ -88,6 +103,8 @@ pub(crate) struct SwitchoverMachine {
     skipped_until: BTreeMap<String, LocalTime>,
     /// Earliest time of the next read of the successor's position.
     next_read: LocalTime,
+    next_step_down: LocalTime,
+    floor: Option<ClosingFloor>,
     /// True once a closing primary has nothing left to do but release its lease.
     pub(crate) is_closed: bool,
 }
@@ -101,18 +118,25 @@ impl SwitchoverMachine {
             pause: None,
             skipped_until: BTreeMap::new(),
             next_read: LocalTime::default(),
+            next_step_down: LocalTime::default(),
+            floor: None,
             is_closed: false,
         }
     }
 
     /// Returns whether a switchover is in progress, or its request is in flight.
     pub(crate) fn is_active(&self) -> bool {
-        self.attempt.is_some() || self.pacer.call.is_some()
+        self.attempt.is_some() || matches!(self.pacer.call, Some((_, SwitchoverCall::Propose)))
     }
 
     /// Returns whether the gate is closed and has no writes in flight.
     pub(crate) fn is_drained(&self) -> bool {
         self.pause.as_ref().is_some_and(|pause| pause.is_drained)
+    }
+
+    /// Returns the floor that this primary has set while closing.
+    pub(crate) fn raised_floor(&self) -> Option<LogPosition> {
+        self.floor.map(|floor| floor.position)
     }
 
     fn marks(&mut self) -> impl Iterator<Item = &mut PositionMark> {
@@ -137,7 +161,9 @@ impl SwitchoverMachine {
                 // Writes are paused, so shorten the backoff.
                 self.pacer.retry_at = self.pacer.retry_at.min(now + URGENT_INTERVAL);
             }
-            (SwitchoverCall::RaiseFloor, _) => self.is_closed = result.is_success(),
+            (SwitchoverCall::RaiseFloor(floor), _) if result.is_success() => {
+                self.floor = Some(floor)
+            }
             _ => {}
         }
     }
@@ -146,19 +172,42 @@ impl SwitchoverMachine {
         context.propose(&mut self.pacer, SwitchoverCall::Propose, &group.name, self.epoch, op);
     }
 
-    /// Issues the next call.
-    pub(crate) fn step(&mut self, group: &GroupRow, context: &mut PollContext<'_>) {
+    /// Issues the next call. `fault` is set if the primary should be replaced because of it.
+    pub(crate) fn step(
+        &mut self,
+        group: &GroupRow,
+        lag: &LagMeter,
+        fault: Option<&PrimaryFault>,
+        context: &mut PollContext<'_>,
+    ) {
         if !context.can_call(&self.pacer) {
             return;
         }
+        if let Some(deadlines) = context.closing
+            && !self.secure_writes(group, lag, deadlines, context)
+        {
+            return;
+        }
         if let Some(successor) = &group.successor {
-            return self.switch_over(group, successor, context);
+            return self.switch_over(group, successor, fault, context);
         }
         self.attempt = None;
-        if context.closing.is_none() && self.pause.take().is_some() {
-            context.commands.push(DriverCommand::Resume { group: group.name.clone() });
+        self.skipped_until.retain(|_, at| *at > context.now);
+        let is_replaceable = fault.is_some()
+            && group.others().any(|replica| context.table.can_take_over(group, replica));
+        // A primary that cannot serve tries one switchover, not one for each replica.
+        let successor =
+            self.choose_successor(group, is_replaceable && self.skipped_until.is_empty(), context);
+        let has_tried = successor.is_none() || !self.skipped_until.is_empty();
+        if context.closing.is_none() {
+            if is_replaceable && has_tried && context.is_due(self.next_step_down) {
+                self.next_step_down = context.now + STEP_DOWN_INTERVAL;
+                return self.propose(group, PrimaryOp::StepDown, context);
+            }
+            if self.pause.take().is_some() {
+                context.commands.push(DriverCommand::Resume { group: group.name.clone() });
+            }
         }
-        let successor = self.choose_successor(group, context);
         match (successor, context.closing) {
             (Some(_), _) if context.switchovers >= MAX_SWITCHOVERS => {
                 context.wake_at(context.now + RETRY_DELAY);
@@ -167,14 +216,19 @@ impl SwitchoverMachine {
                 context.switchovers += 1;
                 self.propose(group, PrimaryOp::RequestSwitchover(successor), context);
             }
-            (None, Some(deadlines)) => self.close(group, deadlines.drain, context),
+            (None, Some(deadlines)) => self.serve_log(group, lag, deadlines, context),
             (None, None) => {}
         }
     }
 
     /// Returns the best successor if this node should give up the primary role; `None` if this node
     /// should stay primary or no replica qualifies.
-    fn choose_successor(&self, group: &GroupRow, context: &mut PollContext<'_>) -> Option<String> {
+    fn choose_successor(
+        &self,
+        group: &GroupRow,
+        is_failing: bool,
+        context: &mut PollContext<'_>,
+    ) -> Option<String> {
         let table = context.table;
         let migration = table.replica_migration(group.id);
         let removed = migration.and_then(Migration::departing);
@@ -184,27 +238,47 @@ impl SwitchoverMachine {
             _ => None,
         });
         let must_leave = match context.closing {
-            Some(deadlines) => !context.is_due(deadlines.switchover),
-            None => removed == Some(context.name) || !table.is_available(context.name),
+            Some(deadlines) => self.is_drained() && !context.is_due(deadlines.switchover),
+            None => {
+                is_failing || removed == Some(context.name) || !table.is_available(context.name)
+            }
         };
         if !must_leave {
             return None;
         }
         let is_skipped = |replica: &GroupReplica| {
-            self.skipped_until.get(&replica.node).is_some_and(|at| *at > context.now)
+            // If the successor's promotion fails, this node is elected again and would retry at
+            // once.
+            let fails_promotion = replica.recent_failure(context.clock).is_some()
+                && table.is_failing(group, &replica.node, "promote");
+            self.skipped_until.contains_key(&replica.node)
+                || fails_promotion
+                || !table.can_report(group, &replica.node)
         };
         let candidates = group.others().filter(|r| table.is_primary_candidate(r) && !is_skipped(r));
         let best = candidates.min_by_key(|replica| {
             let node = replica.node.as_str();
             let roles = context.primary_count(node);
             let position = Reverse(reached(group, replica, context));
-            (Some(node) == removed, Some(node) != preferred, !replica.is_proven(), roles, position)
+            (
+                Some(node) == removed,
+                Some(node) != preferred,
+                table.successor_order(replica, context.clock),
+                roles,
+                position,
+            )
         });
         best.map(|replica| replica.node.clone())
     }
 
     /// Advances the switchover to the successor that the group's row names.
-    fn switch_over(&mut self, group: &GroupRow, name: &str, context: &mut PollContext<'_>) {
+    fn switch_over(
+        &mut self,
+        group: &GroupRow,
+        name: &str,
+        fault: Option<&PrimaryFault>,
+        context: &mut PollContext<'_>,
+    ) {
         let now = context.now;
         let existing = self.attempt.take().filter(|attempt| attempt.successor == name);
         let attempt = self.attempt.insert(existing.unwrap_or_else(|| SwitchoverAttempt {
@@ -214,11 +288,24 @@ impl SwitchoverMachine {
         }));
         let started_at = attempt.started_at;
         let initial = attempt.initial;
-        let deadline = started_at + group.settings.switchover_timeout;
-        let deadline = context.closing.map_or(deadline, |closing| deadline.min(closing.switchover));
+        let mut deadline = started_at + group.settings.switchover_timeout;
+        let mut has_alternative = fault.is_some_and(|fault| !fault.allows_switchover());
+        if let Some(closing) = context.closing {
+            deadline = deadline.min(closing.switchover);
+            let last = self.pause.as_ref().and_then(|pause| pause.last);
+            let has_caught_up = |replica: &GroupReplica| {
+                replica.node != name
+                    && context.table.is_primary_candidate(replica)
+                    && last.is_some_and(|last| last.is_reached_by(reached(group, replica, context)))
+            };
+            has_alternative |= group.others().any(has_caught_up);
+        }
+        if has_alternative {
+            deadline = deadline.min(started_at + SHORT_TIMEOUT);
+        }
         let candidate = group.replica(name).filter(|r| context.table.is_primary_candidate(r));
         let Some(successor) = candidate else {
-            let reason = format!("{name} is down, draining or no longer in sync");
+            let reason = format!("{name} is down, draining, unhealthy or no longer in sync");
             return self.propose(group, PrimaryOp::CancelSwitchover(reason), context);
         };
         let position =
@@ -290,33 +377,73 @@ impl SwitchoverMachine {
         None
     }
 
-    /// Gives up the primary role without a successor.
-    fn close(&mut self, group: &GroupRow, deadline: LocalTime, context: &mut PollContext<'_>) {
-        // In `sync` mode the other in-sync replicas have every acknowledged write. This primary's
-        // log may end with unacknowledged writes that those replicas lack. Raising the floor to the
-        // end of this log would needlessly prevent their election.
-        let is_replicated = group.settings.mode == ReplicationMode::Sync && group.in_sync() > 1;
-        if is_replicated || mutant!("close-keeps-floor") {
-            self.is_closed = true;
-            return;
+    /// Drains the gate of a closing primary, and raises the floor. Returns true once that is done.
+    fn secure_writes(
+        &mut self,
+        group: &GroupRow,
+        lag: &LagMeter,
+        deadlines: CloseDeadlines,
+        context: &mut PollContext<'_>,
+    ) -> bool {
+        let is_late = context.is_due(deadlines.drain);
+        let keeps_draining = !is_late || self.pause.is_none();
+        if keeps_draining && self.drain(group, deadlines.drain, context).is_none() {
+            return false;
         }
-        let last = match &mut self.pause {
-            // The drain has timed out. Raise the floor anyway. Otherwise one slow write would allow
-            // the election of a replica that lacks the finished writes.
-            Some(pause) if context.is_due(deadline) => {
-                Some(*pause.last.get_or_insert(PositionMark::now(context)))
-            }
-            _ => self.drain(group, deadline, context).map(|(_, last)| last),
-        };
-        if let Some(position) = last.and_then(|last| last.position) {
-            let op = PrimaryOp::RaiseFloor { position, is_final: self.is_drained() };
-            context.propose(
-                &mut self.pacer,
-                SwitchoverCall::RaiseFloor,
-                &group.name,
-                self.epoch,
-                op,
-            );
+        // A floor cannot save writes that end with this process.
+        let is_volatile = group.settings.persistence == Persistence::None;
+        if is_replicated(group) || is_volatile || mutant!("close-keeps-floor") {
+            return true;
         }
+        let is_final = self.is_drained() && lag.all_written().is_some();
+        // Raise the floor even if the drain has timed out. Otherwise one slow write would allow the
+        // election of a replica that lacks the finished writes.
+        if !is_final && !is_late {
+            return false;
+        }
+        let Some(position) = lag.written() else { return true };
+        let floor = ClosingFloor { position, is_final };
+        if self.floor == Some(floor) {
+            return true;
+        }
+        let op =
+            PrimaryOp::RaiseFloor { position, is_final, has_writes: lag.last_write_at.is_some() };
+        context.propose(
+            &mut self.pacer,
+            SwitchoverCall::RaiseFloor(floor),
+            &group.name,
+            self.epoch,
+            op,
+        );
+        false
     }
+
+    /// Keeps the role of a closing primary that has no successor, while a replica may still reach
+    /// the floor. That replica can then win the election.
+    fn serve_log(
+        &mut self,
+        group: &GroupRow,
+        lag: &LagMeter,
+        deadlines: CloseDeadlines,
+        context: &mut PollContext<'_>,
+    ) {
+        let is_staying = |replica: &&GroupReplica| {
+            let node = context.table.nodes.get(&replica.node);
+            context.table.is_eligible(&replica.node)
+                && node.is_some_and(|node| node.session.is_some() && !node.spec.is_draining)
+        };
+        let furthest = group.others().filter(is_staying).map(|r| reached(group, r, context)).max();
+        let is_needed =
+            !is_replicated(group) && furthest.is_some_and(|position| position < lag.written());
+        self.is_closed = !is_needed
+            || context.is_due(deadlines.switchover)
+            || mutant!("close-stops-serving-log");
+    }
+}
+
+/// Returns whether another replica has every acknowledged write. The primary's log may still end
+/// with unacknowledged writes, and a floor at its end would needlessly prevent that replica's
+/// election.
+fn is_replicated(group: &GroupRow) -> bool {
+    group.settings.mode == ReplicationMode::Sync && group.in_sync() > 1
 }

@@ -185,7 +185,7 @@ impl ReplicationCore {
             }),
             host,
             round_done: Condvar::default(),
-            writes: PendingWrites::new(session.context.clock.clone()),
+            writes: PendingWrites::new(session.context.clock.clone(), wake.clone()),
             inputs: Mutex::default(),
             positions: Mutex::default(),
             process,
@@ -370,7 +370,7 @@ impl ReplicationCore {
     fn balance(self: &Arc<Self>, now: LocalTime) -> Option<LocalTime> {
         let (task, next) = {
             let state = lock(&self.state);
-            if !state.driver.is_registered() {
+            if !state.driver.is_registered() || state.driver.table().settings.frozen {
                 return None;
             }
             BalanceRunner::next_task(self, state.driver.table(), now)
@@ -531,7 +531,7 @@ impl ReplicationCore {
         self.update_registration(state);
         let only_group = self.host.as_ref().and_then(HostKind::only_group);
         state.gates.publish(state.driver.table(), self.session.name(), only_group);
-        let polled = state.driver.poll(now, &|group, id| self.writes.confirmed(group, id));
+        let polled = state.driver.poll(now, &self.writes);
         // Publish the acknowledgement sets before any command runs. A command may read the
         // primary's log position, and every write beyond that position must wait for the new set.
         let completed = self.writes.update(&state.gates, &state.driver);
@@ -590,17 +590,30 @@ impl ReplicationCore {
     }
 
     /// Shuts down the gates, completes the waiting writes as `Uncertain` and stops the worker pool.
-    pub(super) fn shutdown(&self) {
+    ///
+    /// # Errors
+    /// [`Status::Timeout`] if an election could lose writes that this node has acknowledged.
+    pub(super) fn shutdown(&self) -> Result<()> {
         let gates: Vec<Gate> = lock(&self.state).gates.iter().cloned().collect();
         for gate in gates {
             if let Err(error) = gate.close() {
                 tracing::debug!(gate = gate.name(), %error, "cannot close a group's gate");
             }
         }
+        let unsecured = lock(&self.state).driver.unsecured_groups(&self.writes);
         drop(self.writes.close());
         self.balance.close(&self.session);
         self.pool.stop();
         self.round_done.notify_all();
+        if unsecured.is_empty() {
+            return Ok(());
+        }
+        let message = format!(
+            "timed out securing the last writes of group {}: the next primary may lack them; keep \
+             a copy of this server's data if they matter",
+            unsecured.join(", ")
+        );
+        Err(Error::new(Status::Timeout, message))
     }
 }
 

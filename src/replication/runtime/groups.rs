@@ -72,6 +72,31 @@ impl ReplicationCore {
         }
     }
 
+    pub(super) fn set_unhealthy(&self, reason: Option<&str>) -> Result<()> {
+        self.check_open()?;
+        self.host()?;
+        if reason.is_some_and(str::is_empty) {
+            return Err(Error::invalid(
+                "reason",
+                "must not be empty; operators see it in the status",
+            ));
+        }
+        if lock(&self.state).driver.set_unhealthy(reason) {
+            self.wake.raise();
+        }
+        Ok(())
+    }
+
+    pub(super) fn set_link(&self, group: &str, is_up: bool) -> Result<()> {
+        self.check_open()?;
+        self.host()?;
+        NodeId::from_argument("group", group)?;
+        if lock(&self.state).driver.set_link(group, is_up, self.now()) {
+            self.wake.raise();
+        }
+        Ok(())
+    }
+
     pub(super) fn role(&self, group: &str) -> Result<ReplicaRole> {
         self.check_open()?;
         Ok(lock(&self.state).driver.role(group))
@@ -104,7 +129,9 @@ impl ReplicationCore {
         })?;
         let node = match to {
             Some(node) => NodeId::from_argument("to", node)?.to_string(),
-            None => self.with_state(|state| choose_successor(state.view().table, group))??,
+            None => self.with_state(|state| {
+                choose_successor(state.view().table, group, state.driver.clock(self.now()))
+            })??,
         };
         let step = PrimaryOp::RequestSwitchover(node.clone());
         let op = RouteOp::Primary { lock: RequiredLock { key, token }, step };
@@ -153,6 +180,31 @@ impl ReplicationCore {
 }
 
 impl Shards {
+    /// Like [`super::Replica::report_unhealthy`], for all of this node's groups.
+    ///
+    /// # Errors
+    /// As for a replica; [`Status::Misuse`] if the shards were opened without a host.
+    pub fn report_unhealthy(&self, reason: &str) -> Result<()> {
+        self.0.core.set_unhealthy(Some(reason))
+    }
+
+    /// Withdraws [`Shards::report_unhealthy`].
+    ///
+    /// # Errors
+    /// [`Status::Misuse`] if the shards were opened without a host; the common errors.
+    pub fn report_healthy(&self) -> Result<()> {
+        self.0.core.set_unhealthy(None)
+    }
+
+    /// Like [`super::Replica::report_link`], for one of this node's groups. Has no effect if the
+    /// node has left the group.
+    ///
+    /// # Errors
+    /// [`Status::Misuse`] if the shards were opened without a host; the common errors.
+    pub fn report_link(&self, group: &str, is_up: bool) -> Result<()> {
+        self.0.core.set_link(group, is_up)
+    }
+
     /// Like [`super::Replica::role`], for one of this node's groups.
     ///
     /// # Errors

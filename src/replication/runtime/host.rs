@@ -40,7 +40,7 @@ pub trait ReplicaHost: Send + Sync {
     /// clients cannot delete it, and replicate it with the log.
     ///
     /// The position must cover every write that this node has acknowledged to a client or confirmed
-    /// to the primary. In a durable group, the position must cover only what has been persisted.
+    /// to the primary. In an `fsync` group, the position must cover only what has been persisted.
     /// This callback must be cheap: it is called four times a second by default, and much more
     /// often during a switchover.
     ///
@@ -48,8 +48,8 @@ pub trait ReplicaHost: Send + Sync {
     /// [`ReplicaPosition::Empty`] only if a group may overwrite the host's data.
     ///
     /// # Errors
-    /// Return an error if the storage cannot serve requests. A primary steps down once this
-    /// callback has been failing for one lease TTL.
+    /// Return an error if the storage cannot serve requests. A primary is replaced once this
+    /// callback has been failing for the group's `failure_timeout`.
     fn position(&self, group: &str) -> Result<ReplicaPosition>;
 
     /// Starts replicating from `primary`, and discards the local records that the primary does not

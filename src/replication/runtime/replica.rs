@@ -70,6 +70,36 @@ impl Replica {
         self.service.core.confirmed(&self.group, replica_id, position);
     }
 
+    /// Reports that the host cannot serve writes, for example because its disk is full. The server
+    /// cannot become primary until [`Replica::report_healthy`] is called. If it is the primary, it
+    /// is replaced after the group's `failure_timeout`. The status shows the first 256 bytes of
+    /// the first `reason`. Never blocks, and may be called from a host callback.
+    ///
+    /// # Errors
+    /// [`Status::InvalidArgument`] if `reason` is empty; the common errors (see [`Node`]).
+    pub fn report_unhealthy(&self, reason: &str) -> Result<()> {
+        self.service.core.set_unhealthy(Some(reason))
+    }
+
+    /// Withdraws [`Replica::report_unhealthy`].
+    ///
+    /// # Errors
+    /// The common errors; see [`Node`].
+    pub fn report_healthy(&self) -> Result<()> {
+        self.service.core.set_unhealthy(None)
+    }
+
+    /// Reports whether the host can reach the primary of the latest `follow` call. A primary that
+    /// no replica can reach for `failure_timeout` is replaced. Each `follow` call resets the link
+    /// to up, and a full resynchronization counts as up. Never blocks, and may be called from a
+    /// host callback.
+    ///
+    /// # Errors
+    /// The common errors; see [`Node`].
+    pub fn report_link(&self, is_up: bool) -> Result<()> {
+        self.service.core.set_link(&self.group, is_up)
+    }
+
     /// Returns the group's primary, which may be this node; `None` if no reachable primary is
     /// known. The result comes from a local copy of the routing table that may be stale, so use the
     /// result only to redirect clients. Never blocks.
@@ -121,10 +151,10 @@ impl Replica {
         self.service.core.session.poison_node(reason);
     }
 
-    /// See [`super::Shards::close`].
+    /// Closes the replica gracefully, like [`super::Shards::close`].
     ///
     /// # Errors
-    /// [`Status::WouldDeadlock`] inside an event callback.
+    /// See [`super::Shards::close`].
     pub fn close(&self, timeout: Duration) -> Result<()> {
         self.service.close(timeout)
     }

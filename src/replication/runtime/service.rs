@@ -89,30 +89,36 @@ impl ReplicationService {
 
     pub(super) fn close(&self, timeout: Duration) -> Result<()> {
         check_may_block()?;
-        self.shutdown(timeout);
-        Ok(())
+        self.shutdown(timeout)
+    }
+
+    /// Closes without a switchover, for a caller that cannot receive an error.
+    fn abandon(&self) {
+        if let Err(error) = self.shutdown(Duration::ZERO) {
+            tracing::warn!(node = self.core.session.name(), %error, "closed without a switchover");
+        }
     }
 
     pub(super) fn join(&self) {
-        self.shutdown(Duration::ZERO);
+        self.abandon();
         if !self.core.session.context.is_forked() {
             self.core.pool.wait(Duration::MAX);
         }
     }
 
-    fn shutdown(&self, timeout: Duration) {
+    fn shutdown(&self, timeout: Duration) -> Result<()> {
         let context = &self.core.session.context;
         // A forked child has none of the threads, and their mutexes may stay locked forever.
         if context.is_forked() || self.core.closed.load(SeqCst) {
-            return;
+            return Ok(());
         }
         let deadline = Deadline::after(timeout);
         self.core.hand_over_and_deregister(timeout);
         if self.core.closed.swap(true, SeqCst) {
-            return;
+            return Ok(());
         }
         self.core.wake.stop();
-        self.core.shutdown();
+        let secured = self.core.shutdown();
         let thread = lock(&self.thread).take();
         // If the thread is still waiting for the ledger at the deadline, it exits on its own later.
         deadline.wait_for_thread(thread);
@@ -120,13 +126,17 @@ impl ReplicationService {
         if self.core.host().is_ok() {
             context.has_shard_host.store(false, SeqCst);
         }
+        secured
     }
 }
 
 impl NodeSubsystem for ReplicationService {
     fn close(self: Arc<Self>, timeout: Duration) -> Result<()> {
-        self.shutdown(timeout);
-        Ok(())
+        self.shutdown(timeout)
+    }
+
+    fn stores_replicas(&self) -> bool {
+        self.core.host().is_ok()
     }
 
     fn drain(&self, deadline: &Deadline) -> Vec<String> {
@@ -136,7 +146,7 @@ impl NodeSubsystem for ReplicationService {
 
 impl Drop for ReplicationService {
     fn drop(&mut self) {
-        self.shutdown(Duration::ZERO);
+        self.abandon();
     }
 }
 

@@ -69,13 +69,15 @@ impl Shards {
 
     /// Closes the shards gracefully within `timeout`. Idempotent.
     ///
-    /// Each primary on this node switches over to a replica that has caught up. If no replica has
-    /// caught up, the primary records its final position and then releases its lease. The recorded
-    /// position prevents the election of a replica that lacks the last writes. Keep serving
-    /// replicas until this call returns. No callback starts afterwards.
+    /// Each primary on this node drains its gate and raises the floor, so that no replica is
+    /// elected without its last writes. It then switches over to a replica that catches up in time.
+    /// Finally, the host is detached and its position is recorded. Keep serving replicas and
+    /// callbacks until this call returns. No callback starts afterwards.
     ///
     /// # Errors
-    /// [`Status::WouldDeadlock`] inside an event callback.
+    /// [`Status::Timeout`] if the next primary of an `async` group may lack writes that this node
+    /// has acknowledged; the shards are closed all the same. [`Status::WouldDeadlock`] inside an
+    /// event callback.
     pub fn close(&self, timeout: Duration) -> Result<()> {
         self.0.close(timeout)
     }

@@ -15,12 +15,18 @@ use super::shards::{Shards, no_replica_error};
 use crate::base::sync::lock;
 use crate::base::{Clock, Error, Result, SessionId, Status, Token};
 use crate::gate::{
-    GroupGate, GroupPermit, Permit, ReplicaWaiter, RouteDenial, Verdict, WriteCallback, WriteClass,
-    wait_for_verdict,
+    GroupGate, GroupPermit, Permit, PermitSnapshot, ReplicaWaiter, RouteDenial, Verdict,
+    WriteCallback, WriteClass, wait_for_verdict,
 };
 use crate::ledger::replication::{LogPosition, Migration, ReplicationMode};
 use crate::node::Gate;
-use crate::replication::{AckRule, AckTracker, ImportTicket, ReplicationDriver, WriteKind};
+use crate::node::wake::WakeSignal;
+use crate::replication::{
+    AckRule, AckTracker, ImportTicket, ReplicationDriver, WriteActivity, WriteKind, WritePath,
+};
+
+/// Minimum interval between two scans of a gate's permit counters.
+const SCAN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A write's callback with its verdict. Dropping this value runs the callback, so no code path can
 /// skip the callback.
@@ -51,12 +57,21 @@ fn complete(((permit, mut completion), is_replicated): (WaitingWrite, bool)) -> 
 struct GroupWrites {
     gate: Gate,
     clock: Arc<dyn Clock>,
+    wake: Arc<WakeSignal>,
     tracker: Mutex<AckTracker<WaitingWrite>>,
+    /// The permits that were in flight at the last scan, and the time of that scan.
+    permits: Mutex<(PermitSnapshot, Duration)>,
 }
 
 impl GroupWrites {
-    fn attach(gate: &Gate, clock: Arc<dyn Clock>) -> Arc<GroupWrites> {
-        let writes = Arc::new(GroupWrites { gate: gate.clone(), clock, tracker: Mutex::default() });
+    fn attach(gate: &Gate, clock: Arc<dyn Clock>, wake: Arc<WakeSignal>) -> Arc<GroupWrites> {
+        let writes = Arc::new(GroupWrites {
+            gate: gate.clone(),
+            clock,
+            wake,
+            tracker: Mutex::default(),
+            permits: Mutex::default(),
+        });
         gate.cell().set_waiter(Arc::<GroupWrites>::downgrade(&writes));
         writes
     }
@@ -65,11 +80,41 @@ impl GroupWrites {
         Duration::from_nanos(self.clock.monotonic_ns())
     }
 
+    fn activity(&self) -> WriteActivity {
+        let cell = self.gate.cell();
+        let oldest_permit = self.oldest_permit();
+        let mut tracker = lock(&self.tracker);
+        if cell.take_written() {
+            tracker.record_writes();
+        }
+        WriteActivity {
+            storage_failures: cell.storage_failures(),
+            oldest_permit,
+            ..tracker.activity()
+        }
+    }
+
+    fn oldest_permit(&self) -> Duration {
+        let now = self.now();
+        let (permits, scanned_at) = &mut *lock(&self.permits);
+        let age = now.saturating_sub(*scanned_at);
+        if permits.is_stalled() {
+            return age;
+        }
+        if age >= SCAN_INTERVAL {
+            *permits = PermitSnapshot::take(self.gate.cell());
+            *scanned_at = now;
+        }
+        Duration::ZERO
+    }
+
     /// Publishes the rule to the tracker and to the inline write path. Returns the writes that
     /// complete as a result.
     fn set_rule(&self, rule: Option<AckRule>) -> Vec<WriteCompletion> {
         let async_epoch = match &rule {
-            Some(rule) if rule.mode == ReplicationMode::Async => Some(rule.epoch),
+            Some(rule) if rule.mode == ReplicationMode::Async && !rule.is_at_bound => {
+                Some(rule.epoch)
+            }
             _ => None,
         };
         self.gate.cell().set_async_epoch(async_epoch);
@@ -88,7 +133,13 @@ impl GroupWrites {
         let epoch = Token(permit.epoch());
         let deadline = self.now().saturating_add(timeout);
         let write = (permit, WriteCompletion { done: Some(done), verdict: Verdict::Uncertain });
-        let completed = lock(&self.tracker).wait((epoch, offset), kind, deadline, write);
+        let mut tracker = lock(&self.tracker);
+        let completed = tracker.wait((epoch, offset), kind, deadline, write);
+        let needs_exclusion = tracker.is_at_bound();
+        drop(tracker);
+        if needs_exclusion {
+            self.wake.raise();
+        }
         drop(completed.map(complete));
     }
 }
@@ -107,23 +158,18 @@ impl ReplicaWaiter for GroupWrites {
 /// The waiting writes of all of a node's groups.
 pub(super) struct PendingWrites {
     clock: Arc<dyn Clock>,
+    wake: Arc<WakeSignal>,
     /// `None` after [`PendingWrites::close`].
     groups: RwLock<Option<BTreeMap<String, Arc<GroupWrites>>>>,
 }
 
 impl PendingWrites {
-    pub(super) fn new(clock: Arc<dyn Clock>) -> PendingWrites {
-        PendingWrites { clock, groups: RwLock::new(Some(BTreeMap::new())) }
+    pub(super) fn new(clock: Arc<dyn Clock>, wake: Arc<WakeSignal>) -> PendingWrites {
+        PendingWrites { clock, wake, groups: RwLock::new(Some(BTreeMap::new())) }
     }
 
     fn of_group(&self, group: &str) -> Option<Arc<GroupWrites>> {
         self.groups.read().unwrap_or_else(PoisonError::into_inner).as_ref()?.get(group).cloned()
-    }
-
-    /// Returns the position that a replica's process has confirmed.
-    pub(super) fn confirmed(&self, group: &str, replica: SessionId) -> Option<LogPosition> {
-        let writes = self.of_group(group)?;
-        lock(&writes.tracker).confirmed(replica)
     }
 
     /// Publishes the driver's [`AckRule`] (what a write must wait for) for every group. Returns the
@@ -145,7 +191,10 @@ impl PendingWrites {
         });
         for (group, gate) in gates.by_group() {
             if !groups.contains_key(group) {
-                groups.insert(group.to_owned(), GroupWrites::attach(gate, self.clock.clone()));
+                groups.insert(
+                    group.to_owned(),
+                    GroupWrites::attach(gate, self.clock.clone(), self.wake.clone()),
+                );
             }
         }
         for (group, writes) in groups {
@@ -158,6 +207,17 @@ impl PendingWrites {
     pub(super) fn close(&self) -> Vec<WriteCompletion> {
         let groups = self.groups.write().unwrap_or_else(PoisonError::into_inner).take();
         groups.unwrap_or_default().values().flat_map(|writes| writes.set_rule(None)).collect()
+    }
+}
+
+impl WritePath for PendingWrites {
+    fn confirmed(&self, group: &str, replica: SessionId) -> Option<LogPosition> {
+        let writes = self.of_group(group)?;
+        lock(&writes.tracker).confirmed(replica)
+    }
+
+    fn activity(&self, group: &str) -> WriteActivity {
+        self.of_group(group).map(|writes| writes.activity()).unwrap_or_default()
     }
 }
 

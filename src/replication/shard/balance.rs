@@ -23,8 +23,8 @@ use super::load::LoadReport;
 use super::spread::LoadSpreader;
 use crate::base::LedgerTime;
 use crate::ledger::replication::{
-    GroupId, GroupRow, Migration, MigrationKind, MigrationStep, NodeRow, NodeState, Placement,
-    Replacement, ReplicaChange, RouteCommand, RouteTable,
+    GroupId, GroupReplica, GroupRow, Migration, MigrationKind, MigrationStep, NodeRow, NodeState,
+    Placement, Replacement, ReplicaChange, RouteCommand, RouteTable,
 };
 use crate::replication::context::GroupPrimary;
 use crate::replication::options::ShardOptions;
@@ -124,9 +124,19 @@ impl<'a> BalanceRound<'a> {
         self.table.groups.get(&group).and_then(|group| self.primary_index(group))
     }
 
-    /// Returns whether a group has a primary and is not `busy`.
+    /// Returns whether a group has a primary, and is neither `busy` nor paused.
     pub(crate) fn is_available(&self, group: &GroupRow) -> bool {
-        !self.busy.contains(&group.id) && self.primary_index(group).is_some()
+        !self.busy.contains(&group.id) && !group.is_paused && self.primary_index(group).is_some()
+    }
+
+    /// Returns whether load alone justifies a switchover to `replica`. It must not undo the choice
+    /// of an election.
+    pub(crate) fn is_good_successor(&self, group: &GroupRow, replica: &GroupReplica) -> bool {
+        let priority = |node| self.table.priority(node);
+        self.table.is_primary_candidate(replica)
+            && !replica.is_link_down
+            && replica.recent_failure(self.now).is_none()
+            && Some(priority(&replica.node)) >= group.last_primary().map(priority)
     }
 
     /// Returns whether a replica migration can start in a group.
@@ -213,7 +223,7 @@ impl Balancer {
                 MigrationStep::Replace => change.added().is_some_and(is_lost),
                 _ => false,
             };
-            if is_futile {
+            if is_futile && !group.is_paused {
                 round.plan.commands.push(RouteCommand::Abort(row.id));
             }
             if is_futile || change.removed().is_none_or(is_departing) {

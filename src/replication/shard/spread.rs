@@ -288,9 +288,9 @@ impl LoadSpreader {
         let mut chosen = Vec::new();
         let choose = |bins: &LoadBins<'_>, from: usize, min_gap: f64| {
             let successors = primary_groups[from].iter().flat_map(|index| {
-                let replicas = groups[*index].row.replicas.iter();
+                let group = groups[*index].row;
                 let successors =
-                    replicas.filter(|replica| round.table.is_primary_candidate(replica));
+                    group.replicas.iter().filter(|replica| round.is_good_successor(group, replica));
                 successors.filter_map(|replica| Some((*index, round.node_index(&replica.node)?)))
             });
             let fits = |(index, to): &(usize, usize)| {

@@ -59,6 +59,7 @@ impl BalanceModel {
         let known = self.table.nodes.remove(&name).unwrap_or_default();
         let spec = NodeSpec {
             weight: 1_000,
+            priority: 1,
             modes: ReplicationMode::ALL.to_vec(),
             session_ttl: Duration::MAX,
             ..NodeSpec::default()
@@ -88,7 +89,7 @@ impl BalanceModel {
             node: format!("n{number}"),
             session: Some(SessionId(*number)),
             in_sync: true,
-            unproven_rev: None,
+            ..GroupReplica::default()
         };
         self.table.settings.groups_created = self.table.settings.groups_created.max(number);
         self.table.put(RouteRow::Group(GroupRow {
@@ -415,6 +416,41 @@ fn repair_takes_priority_over_balancing() {
     };
     assert_eq!(plan.commands.first(), Some(&repair));
     assert!(plan.has_repairs && migration_count(&plan) == 0, "the loaded group is being repaired");
+}
+
+#[test]
+fn load_does_not_override_a_pause_a_priority_or_a_recent_failure() {
+    let obstacles: [fn(&mut BalanceModel); 3] = [
+        |model| model.table.groups.values_mut().for_each(|group| group.is_paused = true),
+        |model| model.node("n1").spec.priority += 1,
+        |model| {
+            for group in model.table.groups.values_mut() {
+                group.replicas[1].failed_at = Some(model.now);
+            }
+        },
+    ];
+    for obstacle in obstacles {
+        let mut model = BalanceModel::new(64);
+        model.start(1);
+        model.start(2);
+        (0..8).for_each(|group| model.group(group + 1, &[1, 2], 8 * group..8 * group + 8));
+        obstacle(&mut model);
+        assert_eq!(model.round().commands, []);
+    }
+}
+
+#[test]
+fn paused_group_is_not_repaired() {
+    let mut model = BalanceModel::new(8);
+    model.start(1);
+    model.start(2);
+    model.group(1, &[1], 0..8);
+    for is_paused in [true, false] {
+        let group = model.table.groups.get_mut(&GroupId(1)).unwrap();
+        group.settings.size = 2;
+        group.is_paused = is_paused;
+        assert_eq!(model.round().commands.is_empty(), is_paused);
+    }
 }
 
 #[test]

@@ -19,11 +19,11 @@ use super::cluster::{Cluster, Primaries, SHARDS};
 use super::host::{OWN_DATA, ShardData};
 use super::tree::{EntryId, Tree};
 use crate::base::{SessionId, Token};
-use crate::ledger::HistoryKind;
 use crate::ledger::replication::{
     ElectionBasis, GroupId, GroupPhase, GroupReplica, GroupRow, MigrationKind, MigrationOutcome,
-    MigrationStep, ReplicationMode, RouteTable, ShardRange,
+    MigrationStep, Persistence, ReplicationMode, RouteTable, ShardRange,
 };
+use crate::ledger::{HistoryEvent, HistoryKind};
 
 /// A client's write to one shard.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,16 +31,19 @@ struct ShardWrite {
     shard: usize,
     epoch: Token,
     acknowledged_us: Option<u64>,
-    /// True if the write was acknowledged in `sync` mode, confirmed by a majority of the replicas,
-    /// or migrated. A failover that reports a bounded loss must not lose such a write.
+    /// True if the write was acknowledged in `sync` mode, or migrated. A failover that reports a
+    /// bounded loss must not lose such a write.
     is_guaranteed: bool,
+    /// True if a majority of the replicas has confirmed the write. A failover may lose it only if
+    /// its event warns of that.
+    is_confirmed: bool,
     /// True if a replica's copy of the write was destroyed.
     is_damaged: bool,
 }
 
 impl ShardWrite {
     fn is_required(&self) -> bool {
-        self.acknowledged_us.is_some() || self.is_guaranteed
+        self.acknowledged_us.is_some() || self.is_guaranteed || self.is_confirmed
     }
 }
 
@@ -74,8 +77,9 @@ pub struct Checks {
     pub damaged_groups: BTreeSet<String>,
     /// Groups that have had an unsafe option or an accepted loss.
     unsafe_groups: BTreeSet<GroupId>,
-    /// For each group, the last epoch that started with a failover whose data loss was unbounded.
-    unbounded_epochs: BTreeMap<String, Token>,
+    /// For each group, the last epoch that started with a failover that could lose confirmed
+    /// writes.
+    pub warned_epochs: BTreeMap<String, Token>,
     /// Nodes that are allowed to keep the data of their former groups. Either a clone received the
     /// node's deletion commands, or an operator removed the node from the table while it was down.
     forgotten_nodes: BTreeSet<String>,
@@ -112,9 +116,9 @@ impl Checks {
     /// Records that a primary has seen a majority confirm a write. The primary may already be
     /// deposed.
     pub fn record_majority(&mut self, id: EntryId, group: &str, epoch: Token) {
-        let is_abandoned = self.unbounded_epochs.get(group).is_some_and(|later| *later > epoch);
+        let is_abandoned = self.warned_epochs.get(group).is_some_and(|later| *later > epoch);
         if !is_abandoned && !self.writes[id].is_damaged {
-            self.writes[id].is_guaranteed = true;
+            self.writes[id].is_confirmed = true;
             self.require(id);
         }
     }
@@ -173,10 +177,7 @@ impl Checks {
             let names = group.replicas.iter().map(|replica| replica.node.clone());
             self.initial_replicas.entry(group.id).or_insert_with(|| names.collect());
             let is_accepted = matches!(group.basis, ElectionBasis::AcceptedLoss(_));
-            if group.settings.unclean_election
-                || group.settings.trust_restarted_disks
-                || is_accepted
-            {
+            if group.settings.unclean_election || is_accepted {
                 self.unsafe_groups.insert(group.id);
             }
             let all_registered =
@@ -301,7 +302,7 @@ impl Cluster {
             let has_shrunk =
                 group.in_sync() < old.in_sync().min(group.settings.min_in_sync as usize);
             assert!(
-                !has_shrunk || old.basis != ElectionBasis::Positions,
+                !has_shrunk || old.last_promotion.is_none() || group.last_loss != old.last_loss,
                 "the in-sync set shrank below min_in_sync: {group:?}"
             );
             if group.epoch() != old.epoch() {
@@ -316,16 +317,23 @@ impl Cluster {
     /// Checks that a new primary lacks only writes that may be lost, and then stops requiring those
     /// writes.
     fn check_promotion(&mut self, old: &GroupRow, group: &GroupRow) {
-        let event = self.promotion_event(group.epoch().unwrap());
+        let HistoryEvent { kind: event, note, .. } = self.promotion_event(group.epoch().unwrap());
         self.checks.events.push(event);
         let bound_ms =
             if let HistoryKind::Failover { max_loss_ms } = event { max_loss_ms } else { Some(0) };
-        let is_accepted = matches!(old.basis, ElectionBasis::AcceptedLoss(_));
+        let has_warning = note.contains("confirmed by a majority may be lost");
+        assert!(!has_warning || !old.settings.require_majority, "{note}");
         if bound_ms.is_none() {
-            assert!(is_accepted || self.checks.unsafe_groups.contains(&group.id), "{old:?}");
-            self.checks.unbounded_epochs.insert(group.name.clone(), group.epoch().unwrap());
-        } else {
-            assert!(!is_accepted, "an accepted loss is reported as {event:?}");
+            let is_justified = self.checks.unsafe_groups.contains(&group.id)
+                || self.checks.damaged_groups.contains(&group.name)
+                || old.settings.mode == ReplicationMode::Sync
+                    && old.settings.persistence != Persistence::Fsync
+                || old.primary_fault.is_some();
+            assert!(is_justified, "no bound: {note}\n{old:?}");
+            assert_ne!(group.last_loss, old.last_loss, "the loss raises no alert");
+        }
+        if bound_ms.is_none() || has_warning {
+            self.checks.warned_epochs.insert(group.name.clone(), group.epoch().unwrap());
         }
         let data_of = |node: &str| self.data(self.machine_of(node), &group.name);
         let counts = |replica: &&GroupReplica| {
@@ -341,18 +349,27 @@ impl Cluster {
                 let write = self.checks.writes[id];
                 let has_copy =
                     copies.iter().any(|copy| self.checks.writes.contains(copy[shard], id));
-                if bound_ms.is_some() && (has_copy || !write.is_damaged) {
-                    let is_allowed =
-                        !write.is_guaranteed && (bound_ms > Some(0) || !write.is_required());
+                let is_excused = write.is_damaged && !has_copy;
+                if bound_ms.is_some() && !is_excused {
+                    let is_allowed = !write.is_guaranteed
+                        && (has_warning || !write.is_confirmed)
+                        && (bound_ms > Some(0) || !write.is_required());
                     assert!(is_allowed, "{event:?} lost {write:?}\n{old:?}\n{}", self.describe());
-                    if let Some(at_us) = write.acknowledged_us {
-                        let span = spans.entry(write.epoch).or_insert((at_us, at_us));
-                        *span = (span.0.min(at_us), span.1.max(at_us));
-                    }
+                }
+                // The bound of an `async` group must hold even if disks have lost records.
+                if let Some(at_us) = write.acknowledged_us
+                    && bound_ms > Some(0)
+                {
+                    let span = spans.entry(write.epoch).or_insert((at_us, at_us));
+                    *span = (span.0.min(at_us), span.1.max(at_us));
                 }
                 self.checks.lost_count += u64::from(write.acknowledged_us.is_some());
-                self.checks.writes[id] =
-                    ShardWrite { acknowledged_us: None, is_guaranteed: false, ..write };
+                self.checks.writes[id] = ShardWrite {
+                    acknowledged_us: None,
+                    is_guaranteed: false,
+                    is_confirmed: false,
+                    ..write
+                };
             }
             let writes = &self.checks.writes;
             let remaining = writes.iter(required).find(|id| writes[*id].is_required());
@@ -376,7 +393,11 @@ impl Cluster {
             if self.primary_of(&group.name).is_none() {
                 return Some(format!("no primary: {group:?}"));
             }
-            if group.successor.is_some() || group.previous_members.is_some() {
+            if group.successor.is_some()
+                || group.deposal.is_some()
+                || group.primary_fault.is_some()
+                || group.previous_members.is_some()
+            {
                 return Some(format!("changing: {group:?}"));
             }
             if let Some(replica) = group.replicas.iter().find(|r| !r.in_sync || !r.is_proven()) {

@@ -22,7 +22,7 @@ use crate::ledger::replication::{
     RouteTable, ShardRange, group_lock_key,
 };
 use crate::ledger::{
-    ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, Event, HistoryKind,
+    ComponentOp, ComponentOutcome, ComponentQuery, ComponentResult, Event, HistoryEvent,
     HistoryQuery, Ledger, LogEntry, LogId, Op, Outcome, Params, Query, QueryResult, Request, Stamp,
 };
 use crate::replication::{GroupPrimary, MigrationNotice, ShardOptions};
@@ -255,6 +255,8 @@ impl Cluster {
                     })
                 }
                 Event::Lost { session, token, .. } => self.notify(session, move |c, pid| {
+                    // The release confirms a revocation.
+                    c.release_lease(pid, token);
                     c.on_lease_lost(pid, token);
                 }),
                 _ => {}
@@ -296,7 +298,16 @@ impl Cluster {
 
     /// Executes an operator command. Returns the migration ID, or 0 if it starts no migration.
     pub fn execute(&mut self, command: RouteCommand) -> Result<u64, RouteRejection> {
-        match self.apply_route_op(SessionId(0), RouteOp::Command { command, expected: None }) {
+        self.execute_with(command, false)
+    }
+
+    pub fn execute_with(
+        &mut self,
+        command: RouteCommand,
+        force: bool,
+    ) -> Result<u64, RouteRejection> {
+        match self.apply_route_op(SessionId(0), RouteOp::Command { command, expected: None, force })
+        {
             Outcome::Component(ComponentOutcome::Routes(outcome)) => match outcome {
                 RouteOutcome::Done { .. } => Ok(0),
                 RouteOutcome::Migrating { id } => Ok(id),
@@ -333,7 +344,7 @@ impl Cluster {
     }
 
     /// Returns the event that the ledger's history has for the promotion that started `epoch`.
-    pub fn promotion_event(&self, epoch: Token) -> HistoryKind {
+    pub fn promotion_event(&self, epoch: Token) -> HistoryEvent {
         let query = |after| match self
             .ledger
             .query(&Query::Component(ComponentQuery::History(HistoryQuery { after })))
@@ -343,7 +354,7 @@ impl Cluster {
         };
         let event = query(query(0).last - 1).entries.remove(0).event;
         assert_eq!(event.token, epoch, "{event:?}");
-        event.kind
+        event
     }
 
     /// Updates `table` and `primaries` from the ledger, checks them, and notifies the watchers.

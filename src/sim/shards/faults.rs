@@ -9,12 +9,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::cluster::{Cluster, SHARDS};
-use super::host::{CallbackFault, Disk, OWN_DATA, Record};
+use super::host::{CallbackFault, Disk, OWN_DATA, Record, StorageFault};
 use super::process::Machine;
 use crate::base::{Rng, Token};
 use crate::ledger::replication::{
     GroupConfig, GroupPhase, GroupRow, Migration, MigrationKind, MigrationStep, NodeState,
-    Placement, Replacement, ReplicaChange, RouteCommand, RouteTable, ShardRange,
+    Persistence, Placement, Replacement, ReplicaChange, ReplicationMode, RouteCommand, RouteTable,
+    ShardRange,
 };
 
 /// Time allowed for convergence after the last fault.
@@ -32,23 +33,51 @@ impl Cluster {
     /// Injects faults and commands for `duration_us`, then heals the faults and waits for
     /// convergence.
     pub fn run_with_faults(&mut self, duration_us: u64) {
+        self.inject_for(duration_us);
+        self.heal();
+        self.await_convergence();
+    }
+
+    /// Injects faults and commands for `duration_us`.
+    pub fn inject_for(&mut self, duration_us: u64) {
         self.is_injecting_faults = true;
         self.issue_commands();
         self.inject_faults();
         self.run_for(duration_us);
         self.is_injecting_faults = false;
-        self.heal();
-        self.await_convergence();
+    }
+
+    /// Returns random settings for a new group.
+    pub fn random_settings(&mut self, mode: ReplicationMode) -> GroupConfig {
+        let persistence = match self.rng.below(10) {
+            0 => Persistence::None,
+            1..4 => Persistence::Buffered,
+            _ => Persistence::Fsync,
+        };
+        let require_majority = mode == ReplicationMode::Async && self.chance(25);
+        let config = GroupConfig::new()
+            .mode(mode)
+            .persistence(persistence)
+            .require_majority(require_majority);
+        // Few faults outlast the default.
+        if self.chance(50) { config.failure_timeout(Duration::from_secs(2)) } else { config }
     }
 
     /// Ends all faults, stops the clones and starts every other machine.
     pub fn heal(&mut self) {
+        let paused = self.table.groups.values().filter(|group| group.is_paused);
+        for group in paused.map(|group| group.name.clone()).collect::<Vec<_>>() {
+            self.execute(RouteCommand::Resume(group)).unwrap();
+        }
         for machine in 0..self.machines.len() {
             let host = &mut self.machines[machine];
             (host.ledger_partition_until_us, host.host_partition_until_us) = (0, 0);
             (host.table_lag_until_us, host.replication_lag_us) = (0, 0);
             host.paused_until_us = host.paused_until_us.min(self.now_us);
             host.callback_faults.clear();
+            host.storage_fault = None;
+            host.rejects_clients = false;
+            host.is_unhealthy = false;
             let name = host.name.clone();
             if host.is_clone {
                 self.kill(machine);
@@ -106,15 +135,22 @@ impl Cluster {
                 |node: &String| progress.replicas.get(node).is_some_and(|r| r.is_detached);
             if group.phase != GroupPhase::Electing
                 || !group.members().iter().all(has_reported)
-                || group.replicas.iter().any(|replica| replica.session.is_none())
+                || group.replicas.iter().any(|replica| {
+                    replica.session.is_none() || self.table.unhealthy(&replica.node).is_some()
+                })
                 || self.table.election_blocker(&group, &progress).is_none()
             {
                 continue;
             }
             let is_damaged = self.checks.damaged_groups.contains(&group.name);
-            assert!(is_damaged, "{} cannot elect a primary\n{}", group.name, self.describe());
-            let node = group.members().into_iter().max_by_key(|node| progress.position(node));
-            _ = self.execute(RouteCommand::AcceptLoss { group: group.name, node: node.unwrap() });
+            let is_ineligible = |node: &String| self.table.priority(node) == 0;
+            assert!(
+                is_damaged || group.members().iter().any(is_ineligible),
+                "{} cannot elect a primary\n{}",
+                group.name,
+                self.describe()
+            );
+            _ = self.execute(RouteCommand::AcceptLoss { group: group.name, node: None });
         }
     }
 
@@ -146,7 +182,7 @@ impl Cluster {
 
     /// Injects a fault into a machine.
     fn inject_fault(&mut self, machine: usize) {
-        let (now_us, kind) = (self.now_us, self.rng.below(100));
+        let (now_us, kind) = (self.now_us, self.rng.below(112));
         let short_us = self.random_between(50_000, 1_500_000);
         let long_us = self.random_between(50_000, 9_000_000);
         self.record(format_args!("fault {kind} of machine {machine} for {long_us} us"));
@@ -184,6 +220,15 @@ impl Cluster {
             77..87 => host.ledger_partition_until_us = now_us + long_us,
             87..95 => host.host_partition_until_us = now_us + long_us,
             95..98 => host.table_lag_until_us = now_us + short_us,
+            100..108 => {
+                host.storage_fault =
+                    Some([StorageFault::Hung, StorageFault::Full][kind as usize % 2]);
+                self.schedule(long_us, move |c| c.machines[machine].storage_fault = None);
+            }
+            108..112 => {
+                host.is_unhealthy = true;
+                self.schedule(long_us, move |c| c.machines[machine].is_unhealthy = false);
+            }
             // Partition every machine from the ledger.
             _ => self
                 .machines
@@ -350,7 +395,17 @@ impl Cluster {
         let node = self.machines[node].name.clone();
         let inactive =
             self.table.nodes.values().filter(|node| node.state != NodeState::Active).count();
-        match self.rng.below(100) {
+        match self.rng.below(108) {
+            100..104 => {
+                let to = self.chance(50).then_some(replica.node);
+                RouteCommand::Failover {
+                    epoch: group.epoch().unwrap_or_default(),
+                    group: group.name,
+                    to,
+                }
+            }
+            104 => RouteCommand::Pause(group.name),
+            105.. => RouteCommand::Resume(group.name),
             0..40 => {
                 let first = self.rng.below(u64::from(SHARDS)) as u32;
                 let last = (first + self.rng.below(3) as u32).min(SHARDS - 1);
@@ -377,9 +432,7 @@ impl Cluster {
             75..78 if inactive == 0 => RouteCommand::Decommission(vec![node]),
             78..80 => RouteCommand::DropGroup(group.name),
             80..82 => {
-                let mut config = GroupConfig::new()
-                    .unclean_election(self.chance(50))
-                    .trust_restarted_disks(group.settings.durable && self.chance(50));
+                let mut config = GroupConfig::new().unclean_election(self.chance(50));
                 if self.chance(50) {
                     config = config.lease_ttl(Duration::from_millis(1_000 + self.rng.below(1_500)));
                 }

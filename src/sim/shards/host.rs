@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::cluster::{Cluster, SHARDS};
 use super::process::Pid;
 use super::tree::EntryId;
-use crate::base::{Error, Rng, SessionId, Status, Token};
+use crate::base::{Error, LocalTime, Rng, SessionId, Status, Token};
 use crate::ledger::replication::{GroupRow, LogPosition, ReplicaPosition};
 use crate::replication::{CallId, CallResult, HostCall, Upstream};
 
@@ -84,7 +84,14 @@ pub enum CallbackFault {
     FailAfterEffect,
 }
 
-/// Performance parameters of the host model.
+/// How a machine's storage fails. The `position` callback keeps answering from memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StorageFault {
+    Hung,
+    Full,
+}
+
+/// Parameters of the host model.
 #[derive(Clone, Copy, Debug)]
 pub struct HostParams {
     /// Maximum time for a write to reach the log.
@@ -95,11 +102,22 @@ pub struct HostParams {
     pub batch_us: u64,
     /// Constant extra delay of each copy batch. It models writes that outpace the shard copy.
     pub copy_lag_us: u64,
+    /// If set, an idle primary writes a keep-alive record every second.
+    pub writes_keep_alives: bool,
+    /// If set, replicas report the state of their link.
+    pub reports_link: bool,
 }
 
 impl Default for HostParams {
     fn default() -> HostParams {
-        HostParams { write_us: 300, copy_us: 200_000, batch_us: 40_000, copy_lag_us: 0 }
+        HostParams {
+            write_us: 300,
+            copy_us: 200_000,
+            batch_us: 40_000,
+            copy_lag_us: 0,
+            writes_keep_alives: false,
+            reports_link: false,
+        }
     }
 }
 
@@ -146,7 +164,7 @@ impl Cluster {
         host.map_or(HostRole::Detached, |host| host.role)
     }
 
-    fn log_position(&self, head: EntryId) -> LogPosition {
+    pub fn log_position(&self, head: EntryId) -> LogPosition {
         LogPosition { epoch: self.records[head].epoch, offset: self.records.depth(head) }
     }
 
@@ -173,11 +191,32 @@ impl Cluster {
         }
     }
 
+    /// Schedules an action that needs the machine's storage, and so waits while that is hung.
+    pub fn schedule_on_storage(
+        &mut self,
+        pid: Pid,
+        delay_us: u64,
+        action: impl FnOnce(&mut Cluster) + 'static,
+    ) {
+        self.schedule_on(pid, delay_us, move |c| match c.machines[pid.machine].storage_fault {
+            Some(StorageFault::Hung) => c.schedule_on_storage(pid, 500_000, action),
+            _ => action(c),
+        });
+    }
+
     // ---- callbacks -----------------------------------------------------------------------------
 
     pub fn call_host(&mut self, pid: Pid, call: CallId, host_call: HostCall) {
         let name = host_call.name_and_group().0;
         let fault = self.machines[pid.machine].callback_faults.get(name).copied();
+        let fault = match (self.machines[pid.machine].storage_fault, name) {
+            (Some(StorageFault::Full), "promote") => Some(CallbackFault::Fail),
+            (Some(StorageFault::Hung), "promote" | "follow") => {
+                return self
+                    .schedule_on_storage(pid, 0, move |c| c.call_host(pid, call, host_call));
+            }
+            _ => fault,
+        };
         let fault = fault.or_else(|| self.random_callback_fault(&host_call));
         let extra_us = if let Some(CallbackFault::Slow(slow_us)) = fault { slow_us } else { 0 };
         let wait_us = self.random_between(10, 500) + extra_us;
@@ -266,7 +305,30 @@ impl Cluster {
         // The shard driver polls the position periodically, so this call also serves as the timer
         // for retransmissions.
         self.replicate(pid, group);
+        self.check_link(pid, group);
         self.position(pid.machine, group)
+    }
+
+    /// Writes a keep-alive record or reports the link, if the host does that.
+    fn check_link(&mut self, pid: Pid, group: &str) {
+        match self.role(pid, group) {
+            HostRole::Primary(_) if self.host_params.writes_keep_alives => {
+                let idle_us =
+                    self.now_us - self.records[self.disk(pid.machine, group).head].written_us;
+                if idle_us >= 1_000_000 && self.machines[pid.machine].storage_fault.is_none() {
+                    self.append(pid, group, |_| {});
+                }
+            }
+            HostRole::Replica(connection) if self.host_params.reports_link => {
+                let is_reachable = |machine: &usize| {
+                    self.machines[*machine].host_partition_until_us <= self.now_us
+                };
+                let is_up = [pid.machine, connection.machine].iter().all(is_reachable);
+                let now = LocalTime::from_micros(self.local_us(pid));
+                self.process_mut(pid).unwrap().driver.set_link(group, is_up, now);
+            }
+            _ => {}
+        }
     }
 
     /// Makes a running host lose records, if that fault is pending. The shard driver can detect a
@@ -352,7 +414,9 @@ impl Cluster {
     /// Receives the primary's log up to the record `sent`, and confirms the new position.
     fn receive(&mut self, link: (Pid, Pid), group: String, connection: Connection, sent: EntryId) {
         let (primary, pid) = link;
-        if self.role(pid, &group) != HostRole::Replica(connection) {
+        if self.role(pid, &group) != HostRole::Replica(connection)
+            || self.machines[pid.machine].storage_fault.is_some()
+        {
             return;
         }
         let (mut disk, now_us) = (self.disk(pid.machine, &group), self.now_us);

@@ -6,16 +6,18 @@ use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::copies::{CopyJob, ImportedBatch};
-use super::host::{CallbackFault, Disk, HostGroup, HostRole};
+use super::host::{CallbackFault, Disk, HostGroup, HostRole, StorageFault};
 use super::writers::PendingWrite;
 use crate::base::time::micros;
 use crate::base::{Error, Key, LocalTime, Rng, SeededRng, SessionId, Status, Token};
 use crate::ledger::replication::{
-    MigrationStep, ProcessIdentity, ReplicationMode, RouteOp, group_lock_key,
+    DEFAULT_PRIORITY, LogPosition, MigrationStep, Persistence, ProcessIdentity, ReplicationMode,
+    RouteOp, group_lock_key,
 };
-use crate::ledger::{ComponentOutcome, Op, Outcome, Spec};
+use crate::ledger::{ComponentOutcome, Op, Outcome, RenewalMode, Spec};
 use crate::replication::{
-    AckTracker, CallId, CallResult, DriverCommand, ReplicationDriver, ShardOptions,
+    AckTracker, CallId, CallResult, DriverCommand, ReplicationDriver, ShardOptions, WriteActivity,
+    WritePath,
 };
 
 /// Default TTL of a group's lease.
@@ -27,7 +29,7 @@ const RENEWAL_INTERVAL_US: u64 = 500_000;
 const PROPOSAL_TIMEOUT_US: u64 = 400_000;
 /// Time limit of a graceful close.
 const CLOSE_TIMEOUT_US: u64 = 4_000_000;
-/// Maximum age of the records that a crash can lose in a group that is not durable.
+/// Maximum age of the records that a crash can lose in a `buffered` group.
 const SYNC_INTERVAL_US: u64 = 200_000;
 
 /// Identifies a process by machine and start count.
@@ -60,6 +62,15 @@ pub struct Machine {
     pub replication_lag_us: u64,
     /// The callbacks that misbehave, by name.
     pub callback_faults: BTreeMap<&'static str, CallbackFault>,
+    pub storage_fault: Option<StorageFault>,
+    /// True if clients cannot reach the machine.
+    pub rejects_clients: bool,
+    /// True if the host reports itself unhealthy.
+    pub is_unhealthy: bool,
+    /// The priority with which the next process starts.
+    pub priority: u32,
+    /// True if the last graceful close has reported that writes may be lost.
+    pub has_close_failed: bool,
 }
 
 impl Machine {
@@ -77,6 +88,11 @@ impl Machine {
             table_lag_until_us: 0,
             replication_lag_us: 0,
             callback_faults: BTreeMap::new(),
+            storage_fault: None,
+            rejects_clients: false,
+            is_unhealthy: false,
+            priority: DEFAULT_PRIORITY,
+            has_close_failed: false,
         }
     }
 }
@@ -98,9 +114,32 @@ pub struct GateState {
     /// The epoch under which the gate is open.
     epoch: Option<Token>,
     is_drained: bool,
-    /// The epoch of each admitted write that is still in flight.
-    pub in_flight: BTreeMap<u64, Token>,
+    /// The epoch and admission time of each write that is still in flight.
+    pub in_flight: BTreeMap<u64, (Token, u64)>,
+    pub storage_failures: u64,
     pub acks: AckTracker<PendingWrite>,
+}
+
+/// A process's gates at one time.
+struct GateView<'a> {
+    gates: &'a BTreeMap<String, GateState>,
+    now_us: u64,
+}
+
+impl WritePath for GateView<'_> {
+    fn confirmed(&self, group: &str, replica: SessionId) -> Option<LogPosition> {
+        self.gates.get(group)?.acks.confirmed(replica)
+    }
+
+    fn activity(&self, group: &str) -> WriteActivity {
+        let Some(gate) = self.gates.get(group) else { return WriteActivity::default() };
+        let oldest_us = gate.in_flight.values().next().map_or(self.now_us, |(_, at_us)| *at_us);
+        WriteActivity {
+            storage_failures: gate.storage_failures,
+            oldest_permit: Duration::from_micros(self.now_us - oldest_us),
+            ..gate.acks.activity()
+        }
+    }
 }
 
 /// A shard's state in a process's routing table.
@@ -210,7 +249,12 @@ impl Cluster {
     /// Starts a process on a machine, unless one is running.
     pub fn start(&mut self, machine: usize) {
         let labels = BTreeMap::from([("zone".to_owned(), format!("z{}", machine % 3))]);
-        let options = ShardOptions { address: machine.to_string(), labels, ..self.options.clone() };
+        let options = ShardOptions {
+            address: machine.to_string(),
+            labels,
+            priority: self.machines[machine].priority,
+            ..self.options.clone()
+        };
         let sees_predecessor = !self.is_injecting_faults || self.chance(85);
         let host = &mut self.machines[machine];
         if host.process.is_some() {
@@ -245,15 +289,19 @@ impl Cluster {
         self.watch(pid, 0);
     }
 
-    /// Kills a process. Groups that are not durable lose their latest records.
+    /// Kills a process. Groups without `fsync` lose their latest records, or all.
     pub fn kill(&mut self, machine: usize) {
         self.record(format_args!("machine {machine} is killed"));
         (self.machines[machine].process, self.needs_check) = (None, true);
-        let volatile = self.table.groups.values().filter(|group| !group.settings.durable);
-        for group in volatile.map(|group| group.name.clone()).collect::<Vec<_>>() {
-            if self.is_injecting_faults && self.disk(machine, &group).head != 0 {
+        let groups = self.table.groups.values().map(|g| (g.name.clone(), g.settings.persistence));
+        for (group, persistence) in groups.collect::<Vec<_>>() {
+            if persistence != Persistence::Fsync
+                && self.is_injecting_faults
+                && self.disk(machine, &group).head != 0
+            {
                 let synced_us = self.now_us - self.random_between(0, SYNC_INTERVAL_US);
-                self.roll_back_disk(machine, &group, synced_us);
+                let kept_us = if persistence == Persistence::None { 0 } else { synced_us };
+                self.roll_back_disk(machine, &group, kept_us);
             }
         }
     }
@@ -276,7 +324,10 @@ impl Cluster {
 
     fn exit_after(&mut self, pid: Pid, delay_us: u64) {
         self.schedule_on(pid, delay_us, move |c| {
-            c.machines[pid.machine].process = None;
+            let process = c.machines[pid.machine].process.take().unwrap();
+            let gates = GateView { gates: &process.gates, now_us: c.now_us };
+            c.machines[pid.machine].has_close_failed =
+                !process.driver.unsecured_groups(&gates).is_empty();
             if c.is_injecting_faults {
                 c.restart_later(pid.machine);
             }
@@ -374,7 +425,8 @@ impl Cluster {
         if process.session.0 == 0 {
             return;
         }
-        let spec = Spec { ttl_ms: (ttl_us / 1_000) as u32, ..Spec::default() };
+        let spec =
+            Spec { ttl_ms: (ttl_us / 1_000) as u32, renew: RenewalMode::Gate, ..Spec::default() };
         let op = Op::Acquire { key, spec, wait_ms: Some(u64::MAX), req };
         self.request(pid, op, move |c, outcome| {
             if let Outcome::Granted { token, .. } = outcome {
@@ -422,7 +474,7 @@ impl Cluster {
         }
     }
 
-    fn release_lease(&mut self, pid: Pid, token: Token) {
+    pub fn release_lease(&mut self, pid: Pid, token: Token) {
         let groups = self.table.groups.values();
         let keys: Vec<_> = groups.filter_map(|group| group_lock_key(&group.name)).collect();
         let held = |key: &&Key| {
@@ -468,12 +520,11 @@ impl Cluster {
 
     pub fn poll(&mut self, pid: Pid) {
         let (now_us, local_us) = (self.now_us, self.local_us(pid));
+        let unhealthy = self.machines[pid.machine].is_unhealthy.then_some("simulated");
         let Some(process) = self.process_mut(pid) else { return };
-        let gates = &process.gates;
-        let confirmations =
-            |group: &str, replica: SessionId| gates.get(group)?.acks.confirmed(replica);
-        let (commands, wake) =
-            process.driver.poll(LocalTime::from_micros(local_us), &confirmations);
+        process.driver.set_unhealthy(unhealthy);
+        let gates = GateView { gates: &process.gates, now_us };
+        let (commands, wake) = process.driver.poll(LocalTime::from_micros(local_us), &gates);
         let mut completed = Vec::new();
         for (group, gate) in &mut process.gates {
             let writes =

@@ -1,99 +1,20 @@
-//! Scenarios for each rule of failover. The invariants in `checks` also apply to all of them.
-//!
-//! Node `n1` runs on machine 0 and is the first primary, `n2` runs on machine 1, and so on. A
-//! *report* sends a replica's log position to the ledger.
+//! Scenarios for each rule that makes failover safe. The invariants in `checks` also apply to all
+//! of them.
 
 use std::time::Duration;
 
-use super::cluster::{Cluster, SHARDS, group_spec};
+use super::cluster::{Cluster, group_spec};
 use super::host::{CallbackFault, Disk, HostRole, OWN_DATA, Record};
 use super::process::LEASE_TTL_US;
-use crate::base::time::{micros, millis};
-use crate::ledger::replication::ReplicationMode::{self, Async, Sync};
+use super::scenario::{SECOND, UNBOUNDED, one_group, spec};
+use crate::base::time::micros;
+use crate::ledger::replication::ReplicationMode::{Async, Sync};
 use crate::ledger::replication::{
-    ElectionBlocker, GroupConfig, GroupPhase, GroupRow, GroupSpec, PrimaryOp, ReplicaChange,
-    RouteCommand, RouteOp, RouteOutcome, RouteRejection, UNSAFE_WAIT, group_lock_key,
+    ElectionBlocker, GroupConfig, GroupSpec, Persistence, PrimaryOp, ReplicaChange, RouteCommand,
+    RouteOp, RouteOutcome, RouteRejection, group_lock_key,
 };
 use crate::ledger::{ComponentOutcome, HistoryKind, Outcome, RequiredLock};
 use crate::replication::ShardOptions;
-
-const SECOND: u64 = 1_000_000;
-const FOREVER: u64 = u64::MAX / 2;
-const UNBOUNDED: HistoryKind = HistoryKind::Failover { max_loss_ms: None };
-
-fn spec(size: usize, mode: ReplicationMode) -> GroupSpec {
-    group_spec(1, &Vec::from_iter(1..=size), (0, SHARDS - 1), mode)
-}
-
-/// Creates one group with data, and one spare machine. The group's floor is at the end of that
-/// data.
-fn one_group(size: usize, mode: ReplicationMode) -> Cluster {
-    let mut c = Cluster::new(1, size + 1, ShardOptions::default());
-    c.execute(RouteCommand::CreateGroup(spec(size, mode))).unwrap();
-    c.await_convergence();
-    c.run_for(SECOND / 2);
-    c
-}
-
-impl Cluster {
-    fn group(&self) -> &GroupRow {
-        self.table.group("g1").unwrap()
-    }
-
-    fn blocker(&self) -> Option<ElectionBlocker> {
-        self.table.election_blocker(self.group(), &self.progress(self.group()))
-    }
-
-    /// Sends writes directly to a machine, and lets them finish.
-    fn write_to(&mut self, machine: usize, count: usize) {
-        (0..count).for_each(|_| self.enter(self.pid(machine).unwrap(), 0, 0));
-        self.run_for(100_000);
-    }
-
-    fn cut_replication(&mut self, machine: usize) {
-        self.machines[machine].host_partition_until_us = FOREVER;
-    }
-
-    fn restart(&mut self, machine: usize) {
-        self.kill(machine);
-        self.start(machine);
-    }
-
-    /// Waits for a primary in a later epoch, and returns its machine.
-    fn await_promotion(&mut self) -> usize {
-        let epoch = self.group().epoch();
-        self.run_until("a new primary", 20 * SECOND, |c| {
-            c.group().epoch() > epoch && c.primary_of("g1").is_some()
-        });
-        self.primary_of("g1").unwrap()
-    }
-
-    /// Asserts that the election stays blocked for longer than `UNSAFE_WAIT_MS`. After that delay,
-    /// an unsafe option would unblock the election.
-    fn assert_blocked(&mut self) {
-        self.run_until("an election", 5 * SECOND, |c| c.group().phase == GroupPhase::Electing);
-        let round = self.group().round;
-        self.run_for(1_000 * millis(UNSAFE_WAIT) + SECOND);
-        assert_eq!(self.group().round, round, "{}", self.describe());
-    }
-
-    fn switch_to(&mut self, machine: usize) {
-        let node = self.machines[machine].name.clone();
-        self.execute(RouteCommand::Switchover { group: "g1".into(), node }).unwrap();
-    }
-
-    fn alter(&mut self, config: GroupConfig) {
-        self.execute(RouteCommand::AlterGroup { group: "g1".into(), config }).unwrap();
-    }
-
-    /// Heals all faults, and asserts that no acknowledged write was ever lost.
-    fn assert_recovers_without_loss(&mut self) {
-        self.heal();
-        self.await_convergence();
-        assert_eq!(self.checks.lost_count, 0);
-        assert!(!self.checks.events.contains(&UNBOUNDED));
-    }
-}
 
 // ---- detach, then report -----------------------------------------------------------------------
 
@@ -163,21 +84,6 @@ fn later_epoch_beats_a_longer_log() {
 }
 
 #[test]
-fn loss_is_reported_if_an_unrecorded_promotion_beats_the_old_primary() {
-    let mut c = one_group(3, Async);
-    c.cut_replication(0);
-    c.machines[0].ledger_partition_until_us = c.now_us + 3 * SECOND;
-    c.write_to(0, 5);
-    c.machines[1].callback_faults.insert("promote", CallbackFault::LateReturn(3 * SECOND));
-    c.run_for(4 * SECOND);
-    c.restart(1);
-    c.machines[1].callback_faults.clear();
-    assert_eq!(c.await_promotion(), 1);
-    assert_eq!(c.checks.events, [HistoryKind::Failover { max_loss_ms: Some(7_000) }]);
-    assert_eq!(c.checks.lost_count, 5);
-}
-
-#[test]
 fn disk_of_another_group_does_not_win_by_its_epoch() {
     let mut c = one_group(3, Sync);
     c.kill(0);
@@ -235,7 +141,7 @@ fn successor_that_lost_records_is_not_promoted() {
 #[test]
 fn unknown_position_blocks_an_election_that_depends_on_it() {
     let mut c = one_group(2, Sync);
-    c.set_disk(0, "g1", Disk { is_unknown: true, ..c.disk(0, "g1") });
+    c.hide_position(0);
     c.restart(0);
     c.restart(1);
     c.assert_blocked();
@@ -245,9 +151,10 @@ fn unknown_position_blocks_an_election_that_depends_on_it() {
 // ---- enough reports, and the floor -------------------------------------------------------------
 
 #[test]
-fn async_election_needs_half_of_the_replicas() {
+fn require_majority_needs_half_of_the_replicas() {
     for (size, survivors) in [(2, 1), (3, 1), (3, 2), (4, 1), (4, 2), (5, 2), (5, 3)] {
         let mut c = one_group(size, Async);
+        c.alter(GroupConfig::new().require_majority(true));
         (0..size - survivors).for_each(|machine| c.kill(machine));
         if 2 * survivors >= size {
             c.await_promotion();
@@ -262,6 +169,7 @@ fn async_election_needs_half_of_the_replicas() {
 fn floor_blocks_old_disks_until_the_loss_is_accepted() {
     for (mode, is_unclean) in [(Sync, false), (Async, false), (Sync, true)] {
         let mut c = one_group(2, mode);
+        c.alter(GroupConfig::new().persistence(Persistence::Fsync));
         let backup_us = c.now_us;
         c.write_to(0, 5);
         c.run_for(SECOND);
@@ -274,7 +182,8 @@ fn floor_blocks_old_disks_until_the_loss_is_accepted() {
         if is_unclean {
             c.alter(GroupConfig::new().unclean_election(true));
         } else {
-            c.execute(RouteCommand::AcceptLoss { group: "g1".into(), node: "n2".into() }).unwrap();
+            c.execute(RouteCommand::AcceptLoss { group: "g1".into(), node: Some("n2".into()) })
+                .unwrap();
         }
         c.await_convergence();
         assert_eq!((c.checks.lost_count, &c.checks.events[..]), (5, &[UNBOUNDED][..]));
@@ -287,28 +196,10 @@ fn accepted_loss_lapses_when_the_named_replica_restarts() {
     c.kill(0);
     c.restart(1);
     c.assert_blocked();
-    c.execute(RouteCommand::AcceptLoss { group: "g1".into(), node: "n2".into() }).unwrap();
+    c.execute(RouteCommand::AcceptLoss { group: "g1".into(), node: Some("n2".into()) }).unwrap();
     c.restart(1);
     c.replace_disk(1, "g1", Disk::default());
     c.assert_blocked();
-}
-
-#[test]
-fn restarted_disk_is_trusted_only_if_it_has_its_last_reported_position() {
-    let mut c = one_group(3, Sync);
-    c.alter(GroupConfig::new().trust_restarted_disks(true));
-    // While n3 lags, n2 reports a position above the floor.
-    let floor_us = c.now_us;
-    c.cut_replication(2);
-    c.write_to(0, 5);
-    c.run_for(SECOND / 2);
-    (0..3).for_each(|machine| c.kill(machine));
-    c.roll_back_disk(1, "g1", floor_us);
-    c.start(1);
-    c.assert_blocked();
-    c.start(2);
-    c.await_promotion();
-    assert_eq!(c.checks.events, [UNBOUNDED]);
 }
 
 #[test]
@@ -360,6 +251,14 @@ fn lagging_replica_is_admitted_only_with_every_acknowledged_write() {
     (c.machines[2].host_partition_until_us, c.machines[2].replication_lag_us) = (0, 200_000);
     c.run_until("the admission", 5 * SECOND, |c| c.group().in_sync() == 3);
     c.assert_recovers_without_loss();
+}
+
+#[test]
+fn in_sync_set_keeps_its_minimum_size_when_the_replicas_stop() {
+    let mut c = one_group(3, Sync);
+    c.stop(1);
+    c.stop(2);
+    assert_eq!(c.group().in_sync(), 2);
 }
 
 #[test]
@@ -524,10 +423,11 @@ fn new_group_with_data_waits_for_its_first_primary_to_be_named() {
         let data = c.disk(1, "g1").head;
         c.execute(RouteCommand::CreateGroup(spec(3, mode))).unwrap();
         c.assert_blocked();
-        c.switch_to(0);
-        c.assert_blocked();
-        assert_eq!(c.blocker(), Some(ElectionBlocker::EmptyFirstPrimary("n1".into())));
-        c.switch_to(1);
+        let name = |node: &str| RouteCommand::Switchover { group: "g1".into(), node: node.into() };
+        for node in ["n1", "n2"] {
+            assert_eq!(c.execute(name(node)), Err(RouteRejection::BetterCopy));
+        }
+        c.execute_with(name("n2"), true).unwrap();
         assert_eq!((c.await_promotion(), c.group().in_sync()), (1, 1));
         c.await_convergence();
         assert!((0..3).all(|machine| c.records.contains(c.disk(machine, "g1").head, data)));
@@ -586,6 +486,7 @@ fn primary_that_lost_records_steps_down() {
 #[test]
 fn election_during_a_membership_change_needs_the_old_members_too() {
     let mut c = one_group(3, Async);
+    c.alter(GroupConfig::new().require_majority(true));
     // Only n1 and n2 have these writes. They are a majority of the replicas before the change.
     c.cut_replication(2);
     c.write_to(0, 5);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::cluster::{Cluster, SHARDS};
 use super::copies::BatchReceipt;
-use super::host::HostRole;
+use super::host::{HostRole, StorageFault};
 use super::process::{Pid, ShardAccess};
 use super::tree::EntryId;
 use crate::base::{Rng, Token};
@@ -68,8 +68,10 @@ impl Cluster {
         });
         let delay_us = self.random_between(50, 500);
         match to {
-            Some(pid) => self.schedule_on(pid, delay_us, move |c| c.enter(pid, shard, attempts)),
-            None => self.schedule(20_000, move |c| c.send_write(shard, attempts)),
+            Some(pid) if !self.machines[pid.machine].rejects_clients => {
+                self.schedule_on(pid, delay_us, move |c| c.enter(pid, shard, attempts))
+            }
+            _ => self.schedule(20_000, move |c| c.send_write(shard, attempts)),
         }
     }
 
@@ -126,10 +128,12 @@ impl Cluster {
         let (shards, mode): (Vec<u32>, _) =
             ((0..SHARDS).filter(is_written).collect(), row.settings.mode);
         let id = self.add_in_flight(pid, &group, epoch);
-        self.schedule_on(pid, work_us, move |c| {
-            let is_primary = c.role(pid, &group) == HostRole::Primary(epoch);
+        self.schedule_on_storage(pid, work_us, move |c| {
+            let has_failed = c.machines[pid.machine].storage_fault == Some(StorageFault::Full);
+            c.gate(pid, &group).storage_failures += u64::from(has_failed);
+            let is_written = c.role(pid, &group) == HostRole::Primary(epoch) && !has_failed;
             let (mut writes, mut data) = (Vec::new(), c.data(pid.machine, &group));
-            let end = is_primary.then(|| {
+            let end = is_written.then(|| {
                 if shard.is_none() {
                     c.assert_no_copy(pid, &group, epoch);
                 }
@@ -164,7 +168,8 @@ impl Cluster {
     /// Registers a write that a gate has admitted, and returns its ID.
     pub fn add_in_flight(&mut self, pid: Pid, group: &str, epoch: Token) -> u64 {
         let id = self.process_mut(pid).unwrap().next_id();
-        self.gate(pid, group).in_flight.insert(id, epoch);
+        let now_us = self.now_us;
+        self.gate(pid, group).in_flight.insert(id, (epoch, now_us));
         id
     }
 
@@ -181,9 +186,12 @@ impl Cluster {
         let deadline = Duration::from_micros(self.now_us + WRITE_TIMEOUT_US);
         let gate = self.gate(pid, group);
         let completed = match end {
-            Some(end) => gate.acks.wait((gate.in_flight[&write.0], end), kind, deadline, write),
+            Some(end) => gate.acks.wait((gate.in_flight[&write.0].0, end), kind, deadline, write),
             None => Some((write, false)),
         };
+        if gate.acks.is_at_bound() {
+            self.schedule_on(pid, 0, move |c| c.poll(pid));
+        }
         self.complete_writes(pid, group, Vec::from_iter(completed));
     }
 
@@ -191,7 +199,7 @@ impl Cluster {
     /// valid.
     pub fn complete_writes(&mut self, pid: Pid, group: &str, writes: Vec<(PendingWrite, bool)>) {
         for ((id, effect), is_replicated) in writes {
-            let epoch = self.gate(pid, group).in_flight.remove(&id);
+            let epoch = self.gate(pid, group).in_flight.remove(&id).map(|(epoch, _)| epoch);
             if !is_replicated || self.process(pid).unwrap().open_epoch(group, self.now_us) != epoch
             {
                 continue;

@@ -342,9 +342,9 @@ fn initializers_have_the_defaults_of_the_core() {
         w.cpu,
         w.count,
     );
-    expect("SHARDS_OPTS", format!("{times:?}{balance:?}").replace(")(", ", "));
+    expect("SHARDS_OPTS", format!("{times:?}{balance:?}({})", o.priority).replace(")(", ", "));
     let o = tenure::replication::ReplicaOptions::default();
-    let replica = (o.callback_timeout.as_millis(), o.unreachable.as_millis());
+    let replica = (o.priority, o.callback_timeout.as_millis(), o.unreachable.as_millis());
     expect("REPLICA_OPTS", format!("{replica:?}"));
     let s = tenure::ledger::schedules::Schedule::default();
     expect(

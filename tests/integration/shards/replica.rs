@@ -269,7 +269,8 @@ fn close_without_a_successor_protects_the_last_writes() {
     b.host.set_paused("g", true);
     assert_eq!(a.write(), Verdict::Held);
     assert!(a.node.drain(Duration::ZERO).unwrap().remaining.concat().contains("group g"));
-    a.handle.close(*LIMIT).unwrap();
+    // The primary serves its log to the paused replica for most of this time.
+    a.handle.close(scaled(10_000)).unwrap();
     wait_until("a blocked election", || {
         cluster
             .group("g")
@@ -278,7 +279,7 @@ fn close_without_a_successor_protects_the_last_writes() {
             .contains("no reporting replica has reached")
     });
     assert_eq!(cluster.group("g").floor.unwrap().offset, 3);
-    cluster.member.groups().accept_loss("g", "b", *LIMIT).unwrap();
+    cluster.member.groups().accept_loss("g", Some("b"), *LIMIT).unwrap();
     assert_eq!(b.write(), Verdict::Held);
 }
 

@@ -380,15 +380,22 @@ def test_orchestrator_in_cpp(prefix, tmp_path, name, flags):
     )
 
 
-def test_group_administration_in_c(c_program, tmp_path):
-    run([c_program("groups"), tmp_path, free_address()])
+GROUP_SCENARIOS = pytest.mark.parametrize(
+    "scenario", ["administration", pytest.param("failover", marks=SLOW)]
+)
+
+
+@GROUP_SCENARIOS
+def test_group_administration_in_c(c_program, tmp_path, scenario):
+    run([c_program("groups"), tmp_path, free_address(), scenario])
 
 
 @pytest.mark.parametrize("flags", [CXX17, NO_EXCEPTIONS])
-def test_group_administration_in_cpp(prefix, tmp_path, flags):
+@GROUP_SCENARIOS
+def test_group_administration_in_cpp(prefix, tmp_path, flags, scenario):
     sources = ["tests/cpp/groups.cpp"]
     program = compile_program(prefix, sources, tmp_path / "groups", *flags, compiler="c++")
-    run([program, tmp_path, free_address()])
+    run([program, tmp_path, free_address(), scenario])
 
 
 def test_replica_group_in_c(c_program, tmp_path):

@@ -9,6 +9,7 @@ import pytest
 import tenure
 import tenure.aio
 from dictdb import (
+    PATIENT,
     Log,
     Record,
     ReplicaDatabase,
@@ -51,7 +52,9 @@ async def test_group_operations(api, client, admin, db):
     assert members(admin) == {"a"}
     assert_matches(db["a"].shards.migrations(), Migrations)
 
-    await api(groups.drop("g1"))
+    with pytest.raises(UnsafeError, match="force"):
+        await api(groups.drop("g1"))
+    await api(groups.drop("g1", force=True))
     with pytest.raises(tenure.InvalidArgumentError, match="does not exist"):
         await api(groups.status("g1"))
 
@@ -67,7 +70,68 @@ async def test_loss_is_accepted_only_in_a_blocked_group(api, client, admin, db):
     status = await api(client.groups.status("g1"))
     assert_matches(status, GroupStatus)
     assert (status["state"], status["primary"]) == ("blocked", None)
-    assert await api(client.groups.accept_loss("g1", "b", timeout=LIMIT)) == "b"
+    assert await api(client.groups.accept_loss("g1", timeout=LIMIT)) == "b"
+    status = await api(client.groups.status("g1"))
+    assert_matches(status, GroupStatus)
+    assert status["last_loss"]["reason"]
+
+
+async def test_paused_group_is_failed_over_on_request(api, client, admin, db):
+    groups = client.groups
+    admin.groups.create("g1", ["a", "b", "c"], shards="0-16383", **PATIENT)
+    db.put("key", 1)
+    successor = max(members(admin) - {wait_healthy(admin)})
+    for _ in range(2):
+        await api(groups.pause("g1"))
+    assert await api(groups.failover("g1", successor, timeout=LIMIT)) == successor
+    status = admin.groups.status("g1")
+    assert (status["paused"], status["last_loss"], db.get("key")) == (True, None, 1)
+    for _ in range(2):
+        await api(groups.resume("g1"))
+    assert not admin.groups.status("g1")["paused"]
+
+
+async def test_stale_first_primary_needs_force(api, client, member, admin):
+    with ReplicaDatabase([member[1]], []) as db:
+        db.start("a", {"g1": Log(Record(0, {"x": 1}))})
+        db.start("b", {"g1": Log(Record(0, {"x": 1}), Record(0, {"y": 2}))})
+        positions = [{"epoch": 0, "offset": 0}, {"epoch": 0, "offset": 1}]
+        wait_until(lambda: [server["position"] for server in admin.servers.list()] == positions)
+        with pytest.raises(UnsafeError, match="force"):
+            await api(client.groups.create("g1", ["a", "b"], primary="a"))
+        await api(client.groups.create("g1", ["a", "b"], primary="a", force=True))
+        wait_until(lambda: db["b"].values() == {"x": 1})
+
+
+class IdleShardHost(IdleHost):
+    def _no_op(self, *_):
+        pass
+
+    copy_begin = copy_poll = copy_finish = copy_end = drop_shards = drop_group = _no_op
+
+
+@pytest.mark.parametrize("kind", ["replica", "shards"])
+async def test_host_reports_its_health_and_its_link(api, client, admin, db, kind):
+    def reported():
+        status = replica_status(admin, client.node_id)
+        return status["priority"], status["unhealthy"], status["link_down"]
+
+    if kind == "replica":
+        service, group = await api(client.replica("g1", IdleHost(), priority=0)), []
+    else:
+        service, group = await api(client.shards(IdleShardHost(), priority=0)), ["g1"]
+    with pytest.raises(tenure.InvalidArgumentError):
+        service.report_unhealthy("")
+    service.start()
+    wait_registered(admin, client.node_id)
+    admin.groups.create("g1", [client.node_id, "a"], **PATIENT)
+    wait_until(lambda: service.role(*group) is ReplicaRole.REPLICA)
+    service.report_unhealthy("the disk is full")
+    service.report_link(*group, False)
+    wait_until(lambda: reported() == (0, "the disk is full", True))
+    service.report_healthy()
+    service.report_link(*group, True)
+    wait_until(lambda: reported() == (0, None, False))
 
 
 async def test_server_operations(api, client, admin, db):
@@ -150,6 +214,9 @@ def test_invalid_argument_never_selects_another_operation(admin, db):
         lambda: groups.add("g1", "c", replaces=""),
         lambda: groups.remove("g1", ""),
         lambda: groups.switchover("g1", ""),
+        lambda: groups.failover("g1", ""),
+        lambda: groups.pause(""),
+        lambda: groups.resume(""),
         lambda: groups.accept_loss("g1", ""),
         lambda: groups.create("", ["c"]),
         lambda: groups.create("g2", []),
@@ -186,7 +253,7 @@ def test_creation_with_a_corrected_primary_is_not_a_retry(member, admin):
         # A slow start-up keeps the group in its first election.
         db["a"].faults["position"] = AgainError()
         for _ in range(2):
-            admin.groups.create("g1", ["a", "b"], primary="a")
+            admin.groups.create("g1", ["a", "b"], primary="a", force=True)
         with pytest.raises(tenure.MisuseError, match="primary"):
             admin.groups.create("g1", ["a", "b"], primary="b")
         create = ["group", "create", "g1", "--replicas", "a,b", "--primary", "b"]

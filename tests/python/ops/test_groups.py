@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import concurrent.futures
+import contextlib
 import json
 
 import pytest
@@ -76,7 +77,9 @@ class Group:
     def stop(self, name):
         """Stops a server without waiting for a switchover, and returns its position."""
         server = self.servers.pop(name)
-        server.replica.close(timeout=0)
+        # A primary has no time to secure its last writes.
+        with contextlib.suppress(tenure.OperationTimeout):
+            server.replica.close(timeout=0)
         server.node.close(timeout=LIMIT)
         return server.end
 
@@ -194,13 +197,13 @@ def test_new_group_is_not_in_sync_before_its_first_synchronization(group):
 
 
 def test_every_failover_states_its_loss(group):
-    group.create()
+    group.create("abc", "--failure-timeout", 4 * LIMIT)
     group.servers["a"].write(30)
     wait_until(lambda: group.rows("GROUPS")[0]["floor_offset"] == 30, "the floor has risen")
 
     group.servers["a"].failing.add("position")
     group.wait_for_alerts("callback_failing")
-    # The primary would step down by itself, but only after a lease TTL.
+    # The primary would step down by itself, but only after the failure timeout.
     group.client.force_release(LOCK)
     event = group.wait_for_failovers(1)
     assert (event["holder"], event["max_loss_ms"]) == ("a", 1000 * (5 + LEASE_TTL))
@@ -208,6 +211,8 @@ def test_every_failover_states_its_loss(group):
     assert "a: callback position is failing: " in group.ok("group", "status")
     (error,) = group.rows("CALLBACK_ERRORS")
     assert (error["node"], error["callback"], error["failing"]) == ("a", "position", True)
+    # A replica lags only if it lacks a client's write.
+    group.servers[event["successor"]].write(1)
     _, alert = group.wait_for_alerts("group_under_replicated", "callback_failing")
     assert "the disk is broken" in alert["text"]
     group.servers["a"].failing.clear()
@@ -231,7 +236,53 @@ def test_every_failover_states_its_loss(group):
     assert group.ok("group", "accept-loss", "orders", "b").startswith("b is the primary of orders")
     newest = group.rows("EVENTS LIKE 'tenure/group/%'")[0]
     assert (newest["kind"], newest["max_loss_ms"]) == ("failover", None)
-    assert "an unbounded loss was accepted" in newest["text"]
+    assert "any number of writes may be lost" in newest["text"]
+    (alert,) = group.wait_for_alerts("group_unbounded_loss")
+    reason = group.rows("GROUPS")[0]["last_loss_reason"]
+    assert reason in alert["text"]
+    assert f"had no bound on its loss: {reason}" in group.ok("group", "status")
+
+
+def test_failing_primary_of_a_paused_group_is_failed_over_by_hand(group):
+    group.create("abc", "--failure-timeout", 1)
+    assert group.ok("group", "pause", "orders") == "paused group orders\n"
+    group.servers["a"].replica.report_unhealthy("the disk is full")
+    failing, _, paused = group.wait_for_alerts(
+        "group_primary_failing", "group_replica_degraded", "group_paused"
+    )
+    assert (failing["node"], "the disk is full" in failing["text"]) == ("a", True)
+    assert paused["fix"].endswith("group resume orders")
+    assert group.status()["health"]["level"] == "critical"
+    assert "cannot serve, paused" in group.ok("group", "status")
+    (row,) = group.rows("GROUPS")
+    assert (row["paused"], row["persistence"]) == (True, "buffered")
+    assert row["primary_fault"]
+    assert group.rows("REPLICAS")[0]["unhealthy"] == "the disk is full"
+    samples = {
+        'tenure_group_primary_failing{group="orders"} 1.0',
+        'tenure_group_paused{group="orders"} 1.0',
+        'tenure_replica_unhealthy{group="orders",node="a"} 1.0',
+    }
+    wait_until(lambda: samples <= set(group.client.ops("/metrics").body.splitlines()))
+
+    shown = group.ok("group", "failover", "orders", "--to", "c", "--timeout", LIMIT)
+    assert shown.startswith("c is the primary of orders")
+    assert values(group.ok("group", "resume", "orders", "--json")) == [{"resumed": "orders"}]
+    group.servers["a"].replica.report_healthy()
+    group.wait_for_alerts()
+
+
+def test_better_copy_is_discarded_only_with_force(group):
+    group.start("a", Position(0, 7))
+    group.start("b", Position(0, 3))
+    spares = "unassigned nodes: a (position 0:7), b (position 0:3)"
+    wait_until(lambda: spares in group.ok("shard", "list"))
+    group.ok("group", "create", "orders", "--replicas", "a,b", *PATIENT)
+    wait_until(lambda: [row["log_offset"] for row in group.rows("REPLICAS")] == [7, 3])
+    command = ["group", "switchover", "orders", "--to", "b", "--timeout", LIMIT]
+    refused = group.run(*command)
+    assert (refused.returncode, "0:7" in refused.stderr) == (1, True)
+    assert group.ok(*command, "--force").startswith("b is the primary")
 
 
 def test_group_is_administered_from_the_command_line(group):
@@ -270,7 +321,9 @@ def test_group_is_administered_from_the_command_line(group):
     assert group.run("group", "accept-loss", "orders", "b").returncode == 64
     for typo in (["status", "ordres"], ["drop", "ordres"]):
         assert 'did you mean "orders"?' in group.run("group", *typo).stderr
-    group.ok("group", "drop", "orders")
+    assert "has a primary" in group.run("group", "accept-loss", "orders").stderr
+    assert "--force" in group.run("group", "drop", "orders").stderr
+    group.ok("group", "drop", "orders", "--force")
     assert group.rows("GROUPS") == []
 
 

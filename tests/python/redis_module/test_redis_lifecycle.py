@@ -167,23 +167,16 @@ def test_whole_group_restarts_from_snapshots(start_group):
     assert read(group, "k") == "v"
 
 
-def test_whole_group_restart_from_append_only_files_waits_for_an_operator(start_group):
+def test_whole_group_restarts_from_append_only_files_and_claims_no_bound(start_group):
     group = start_group("--appendonly", "yes", "--appendfsync", "always")
-    primary = write(group, "SET", "k", "v")
+    write(group, "SET", "k", "v")
     for name in NAMES:
         wait_for_persistence(group, name)
     group.kill(*NAMES)
     for name in NAMES:
         group.start(name)
-
-    def all_positions_are_unknown():
-        status = group.operator.groups.status(GROUP)
-        replicas = status["replicas"]
-        return not status["primary"] and all(replica["data"] == "unknown" for replica in replicas)
-
-    wait_for(all_positions_are_unknown, "the election to block")
-    wait_for(lambda: group.operator.groups.accept_loss(GROUP, primary), "the decision")
     assert read(group, "k") == "v"
+    assert wait_for(lambda: group.operator.groups.status(GROUP), "the status")["last_loss"]
 
 
 @pytest.mark.parametrize(

@@ -240,7 +240,7 @@ def test_server_with_its_own_data_is_not_taken_as_a_spare(admin, servers):
 
 
 def test_primary_whose_storage_fails_steps_down(member, admin, group):
-    db = group("sync", lease_ttl=scaled(2.0))
+    db = group("sync", lease_ttl=scaled(2.0), failure_timeout=scaled(2.0))
     values = fill(db, "key")
     first = wait_for_primary(admin)
     db[first].faults["position"] = OSError(errno.EIO, "Input/output error")
@@ -271,7 +271,7 @@ def test_another_replica_is_elected_if_promote_fails(admin, servers, caplog):
 
 
 def test_group_behind_its_floor_waits_until_the_loss_is_accepted(member, admin, group):
-    db = group("async", ["a", "b"])
+    db = group("async", ["a", "b"], persistence="fsync")
     kept = fill(db, "old")
     backup = db["b"].snapshot()
     fill(db, "lost")
@@ -283,6 +283,9 @@ def test_group_behind_its_floor_waits_until_the_loss_is_accepted(member, admin, 
     db.start("b", backup)
     wait_for_problem(admin, "which the group once held", "accept the loss")
     assert not any(server.was_promoted() for server in db.servers.values())
+    wait_until(lambda: replica_status(admin, "b")["data"] == "known")
+    with pytest.raises(tenure.errors.UnsafeError, match="force"):
+        admin.groups.accept_loss("g1", "a", timeout=LIMIT)
     admin.groups.accept_loss("g1", "b", timeout=LIMIT)
     assert_converges(admin, db, kept)
     event = failover_event(member)

@@ -15,7 +15,7 @@ from tenure.replica import EMPTY, Position
 from waiting import LIMIT, wait_until, wait_until_async
 
 # The tests confirm writes by hand, so the replica must stay in the in-sync set without doing so.
-PAIR = {"group": "g", "replicas": ["a", "b"], "min_in_sync": 2, **PATIENT}
+PAIR = {"group": "g", "replicas": ["a", "b"], "min_in_sync": 2, "failure_timeout": LIMIT, **PATIENT}
 
 
 class Host:
@@ -120,6 +120,61 @@ def test_close_does_not_return_while_a_callback_runs(solo, owner):
         (replica if owner == "replica" else solo).close(timeout=0.1)
     release.set()
     replica.close(timeout=LIMIT)
+
+
+@pytest.mark.parametrize("owner", ["replica", "node"])
+async def test_coroutine_callbacks_run_during_close(owner):
+    calls = []
+
+    class RecordingHost(AsyncHost):
+        async def position(self, group):
+            calls.append("position")
+            return await super().position(group)
+
+        async def follow(self, group, primary, epoch):
+            await super().follow(group, primary, epoch)
+            calls.append("follow" if primary else "detach")
+
+    async with tenure.aio.Node(node_id="a", **NODE_SETTINGS) as node:
+        replica = await node.replica("g", RecordingHost(), callback_timeout=LIMIT)
+        replica.start()
+        await wait_until_async(node._sync.servers.list, "the registration")
+        await node.groups.create("g", ["a"], **PATIENT)
+        await wait_until_async(replica.check)
+        calls.clear()
+        await (replica if owner == "replica" else node).close(timeout=LIMIT)
+        assert "position" in calls[calls.index("detach") :]
+
+
+@pytest.mark.parametrize("owner", ["replica", "node"])
+def test_close_that_cannot_secure_the_last_write_still_closes(member, owner):
+    is_broken = threading.Event()
+
+    class BreakingHost(Host):
+        def position(self, group):
+            if is_broken.is_set():
+                raise OSError("the disk is broken")
+            return super().position(group)
+
+    admin, address = member[:2]
+    with tenure.connect(address, node_id="a", **NODE_SETTINGS) as node:
+        replica = node.replica("g", BreakingHost(), callback_timeout=LIMIT)
+        replica.start()
+        with tenure.connect(address, node_id="b", **NODE_SETTINGS) as peer:
+            other = peer.replica("g", Host(), callback_timeout=LIMIT)
+            other.start()
+            wait_registered(admin, "a", "b")
+            admin.groups.create("g", ["a", "b"], mode="async", primary="a", **PATIENT)
+            wait_until(replica.check)
+        # Without a position, the floor cannot be raised to cover the write.
+        is_broken.set()
+        wait_until(lambda: admin.groups.status("g")["replicas"][0]["errors"])
+        replica.write().finish_at(1, timeout=LIMIT)
+        with pytest.raises(tenure.OperationTimeout, match="writes"):
+            (replica if owner == "replica" else node).close(timeout=0.1)
+        assert not replica._runner._running
+        with pytest.raises(tenure.ClosedError):
+            replica.start()
 
 
 def test_blocking_api_rejects_coroutine_callbacks(solo):
@@ -227,9 +282,9 @@ def test_recreated_group_waits_according_to_its_new_mode(member):
         wait_registered(admin, *hosts)
         admin.groups.create("g", ["a"], mode="async", **PATIENT)
         wait_until(primary.check)
-        primary.write().finish_at(1, timeout=0)
+        primary.write().finish_at(1, timeout=LIMIT)
 
-        admin.groups.drop("g")
+        admin.groups.drop("g", force=True)
         wait_until(lambda: not primary.check())
         admin.groups.create(**PAIR, mode="sync", primary="a")
         wait_until(primary.check)

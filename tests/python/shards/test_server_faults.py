@@ -34,7 +34,7 @@ def temporary_group(
     """Adds a group for the duration of the block, which must leave it without slots."""
     cluster.add_group(name, replicas, mode=mode)
     yield
-    cluster.operator.groups.drop(name)
+    cluster.operator.groups.drop(name, force=True)
     for replica in replicas:
         cluster.servers.pop(replica).kill()
 

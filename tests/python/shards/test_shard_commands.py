@@ -206,7 +206,7 @@ def test_printed_names_can_be_pasted_back(tmp_path):
             "server", "roll", "--connect", cluster.addresses[0], *LONG_TIMEOUTS, "true", "{node}"
         )
         assert (rolled.returncode, "a shell could interpret" in rolled.stderr) == (64, True)
-        assert ok("group", "drop", shown_group) == f"dropped group {shown_group}\n"
+        assert ok("group", "drop", shown_group, "--force") == f"dropped group {shown_group}\n"
 
 
 def test_sharding_is_set_up_from_the_cli(tmp_path):

@@ -6,9 +6,9 @@ use crate::base::mutant::mutant;
 use crate::ledger::replication::op::RouteOpResult;
 use crate::ledger::replication::state::RouteChange;
 use crate::ledger::replication::{
-    ElectionBasis, GROUPS_MAX, GroupConfig, GroupId, GroupPhase, GroupReplica, GroupRow,
-    GroupSettings, GroupSpec, Migration, MigrationKind, MigrationOutcome, MigrationStep, NodeRow,
-    NodeState, Placement, REPLICAS_MAX, ReplicaChange, ReplicationMode, RouteOutcome,
+    ElectionBasis, GROUPS_MAX, GroupConfig, GroupId, GroupPhase, GroupProgress, GroupReplica,
+    GroupRow, GroupSettings, GroupSpec, Migration, MigrationKind, MigrationOutcome, MigrationStep,
+    NodeRow, NodeState, Placement, REPLICAS_MAX, ReplicaChange, ReplicationMode, RouteOutcome,
     RouteRejection,
 };
 
@@ -17,7 +17,13 @@ impl RouteChange<'_> {
         let table = self.table();
         if let Some(existing) = table.group(&spec.name) {
             return match existing.difference(spec) {
-                None => Ok(self.done()),
+                None => match &spec.primary {
+                    // The retry overrides a better copy that has blocked the election.
+                    Some(primary) if self.is_forced && existing.last_promotion.is_none() => {
+                        self.name_first_primary(existing.clone(), primary)
+                    }
+                    _ => Ok(self.done()),
+                },
                 Some(_) => Err(RouteRejection::Exists),
             };
         }
@@ -40,6 +46,7 @@ impl RouteChange<'_> {
                 .primary
                 .clone()
                 .map_or(ElectionBasis::AllEmpty, ElectionBasis::FirstPrimary),
+            is_forced: self.is_forced,
             ..GroupRow::default()
         };
         row.settings.check().map_err(RouteRejection::InvalidSettings)?;
@@ -51,6 +58,14 @@ impl RouteChange<'_> {
         if has_shards && self.owner_of(&spec.shards)?.is_some() {
             return Err(RouteRejection::InUse);
         }
+        let mut progress = GroupProgress { group: id, ..GroupProgress::default() };
+        for node in table.nodes_of(&row) {
+            progress.replicas.entry(node.name.clone()).or_default().last_known = node.spec.position;
+        }
+        if let Some(primary) = &spec.primary {
+            self.check_choice(&row, &progress, primary)?;
+        }
+        *self.progress(id) = progress;
         self.settings().groups_created += 1;
         self.set_phase(row, GroupPhase::Electing);
         for range in &spec.shards {
@@ -87,8 +102,8 @@ impl RouteChange<'_> {
         Ok(GroupReplica {
             node: name.to_owned(),
             session: node.session,
-            in_sync: false,
             unproven_rev: Some(self.rev),
+            ..GroupReplica::default()
         })
     }
 
@@ -130,6 +145,17 @@ impl RouteChange<'_> {
             self.table().owned(id) != 0 || self.table().migrations.values().any(uses_group);
         if in_use && !mutant!("group-in-use-dropped") {
             return Err(RouteRejection::InUse);
+        }
+        // A group that is about to complete a failover counts as serving.
+        let is_serving = group.phase != GroupPhase::Electing
+            || self
+                .routes
+                .progress
+                .get(&id)
+                .is_some_and(|progress| progress.enough_since.is_some());
+        let is_running = group.replicas.iter().any(|replica| replica.session.is_some());
+        if is_serving && is_running && !self.is_forced {
+            return Err(RouteRejection::HasPrimary);
         }
         self.remove_group(id);
         group.replicas.iter().for_each(|replica| self.release_replica(&replica.node, &group));
@@ -195,6 +221,7 @@ impl RouteChange<'_> {
             // with, and could win the first election.
             return Err(RouteRejection::NoPrimary);
         }
+        self.check_overwrite(&row, node)?;
         let outcome = self.start_migration(kind, MigrationStep::CatchUp, next_id(), None)?;
         row.set_replicas([row.replicas.as_slice(), &[replica]].concat());
         self.put_group(row);
@@ -211,10 +238,15 @@ impl RouteChange<'_> {
 
     pub(crate) fn request_switchover(&mut self, mut row: GroupRow, node: &str) -> RouteOpResult {
         let replica = row.replica(node).ok_or(RouteRejection::NoReplica)?;
-        let id = row.id;
         match (&row.phase, &row.basis) {
+            (GroupPhase::Serving, _) if row.deposal.is_some() => {
+                return Err(RouteRejection::NoPrimary);
+            }
             (GroupPhase::Serving, _) if row.is_last_primary(node) && row.successor.is_none() => {}
             (GroupPhase::Serving, _) if !replica.in_sync => return Err(RouteRejection::NotInSync),
+            (GroupPhase::Serving, _) if !self.table().is_eligible(node) => {
+                return Err(RouteRejection::NotEligible);
+            }
             (GroupPhase::Serving, _) if !self.table().is_primary_candidate(replica) => {
                 return Err(RouteRejection::NotActive);
             }
@@ -228,9 +260,7 @@ impl RouteChange<'_> {
             }
             (GroupPhase::Elected(elect), _) if elect.node == node => {}
             (GroupPhase::Electing, ElectionBasis::AllEmpty | ElectionBasis::FirstPrimary(_)) => {
-                row.basis = ElectionBasis::FirstPrimary(node.to_owned());
-                self.put_group(row);
-                self.evaluate_election(id);
+                return self.name_first_primary(row, node);
             }
             _ => return Err(RouteRejection::NoPrimary),
         }

@@ -1,7 +1,10 @@
 //! Replica groups in the ledger: their servers, reported positions, elections and membership.
 
+mod choice;
 pub(super) mod command;
+mod deposal;
 pub(super) mod election;
+mod epochs;
 pub(super) mod placement;
 pub(super) mod position;
 mod primary;
@@ -10,3 +13,4 @@ mod registration;
 pub(super) mod row;
 pub(super) mod server;
 pub(super) mod settings;
+pub(super) mod tally;

@@ -14,7 +14,7 @@ use crate::ledger::replication::{
 impl RouteChange<'_> {
     pub(crate) fn hand_over(
         &mut self,
-        group: GroupRow,
+        mut group: GroupRow,
         position: LogPosition,
         pause: Duration,
     ) -> RouteOpResult {
@@ -34,7 +34,37 @@ impl RouteChange<'_> {
             let progress = self.progress(group.id);
             progress.floor = progress.floor.max(Some(position));
         }
+        self.progress(group.id).final_position = Some(position);
+        if group.primary_fault.is_some()
+            && let Some(former) = group.last_primary().map(str::to_owned)
+        {
+            self.record_failure(&mut group, &former);
+            self.back_off(&mut group);
+        }
         self.set_phase(group, GroupPhase::Elected(elect));
+        Ok(self.done())
+    }
+
+    /// Makes the floor cover the writes of a primary that is closing.
+    pub(crate) fn secure_writes(
+        &mut self,
+        group: GroupRow,
+        position: LogPosition,
+        is_final: bool,
+        has_writes: bool,
+    ) -> RouteOpResult {
+        let progress = self.progress(group.id);
+        if is_final {
+            // Later records hold no client data. When a group shuts down one server at a time, the
+            // last primary often has nothing more than the record that started its epoch.
+            let start = if has_writes { None } else { progress.epochs.current_start() };
+            progress.final_position = start.or(Some(position));
+            progress.floor = progress.final_position;
+        } else {
+            progress.floor = progress.floor.max(Some(position));
+        }
+        // A new revision makes the replicas report at short intervals.
+        self.put_group(group);
         Ok(self.done())
     }
 
@@ -53,7 +83,6 @@ impl RouteChange<'_> {
             // complete without waiting for them, and the repair of a degraded group can continue.
             for node in behind {
                 group.mark_unproven(&node, self.rev);
-                self.progress(group.id).replicas.entry(node).or_default().before_restart = None;
             }
         }
         self.put_group(GroupRow { previous_members: None, ..group });
@@ -65,7 +94,6 @@ impl RouteChange<'_> {
         let replica = replica.ok_or(RouteRejection::NoReplica)?;
         replica.admit();
         let id = group.id;
-        self.progress(id).replicas.entry(node.to_owned()).or_default().before_restart = None;
         self.put_group(group);
         self.finish_catch_up(id, node);
         Ok(self.done())

@@ -5,9 +5,10 @@
 //! table. Primaries and operators read the positions with
 //! [`crate::ledger::replication::RouteQuery::Progress`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::epochs::{EpochHistory, LogRank};
 use crate::base::mutant::mutant;
 use crate::base::tagged::{self, Decode, Encode};
 use crate::base::{LedgerTime, SessionId};
@@ -33,10 +34,22 @@ pub struct ReplicaProgress {
     /// Sequence number of the report, which orders the reports of one process.
     #[n(3)]
     pub(crate) seq: u64,
-    /// The replica's last position before it restarted. Set only if that restart is the sole reason
-    /// why the replica is unproven (may have lost writes).
+    /// The last position of any of the replica's processes.
     #[cbor(n(4), decode_with = "tagged::optional")]
-    pub(crate) before_restart: Option<ReplicaPosition>,
+    pub(crate) last_known: Option<ReplicaPosition>,
+    /// True if the process has detached in order to shut down, so that `position` is final.
+    #[n(5)]
+    pub(crate) is_final: bool,
+    /// Table revision at which the replica registered after a clean shutdown in which it was
+    /// proven. The new process's first report clears it.
+    #[n(6)]
+    pub(crate) clean_restart_rev: Option<u64>,
+    /// How often the replica has failed as winner or as primary since the last promotion.
+    #[n(7)]
+    pub(crate) failures: u32,
+    /// True if the replica has been chosen, but not promoted, since the last promotion.
+    #[n(8)]
+    pub(crate) has_missed_promotion: bool,
 }
 
 /// The reported positions of a group, and the timers of its election.
@@ -52,13 +65,12 @@ pub struct GroupProgress {
     /// The reports, by node name.
     #[n(2)]
     pub replicas: BTreeMap<String, ReplicaProgress>,
-    /// The positions that the last promoted primary has reported, each with its ledger time.
+    /// The end of the last primary's client writes, at the ledger times of its reports.
     #[n(3)]
     pub(crate) history: PositionHistory<LedgerTime>,
-    /// The replicas that have been chosen as primary since the last recorded promotion. No other
-    /// replica of the group can have written log records in a later epoch than that promotion.
+    /// Where the recent epochs began.
     #[n(4)]
-    pub(crate) winners: BTreeSet<String>,
+    pub(crate) epochs: EpochHistory,
     /// Ledger time since which the current election has had at least one report.
     #[cbor(n(5), decode_with = "tagged::optional")]
     pub(crate) first_report_at: Option<LedgerTime>,
@@ -68,6 +80,13 @@ pub struct GroupProgress {
     /// Ledger time at which to evaluate the election again.
     #[cbor(n(7), decode_with = "tagged::optional")]
     pub(crate) timer: Option<LedgerTime>,
+    /// The highest position that the current or former primary has reported in its epoch.
+    #[cbor(n(8), decode_with = "tagged::optional")]
+    pub primary_position: Option<LogPosition>,
+    /// A position that covers all writes of the last primary, which has drained its gate and cannot
+    /// resume.
+    #[cbor(n(9), decode_with = "tagged::optional")]
+    pub final_position: Option<LogPosition>,
 }
 
 impl GroupProgress {
@@ -76,18 +95,46 @@ impl GroupProgress {
         self.replicas.get(node)?.position
     }
 
-    /// Returns how long a replica has been behind the primary at ledger time `now`; `None` if the
+    /// Returns how long a replica has lacked a client's write at ledger time `now`; `None` if the
     /// replica or the primary has not reported. The result is accurate to about one reporting
     /// interval (250 ms by default).
     pub fn lag(&self, node: &str, now: LedgerTime) -> Option<Duration> {
         self.history.last()?;
-        let since = self.history.behind_since(self.position(node)?.log());
+        let shared = match self.epochs.rank(node, self.position(node)?) {
+            LogRank::Shares(position) => Some(position),
+            _ => None,
+        };
+        let since = self.history.behind_since(shared);
         Some(since.map_or(Duration::ZERO, |since| now - since))
     }
 
-    /// Returns the last position that the group's current or former primary has reported.
-    pub fn primary_position(&self) -> Option<LogPosition> {
-        self.history.last().map(|(_, position)| position)
+    /// Like [`GroupProgress::position`], but falls back to an earlier process of the replica.
+    pub fn last_known(&self, node: &str) -> Option<ReplicaPosition> {
+        self.replicas.get(node)?.last_known
+    }
+
+    /// Formats a position for an operator, with a remark if the numbers alone would mislead.
+    pub fn describe(&self, node: &str, position: ReplicaPosition) -> String {
+        match self.epochs.rank(node, position) {
+            LogRank::Shares(shared) if Some(shared) != position.log() => {
+                format!("{position} (diverged at {shared})")
+            }
+            LogRank::Foreign(_) => format!("{position} (foreign epoch)"),
+            _ => position.to_string(),
+        }
+    }
+
+    pub(super) fn known_positions(&self) -> impl Iterator<Item = ReplicaPosition> {
+        self.replicas.values().filter_map(|report| report.last_known)
+    }
+
+    pub(super) fn failures(&self, node: &str) -> u32 {
+        self.replicas.get(node).map_or(0, |report| report.failures)
+    }
+
+    /// Returns whether a replica has failed as winner or as primary since the last promotion.
+    pub fn has_failed(&self, node: &str) -> bool {
+        self.failures(node) > 0
     }
 }
 
@@ -113,6 +160,7 @@ impl RouteChange<'_> {
             else {
                 continue;
             };
+            let unchanged = group.clone();
             let now = self.now;
             let progress = self.progress(group.id);
             let replica = progress.replicas.entry(name.to_owned()).or_default();
@@ -122,23 +170,43 @@ impl RouteChange<'_> {
             replica.seq = seq;
             replica.seen_rev = seen_rev;
             replica.position = Some(report.position);
+            replica.is_final = report.is_final;
+            let is_intact = replica.last_known.replace(report.position) == Some(report.position)
+                || mutant!("clean-restart-unchecked");
+            let clean_restart_rev = replica.clean_restart_rev.take();
+            let has_failed = replica.failures > 0;
             if group.phase == GroupPhase::Electing {
                 // A report from an earlier election is only a position update: the replica may have
                 // followed a primary since.
                 replica.is_detached = report.detached_in == Some(group.round);
             }
-            if report.has_regressed {
-                replica.before_restart = None;
+            if group.is_last_primary(name) {
+                let position = report.position.log().filter(|log| group.is_in_epoch(*log));
+                progress.primary_position = progress.primary_position.max(position);
+                if let Some(written) = report.written.filter(|log| group.is_in_epoch(*log))
+                    && progress.history.last().is_none_or(|(_, last)| last < written)
+                {
+                    progress.history.push(now, written);
+                }
             }
-            if let Some(position) = report.position.log()
-                && group.is_served_by(name)
-                && group.is_in_epoch(position)
-                && progress.primary_position() < Some(position)
-            {
-                progress.history.push(now, position);
+            if report.failed_in.is_some() && report.failed_in >= group.epoch() && !has_failed {
+                self.record_failure(&mut group, name);
+            }
+            let is_link_down = report.link_down_in.is_some_and(|epoch| group.is_serving_in(epoch));
+            if let Some(replica) = group.replica_mut(name) {
+                replica.is_link_down = is_link_down;
+                // Another revision means that the replica has become unproven for another reason.
+                if is_intact
+                    && report.position.is_exact()
+                    && replica.unproven_rev == clean_restart_rev
+                {
+                    replica.unproven_rev = None;
+                }
             }
             if report.has_regressed && !mutant!("regressed-replica-stays-proven") {
                 group.mark_unproven(name, self.rev);
+            }
+            if group != unchanged {
                 self.put_group(group.clone());
             }
             self.raise_floor(&group);
@@ -155,7 +223,10 @@ impl RouteChange<'_> {
         let held = in_sync.map(|replica| log_of(&replica.node)).min().flatten();
         let slowest = group.replicas.iter().map(|replica| log_of(&replica.node)).min().flatten();
         // A position in another epoch may belong to a log that has diverged from the primary's.
-        if group.serving().is_some() && held.is_some_and(|held| group.is_in_epoch(held)) {
+        if group.serving().is_some()
+            && progress.final_position.is_none()
+            && held.is_some_and(|held| group.is_in_epoch(held))
+        {
             progress.floor = progress.floor.max(held);
         }
         if let Some(slowest) = slowest {
@@ -166,13 +237,23 @@ impl RouteChange<'_> {
     /// Discards the reports of a replica whose process has restarted, and marks it as unproven.
     pub(crate) fn record_restart(&mut self, group: &mut GroupRow, name: &str) {
         let was_proven = group.replica(name).is_some_and(|replica| replica.is_proven());
-        let replica = self.progress(group.id).replicas.entry(name.to_owned()).or_default();
-        let before = replica.before_restart.or(was_proven.then_some(ReplicaPosition::Empty));
-        let before_restart = before.map(|before| before.max(replica.position.unwrap_or(before)));
-        if mutant!("restart-keeps-report") {
-            *replica = ReplicaProgress { before_restart, seq: 0, ..replica.clone() };
-        } else {
-            *replica = ReplicaProgress { before_restart, ..ReplicaProgress::default() };
+        let rev = self.rev;
+        let report = self.progress(group.id).replicas.entry(name.to_owned()).or_default();
+        let is_clean = report.is_final && !mutant!("clean-shutdown-is-a-crash");
+        *report = ReplicaProgress {
+            is_detached: report.is_detached && mutant!("restart-keeps-report"),
+            last_known: report.last_known,
+            clean_restart_rev: (is_clean && was_proven).then_some(rev),
+            failures: report.failures,
+            has_missed_promotion: report.has_missed_promotion,
+            ..ReplicaProgress::default()
+        };
+        let is_winner = matches!(&group.phase, GroupPhase::Elected(elect) if elect.node == name);
+        if !is_clean
+            && (is_winner || group.is_last_primary(name))
+            && let Some(replica) = group.replica_mut(name)
+        {
+            replica.failed_at = Some(self.now);
         }
         if !mutant!("restarted-replica-stays-proven") {
             group.mark_unproven(name, self.rev);

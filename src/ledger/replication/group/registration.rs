@@ -57,6 +57,10 @@ impl RouteChange<'_> {
         }
         if is_restart || !is_same_session {
             self.set_session(name, session, is_restart);
+        } else if !only_errors {
+            // The node may have become eligible.
+            let groups: Vec<_> = self.table().groups_of(name).map(|group| group.id).collect();
+            groups.into_iter().for_each(|id| self.evaluate_election(id));
         }
         Ok(self.done())
     }

@@ -10,6 +10,9 @@ use crate::ledger::replication::{
     GroupSettings, GroupSpec, LogPosition, ReplicaPosition, ShardRange,
 };
 
+/// How long other replicas are preferred to one that has failed.
+const FAILURE_MEMORY: Duration = Duration::from_secs(60);
+
 /// A replica of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct GroupReplica {
@@ -27,12 +30,24 @@ pub struct GroupReplica {
     /// if the primary has seen it catch up since.
     #[n(3)]
     pub unproven_rev: Option<u64>,
+    /// Ledger time at which the replica last crashed or was deposed as primary, or was not
+    /// promoted.
+    #[cbor(n(4), decode_with = "tagged::optional")]
+    pub failed_at: Option<LedgerTime>,
+    /// True if the host reports that it cannot reach the primary.
+    #[n(5)]
+    pub is_link_down: bool,
 }
 
 impl GroupReplica {
     /// Returns whether the replica is known to still have every record that it has confirmed.
     pub fn is_proven(&self) -> bool {
         self.unproven_rev.is_none()
+    }
+
+    /// Returns [`GroupReplica::failed_at`], unless that is too long ago to matter.
+    pub fn recent_failure(&self, now: LedgerTime) -> Option<LedgerTime> {
+        self.failed_at.filter(|at| now - *at < FAILURE_MEMORY)
     }
 
     /// Adds the replica to the in-sync set, and marks it as proven.
@@ -70,16 +85,132 @@ impl ReplicationMode {
     }
 }
 
+/// What a group's servers keep of their log in a crash.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Persistence {
+    /// Every record that they have confirmed or reported.
+    #[default]
+    #[n(0)]
+    Fsync,
+    /// The log, except perhaps its latest records.
+    #[n(1)]
+    Buffered,
+    /// Nothing, or an old snapshot.
+    #[n(2)]
+    None,
+}
+
+impl Persistence {
+    /// All values.
+    pub const ALL: &[Persistence] = &[Persistence::Fsync, Persistence::Buffered, Persistence::None];
+
+    /// Returns `fsync`, `buffered` or `none`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Persistence::Fsync => "fsync",
+            Persistence::Buffered => "buffered",
+            Persistence::None => "none",
+        }
+    }
+}
+
+/// The rule by which a replica has won an election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum ElectionRule {
+    /// There were enough reports, and the winner had reached the floor.
+    #[n(0)]
+    Regular,
+    /// Like `Regular`, but by a table that a forced recovery has restored.
+    #[n(1)]
+    Restored,
+    /// Every replica had reported, and no in-sync replica had reached the floor.
+    #[n(2)]
+    ColdStart,
+    /// Every replica had reported, and no in-sync replica knew its position.
+    #[n(3)]
+    UnknownPositions,
+    /// `unclean_election` allowed the result.
+    #[n(4)]
+    Unclean,
+    /// An operator named the winner.
+    #[n(5)]
+    Operator,
+}
+
+impl ElectionRule {
+    /// Explains why an election by this rule has no bound on the lost writes.
+    pub fn loss_reason(self) -> &'static str {
+        match self {
+            ElectionRule::Regular => "every in-sync replica had restarted or lost records",
+            ElectionRule::Restored => "the routing table was restored from an older state",
+            ElectionRule::ColdStart => "cold start: every replica had lost records",
+            ElectionRule::UnknownPositions => "no in-sync replica knew its position",
+            ElectionRule::Unclean => "unclean election",
+            ElectionRule::Operator => "an operator accepted the loss",
+        }
+    }
+}
+
+/// What an election can guarantee about its winner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ElectionResult {
+    /// The rule that applied.
+    #[n(0)]
+    pub rule: ElectionRule,
+    /// Upper bound on the time span of the lost writes; `None` if there is no bound.
+    #[n(1)]
+    pub max_loss: Option<Duration>,
+    /// False if the winner may lack a write that a majority of the replicas has confirmed.
+    #[n(2)]
+    pub keeps_confirmed_writes: bool,
+}
+
+impl ElectionResult {
+    pub(super) fn unbounded(rule: ElectionRule) -> ElectionResult {
+        ElectionResult { rule, max_loss: None, keeps_confirmed_writes: false }
+    }
+}
+
+/// A failover that had no bound on the lost writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct UnboundedLoss {
+    /// Ledger time of the promotion.
+    #[n(0)]
+    pub at: LedgerTime,
+    /// The rule of the election.
+    #[n(1)]
+    pub rule: ElectionRule,
+}
+
+/// Why the ledger has revoked a primary's lease.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Deposal {
+    /// The primary cannot serve.
+    #[n(0)]
+    Fault,
+    /// An operator has requested a failover, and may have named the next primary.
+    #[n(1)]
+    Requested(#[n(0)] Option<String>),
+}
+
+/// The wait between two replacements of a primary that cannot serve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct FailoverBackoff {
+    /// Length of the wait.
+    #[n(0)]
+    pub delay: Duration,
+    /// Ledger time at which it ends.
+    #[n(1)]
+    pub until: LedgerTime,
+}
+
 /// How a replica was chosen to become primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum PromotionCause {
     /// The replica won an election.
     #[n(0)]
-    Election {
-        /// Upper bound on the time span of the lost writes; `None` if there is no bound.
-        #[n(0)]
-        max_loss: Option<Duration>,
-    },
+    Election(#[n(0)] ElectionResult),
     /// The previous primary handed over to the replica.
     #[n(1)]
     Switchover {
@@ -160,10 +291,6 @@ pub enum ElectionBasis {
     /// An operator has named a replica, and accepts the loss of the writes that it lacks.
     #[n(3)]
     AcceptedLoss(#[n(0)] String),
-    /// Like `Positions`, but an operator or `unclean_election` has accepted a data loss since the
-    /// last promotion. The next failover event therefore reports no bound on the lost writes.
-    #[n(4)]
-    Unclean,
 }
 
 /// A group's ID. IDs are never reused, so a group that is dropped and created again has a new one.
@@ -186,9 +313,7 @@ pub struct GroupRow {
     /// Name of the group.
     #[n(1)]
     pub name: String,
-    /// The replicas. An election chooses the replica with the highest position. It breaks a tie by
-    /// preferring, in this order: a replica on an available node, the last primary, an in-sync
-    /// replica, and the replica that is earlier in this list.
+    /// The replicas. If nothing else decides an election, the earliest in this list wins.
     #[n(2)]
     pub replicas: Vec<GroupReplica>,
     /// The settings.
@@ -229,12 +354,50 @@ pub struct GroupRow {
     /// Table revision at which the row last changed.
     #[n(13)]
     pub rev: u64,
+    /// True if the operator's choice in `basis` or `deposal` applies even if there is a better
+    /// copy.
+    #[n(14)]
+    pub is_forced: bool,
+    /// True while automatic failover and repair are suspended.
+    #[n(15)]
+    pub is_paused: bool,
+    /// Why the last primary has been unable to serve for `failure_timeout`.
+    #[n(16)]
+    pub primary_fault: Option<String>,
+    /// Set from the deposal of the last primary until the next promotion.
+    #[cbor(n(17), decode_with = "tagged::optional")]
+    pub deposal: Option<Deposal>,
+    /// Set from the replacement of a primary that could not serve until a successor has served.
+    #[cbor(n(18), decode_with = "tagged::optional")]
+    pub backoff: Option<FailoverBackoff>,
+    /// The last failover that had no bound on the lost writes.
+    #[cbor(n(19), decode_with = "tagged::optional")]
+    pub last_loss: Option<UnboundedLoss>,
 }
 
 impl GroupRow {
     /// Returns the replica on `node`.
     pub fn replica(&self, node: &str) -> Option<&GroupReplica> {
         self.replicas.iter().find(|replica| replica.node == node)
+    }
+
+    pub(crate) fn replica_mut(&mut self, node: &str) -> Option<&mut GroupReplica> {
+        self.replicas.iter_mut().find(|replica| replica.node == node)
+    }
+
+    /// Returns the replica that an operator has named in a failover command.
+    pub fn failover_target(&self) -> Option<&str> {
+        match &self.deposal {
+            Some(Deposal::Requested(to)) => to.as_deref(),
+            Some(Deposal::Fault) | None => None,
+        }
+    }
+
+    /// Returns whether the primary cannot serve, and neither a pause nor the backoff protects it.
+    pub fn may_replace_primary(&self, now: LedgerTime) -> bool {
+        self.primary_fault.is_some()
+            && !self.is_paused
+            && self.backoff.is_none_or(|backoff| backoff.until <= now)
     }
 
     /// Returns the node names of the replicas.
@@ -277,12 +440,6 @@ impl GroupRow {
         self.epoch() == Some(Token(position.epoch))
     }
 
-    /// Returns whether `position` is in an epoch that no recorded promotion has reached.
-    pub(super) fn is_beyond_epoch(&self, position: LogPosition) -> bool {
-        // Records that predate the group have the default epoch.
-        Token(position.epoch) > self.epoch().unwrap_or_default()
-    }
-
     /// Returns the primary's promotion if the phase is `Serving`. Its lease may have just expired;
     /// to rule that out, compare the token of the group's lock with [`Promotion::epoch`].
     pub fn serving(&self) -> Option<&Promotion> {
@@ -310,8 +467,18 @@ impl GroupRow {
         if matches!(&self.basis, ElectionBasis::AcceptedLoss(named) if named == node) {
             // The operator chose this replica for the data that it had then. That data may have
             // changed, so discard the choice.
-            self.basis = ElectionBasis::Unclean;
+            self.discard_choice();
         }
+    }
+
+    /// Discards an operator's choice of the next primary.
+    pub(crate) fn discard_choice(&mut self) {
+        self.is_forced = false;
+        self.basis = if self.last_promotion.is_some() {
+            ElectionBasis::Positions
+        } else {
+            ElectionBasis::AllEmpty
+        };
     }
 
     /// Prevents the promotion of `node` if it has been elected. Called when the node's session or

@@ -6,8 +6,11 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::base::SessionId;
-use crate::base::tagged::{Decode, Encode};
-use crate::ledger::replication::{GroupSettings, ReplicationMode, RouteRejection};
+use crate::base::tagged::{self, Decode, Encode};
+use crate::ledger::replication::{GroupSettings, ReplicaPosition, ReplicationMode, RouteRejection};
+
+/// The priority of a server that sets none.
+pub const DEFAULT_PRIORITY: u32 = 100;
 
 /// Administrative state of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
@@ -119,6 +122,16 @@ pub struct NodeSpec {
     /// The last error of each callback that has ever failed in this process.
     #[n(12)]
     pub errors: Vec<CallbackError>,
+    /// The highest priority wins among equals in an election. A node with priority 0 is not
+    /// eligible.
+    #[n(13)]
+    pub priority: u32,
+    /// Why the host has reported itself unhealthy.
+    #[n(14)]
+    pub unhealthy: Option<String>,
+    /// What a host with a single log has while it belongs to no group.
+    #[cbor(n(15), decode_with = "tagged::optional")]
+    pub position: Option<ReplicaPosition>,
 }
 
 impl NodeSpec {

@@ -14,11 +14,12 @@ use crate::base::tagged::{Decode, Encode};
 use crate::base::time::millis;
 use crate::base::{Error, FeatureLevel, Result};
 use crate::ledger::bounds::check_bytes;
-use crate::ledger::replication::{REPLICAS_MAX, ReplicationMode};
+use crate::ledger::replication::{Persistence, REPLICAS_MAX, ReplicationMode};
 
 /// Maximum length of a setting's name or value, in bytes.
 const TEXT_MAX: usize = 64;
 const MODE: SettingType = SettingType::Choice(&["sync", "async"]);
+const PERSISTENCE: SettingType = SettingType::Choice(&["fsync", "buffered", "none"]);
 const REPLICAS: SettingType = SettingType::Number(1, REPLICAS_MAX as u64);
 /// Below the minimum, ordinary round trips to the ledger would count as failures.
 const TIMEOUT: SettingType = SettingType::Number(100, u32::MAX as u64);
@@ -145,13 +146,16 @@ group_settings! {
                       at once (`async`). Defaults to `sync` if all of the group's hosts support \
                       it, and otherwise to `async`.",
     }
-    durable: bool {
-        name: "durable",
-        values: BOOL,
-        kind: Fixed,
+    persistence: Persistence {
+        name: "persistence",
+        values: PERSISTENCE,
+        kind: Alterable,
         level: FeatureLevel::FIRST,
-        description: "Whether replicas confirm and report only what they have persisted. Defaults \
-                      to true in `sync` mode, and to false in `async` mode.",
+        description: "What a server keeps in a crash: everything that it has confirmed or reported \
+                      (`fsync`), all but the end of its log (`buffered`), or nothing (`none`). \
+                      Decides whether the group elects a primary after all replicas have lost \
+                      records. Defaults to `fsync` in `sync` mode, and to `buffered` in `async` \
+                      mode.",
     }
     size: u32 {
         name: "size",
@@ -184,7 +188,7 @@ group_settings! {
         values: TIMEOUT,
         kind: Alterable,
         level: FeatureLevel::FIRST,
-        description: "How long a replica may be behind the primary before it leaves the in-sync \
+        description: "How long a replica may lack a client's write before it leaves the in-sync \
                       set. In `sync` mode, a lagging replica can delay writes for this long. \
                       Defaults to 1 s in `sync` mode, and to 5 s in `async` mode.",
     }
@@ -214,15 +218,23 @@ group_settings! {
         description: "Unsafe: if no safe election is possible for 10 s, elect the replica with the \
                       highest position anyway.",
     }
-    trust_restarted_disks: bool {
-        name: "trust_restarted_disks",
+    failure_timeout: Duration {
+        name: "failure_timeout_ms",
+        values: TIMEOUT,
+        default: "10000",
+        kind: Alterable,
+        level: FeatureLevel::FIRST,
+        description: "How long a running primary may be unable to serve before it is replaced. An \
+                      election that could end also waits at most this long for a slow replica.",
+    }
+    require_majority: bool {
+        name: "require_majority",
         values: BOOL,
         default: "false",
-        kind: Unsafe,
+        kind: Alterable,
         level: FeatureLevel::FIRST,
-        description: "Unsafe: if no safe election is possible for 10 s, assume that restarted \
-                      replicas have lost no records. A disk that has lost only the writes since \
-                      its last position report then goes undetected. Requires `durable`.",
+        description: "In `async` mode, block an election rather than risk a write that a majority \
+                      of the replicas has confirmed, such as with Redis's `WAIT`.",
     }
 }
 
@@ -235,9 +247,9 @@ pub enum SettingsConflict {
     /// `min_in_sync` exceeds 1 in `async` mode.
     #[n(1)]
     MinInSyncInAsyncMode,
-    /// `trust_restarted_disks` is on, but `durable` is off.
+    /// `require_majority` is on in `sync` mode.
     #[n(2)]
-    TrustWithoutDurability,
+    MajorityInSyncMode,
 }
 
 impl GroupSettings {
@@ -247,12 +259,12 @@ impl GroupSettings {
             GroupSettings { mode, size, ..GroupSettings::table_defaults() }.with(config);
         match settings.mode {
             ReplicationMode::Sync => {
-                settings.durable = true;
+                settings.persistence = Persistence::Fsync;
                 settings.min_in_sync = settings.size.div_ceil(2);
                 settings.lag_limit = Duration::from_secs(1);
             }
             ReplicationMode::Async => {
-                settings.durable = false;
+                settings.persistence = Persistence::Buffered;
                 settings.min_in_sync = 1;
                 settings.lag_limit = Duration::from_secs(5);
             }
@@ -267,8 +279,8 @@ impl GroupSettings {
         if self.min_in_sync > self.size {
             return Err(SettingsConflict::MinInSyncAboveSize);
         }
-        if self.trust_restarted_disks && !self.durable {
-            return Err(SettingsConflict::TrustWithoutDurability);
+        if self.mode == ReplicationMode::Sync && self.require_majority {
+            return Err(SettingsConflict::MajorityInSyncMode);
         }
         Ok(())
     }
@@ -436,6 +448,16 @@ impl SettingValue for Duration {
     }
 }
 
+impl SettingValue for Persistence {
+    fn parse(text: &str) -> Option<Persistence> {
+        Persistence::ALL.iter().copied().find(|value| value.as_str() == text)
+    }
+
+    fn to_json(self) -> Value {
+        json!(self)
+    }
+}
+
 impl SettingValue for ReplicationMode {
     fn parse(text: &str) -> Option<ReplicationMode> {
         ReplicationMode::ALL.iter().copied().find(|mode| mode.as_str() == text)
@@ -466,7 +488,7 @@ mod tests {
 
     #[test]
     fn settings_of_an_older_or_a_newer_release_are_readable() {
-        let older = minicbor::to_vec((ReplicationMode::Async, false, 3, 1)).unwrap();
+        let older = minicbor::to_vec((ReplicationMode::Async, Persistence::None, 3, 1)).unwrap();
         let read: GroupSettings = minicbor::decode(&older).unwrap();
         assert_eq!((read.size, read.lease_ttl), (3, Duration::from_secs(2)));
 
@@ -492,6 +514,6 @@ mod tests {
         }
         assert!(GroupConfig::new().size(0).check().is_err());
         assert!(GroupConfig::new().check_alterable().is_err());
-        assert!(GroupConfig::new().durable(true).check_alterable().is_err());
+        assert!(GroupConfig::new().mode(ReplicationMode::Sync).check_alterable().is_err());
     }
 }

@@ -99,7 +99,7 @@ fn callback_errors_do_not_invalidate_conditional_commands() {
     c.join_with("n5", NodeSpec { errors: errors.clone(), ..c.spec("n5") }).unwrap();
     assert_eq!(c.table().nodes["n5"].spec.errors, errors);
     let command = RouteCommand::Evacuate("n5".into());
-    c.submit("", RouteOp::Command { command, expected }).unwrap();
+    c.submit("", RouteOp::Command { command, expected, force: false }).unwrap();
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn dropping_a_group_that_never_had_a_primary_deletes_no_data() {
     c.create(1, &["n1"], GroupSpec::default()).unwrap();
     c.bootstrap(2, &["n2"], GroupSpec::default());
     for group in ["g1", "g2"] {
-        c.execute(RouteCommand::DropGroup(group.into())).unwrap();
+        c.force(RouteCommand::DropGroup(group.into())).unwrap();
     }
     assert_eq!(["n1", "n2"].map(|node| c.table().nodes[node].drops.len()), [0, 1]);
 }
@@ -464,8 +464,7 @@ fn recovered_table_is_frozen_until_confirmed() {
     assert!(c.table().rev > before.rev + (1 << 31), "the revision must jump past cached copies");
     assert_eq!(c.query(RouteQuery::Changes(before.rev)), RouteQueryResult::Compacted);
 
-    c.open("n1");
-    assert_eq!(c.join_with("n1", c.spec("n1")), Err(RouteRejection::Frozen));
+    c.start("n1");
     let ranges = vec![ShardRange { first: 0, last: 3 }];
     let command =
         RouteCommand::Migrate { ranges: ranges.clone(), to: "g2".into(), max_pause: None };
@@ -482,7 +481,6 @@ fn recovered_table_is_frozen_until_confirmed() {
         [0, 3, 4, 8].map(|shard| c.table().owner(shard)),
         [2, 2, 1, 2].map(|id| Some(GroupId(id)))
     );
-    c.join("n1");
     c.fail_over(1);
     assert_eq!(c.primary(1), "n1");
     let assign = RouteCommand::Assign { ranges: Vec::new(), to: "g2".into() };
@@ -512,7 +510,8 @@ fn only_an_identical_creation_is_a_retry() {
         let other = match value {
             serde_json::Value::Bool(flag) => (!flag).to_string(),
             serde_json::Value::Number(number) => (number.as_u64().unwrap() + 1).to_string(),
-            _ => "async".to_owned(),
+            _ if row.setting.name == "mode" => "async".to_owned(),
+            _ => "none".to_owned(),
         };
         let mut variant = original.clone();
         variant.config.0.insert(row.setting.name.into(), other);
@@ -534,7 +533,8 @@ fn command_with_a_changed_field_takes_effect_or_is_rejected() {
     use RouteCommand::*;
     let switchover =
         |group: &str, node: &str| Switchover { group: group.into(), node: node.into() };
-    let accept = |group: &str, node: &str| AcceptLoss { group: group.into(), node: node.into() };
+    let accept =
+        |group: &str, node: &str| AcceptLoss { group: group.into(), node: Some(node.into()) };
     let resize = |group: &str, size| AlterGroup {
         group: group.into(),
         config: GroupConfig::new().size(size),
@@ -565,6 +565,7 @@ fn command_with_a_changed_field_takes_effect_or_is_rejected() {
         (accept("g1", "n1"), vec![accept("g1", "n2"), accept("g2", "n1")]),
         (Evacuate("n1".into()), vec![Evacuate("n2".into()), Restore("n1".into())]),
         (Decommission(vec!["n2".into()]), vec![Decommission(vec!["n4".into()])]),
+        (Pause("g1".into()), vec![Pause("g2".into()), Resume("g1".into())]),
         (Balance(true), vec![Balance(false)]),
     ];
     for (original, variants) in cases {

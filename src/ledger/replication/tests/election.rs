@@ -103,8 +103,7 @@ fn new_group_with_data_needs_a_first_primary_that_has_it() {
     let add = RouteCommand::ChangeReplica { group, change: ReplicaChange::Add(node) };
     assert_eq!(c.execute(add), Err(RouteRejection::NoPrimary));
     let name = |node: &str| RouteCommand::Switchover { group: "g1".into(), node: node.into() };
-    c.execute(name("n1")).unwrap();
-    assert_eq!(c.blocker(), ElectionBlocker::EmptyFirstPrimary("n1".into()));
+    assert_eq!(c.execute(name("n1")), Err(RouteRejection::BetterCopy));
     c.execute(name("n2")).unwrap();
     c.promote(1);
     assert_eq!((c.primary(1), c.row(1).in_sync()), ("n2", 1));
@@ -140,10 +139,7 @@ fn report_counts_only_if_the_replica_has_detached_in_this_election() {
     let (position, old_round) = (At(c.at(5)), c.row(1).round);
     c.lose_primary();
     for detached_in in [None, Some(old_round)] {
-        c.send(
-            "n2",
-            PositionReport { group: GroupId(1), position, detached_in, has_regressed: false },
-        );
+        c.send("n2", PositionReport { detached_in, ..PositionReport::new(GroupId(1), position) });
         assert_eq!(c.blocker(), missing(&["n1", "n2"]));
     }
 }
@@ -169,7 +165,7 @@ fn unproven_replica_is_elected_only_after_all_in_sync_replicas_have_reported() {
         match has_regressed {
             true => c.send(
                 "n2",
-                PositionReport { group: GroupId(1), position, detached_in: None, has_regressed },
+                PositionReport { has_regressed, ..PositionReport::new(GroupId(1), position) },
             ),
             false => c.restart("n2"),
         }
@@ -202,16 +198,18 @@ fn floor_follows_the_slowest_in_sync_replica_in_the_current_epoch() {
 #[test]
 fn replicas_behind_the_floor_are_elected_only_if_the_loss_is_accepted() {
     let mut c = serving(Sync, 2);
-    let accept = RouteCommand::AcceptLoss { group: "g1".into(), node: "n2".into() };
+    let accept = RouteCommand::AcceptLoss { group: "g1".into(), node: Some("n2".into()) };
     assert_eq!(c.execute(accept.clone()), Err(RouteRejection::HasPrimary));
     c.report_offsets(&[("n1", 9), ("n2", 9)]);
     ["n1", "n2"].iter().for_each(|node| c.restart(node));
     c.open_election(1).unwrap();
     c.report_offsets(&[("n1", 8), ("n2", 3)]);
     assert_eq!(c.blocker(), ElectionBlocker::BehindFloor(c.at(9)));
-    c.execute(accept).unwrap();
+    assert_eq!(c.execute(accept.clone()), Err(RouteRejection::BetterCopy));
+    let start = c.at(3);
+    c.force(accept).unwrap();
     assert_eq!(c.reported_loss_ms(), None);
-    assert_eq!((c.primary(1), c.row(1).in_sync(), c.progress(1).floor), ("n2", 1, None));
+    assert_eq!((c.primary(1), c.row(1).in_sync(), c.progress(1).floor), ("n2", 1, Some(start)));
 }
 
 #[test]
@@ -219,7 +217,7 @@ fn accepted_loss_is_cancelled_once_a_regular_election_is_possible() {
     let mut c = serving(Async, 3);
     c.report_offsets(&[("n1", 9), ("n2", 3), ("n3", 3)]);
     c.lose_primary();
-    c.execute(RouteCommand::AcceptLoss { group: "g1".into(), node: "n2".into() }).unwrap();
+    c.execute(RouteCommand::AcceptLoss { group: "g1".into(), node: Some("n2".into()) }).unwrap();
     assert_eq!(c.blocker(), missing(&["n2"]));
     c.start("n1");
     c.report_offsets(&[("n1", 9), ("n3", 3), ("n2", 3)]);
@@ -229,7 +227,8 @@ fn accepted_loss_is_cancelled_once_a_regular_election_is_possible() {
 #[test]
 fn closing_primary_protects_its_last_writes() {
     let mut c = serving(Async, 2);
-    c.propose(1, PrimaryOp::RaiseFloor { position: c.at(9), is_final: true }).unwrap();
+    c.propose(1, PrimaryOp::RaiseFloor { position: c.at(9), is_final: true, has_writes: true })
+        .unwrap();
     c.lose_primary();
     c.report_offsets(&[("n2", 8)]);
     assert_eq!(c.blocker(), ElectionBlocker::BehindFloor(c.at(9)));
@@ -239,32 +238,28 @@ fn closing_primary_protects_its_last_writes() {
 }
 
 #[test]
-fn unsafe_options_take_effect_only_after_a_wait() {
-    let unclean = GroupConfig::new().unclean_election(true);
-    let trusting = GroupConfig::new().trust_restarted_disks(true);
-    assert_eq!(
-        serving(Async, 2).alter(trusting.clone()),
-        Err(RouteRejection::InvalidSettings(SettingsConflict::TrustWithoutDurability))
-    );
-    for (change, offset, winner) in [(&unclean, 6, "n2"), (&trusting, 7, "n2"), (&trusting, 6, "")]
-    {
-        let mut c = serving(Sync, 2);
-        c.alter(change.clone()).unwrap();
-        c.report_offsets(&[("n1", 5), ("n2", 7)]);
-        c.restart("n2");
-        c.lose_primary();
-        c.report_offsets(&[("n2", offset)]);
-        c.advance(millis(UNSAFE_WAIT) - 1);
-        assert_eq!(c.elected(1), "");
-        c.advance(1);
-        assert_eq!(c.elected(1), winner, "{change:?} at {offset}");
-        assert!(winner.is_empty() || c.reported_loss_ms().is_none());
-    }
+fn unclean_election_takes_effect_only_after_a_wait() {
+    let mut c = serving(Sync, 2);
+    c.alter(GroupConfig::new().unclean_election(true)).unwrap();
+    c.report_offsets(&[("n1", 5), ("n2", 7)]);
+    c.restart("n2");
+    c.lose_primary();
+    c.report_offsets(&[("n2", 6)]);
+    c.advance(millis(UNSAFE_WAIT) - 1);
+    assert_eq!(c.elected(1), "");
+    c.advance(1);
+    assert_eq!((c.reported_loss_ms(), c.primary(1)), (None, "n2"));
 }
 
 #[test]
-fn async_election_needs_half_of_the_replicas_and_reports_its_loss_bound() {
+fn require_majority_needs_half_of_the_replicas() {
+    let config = || GroupConfig::new().require_majority(true);
+    assert_eq!(
+        serving(Sync, 2).alter(config()),
+        Err(RouteRejection::InvalidSettings(SettingsConflict::MajorityInSyncMode))
+    );
     let mut c = serving(Async, 4);
+    c.alter(config()).unwrap();
     c.lose_primary();
     c.report_offsets(&[("n2", 5)]);
     assert_eq!(c.blocker(), missing(&["n1", "n3", "n4"]));
@@ -318,7 +313,7 @@ fn handover_is_rejected_after_the_switchover_was_cancelled() {
 #[test]
 fn ledger_restored_at_any_step_of_an_election_behaves_identically() {
     let steps: [fn(&mut RoutesFixture); 10] = [
-        |c| _ = c.alter(GroupConfig::new().trust_restarted_disks(true)),
+        |c| _ = c.alter(GroupConfig::new().unclean_election(true)),
         |c| c.report_offsets(&[("n1", 9), ("n2", 7), ("n3", 8)]),
         |c| ["n2", "n3"].iter().for_each(|node| c.restart(node)),
         |c| _ = c.campaign(1, "n2"),
@@ -359,7 +354,9 @@ fn election_after_a_forced_recovery_needs_every_replica_and_keeps_the_floor() {
     assert_eq!(c.progress(1).floor, Some(c.at(5)));
     c.start("n3");
     c.report_offsets(&[("n3", 6)]);
-    assert_eq!(c.elected(1), "n3");
+    let GroupPhase::Elected(elect) = c.row(1).phase else { panic!("no winner") };
+    assert_eq!(elect.node, "n3");
+    assert!(matches!(elect.cause, PromotionCause::Election(ElectionResult { max_loss: None, .. })));
 }
 
 #[test]
@@ -425,4 +422,125 @@ fn loss_bound_covers_every_lag_limit_and_the_ttl_of_the_epoch() {
     }
     assert_eq!(c.reported_loss_ms(), Some(22_000));
     assert_eq!(c.row(1).last_promotion.unwrap().max_loss, Duration::from_secs(2));
+}
+
+#[test]
+fn frozen_table_collects_reports_but_elects_only_once_confirmed() {
+    let mut c = serving(Sync, 2);
+    c.ledger.recover(0, 1);
+    ["n1", "n2"].iter().for_each(|node| c.start(node));
+    c.report_offsets(&[("n1", 5), ("n2", 6)]);
+    c.advance(1_000);
+    assert_eq!((c.elected(1).as_str(), c.progress(1).position("n2")), ("", Some(At(c.at(6)))));
+    c.execute(RouteCommand::Confirm).unwrap();
+    c.advance(1);
+    assert_eq!(c.elected(1), "n2");
+}
+
+impl RoutesFixture {
+    /// Registers a host with a single log for `g1`.
+    fn offer(&mut self, node: &str, position: ReplicaPosition) {
+        let spec =
+            NodeSpec { only_group: Some("g1".into()), position: Some(position), ..self.spec(node) };
+        self.join_with(node, spec).unwrap();
+    }
+}
+
+#[test]
+fn command_that_would_discard_a_better_copy_needs_force() {
+    const FURTHER: ReplicaPosition = At(LogPosition { epoch: 900, offset: 9 });
+    fn create_with_first_primary(position: ReplicaPosition) -> (RoutesFixture, RouteCommand) {
+        let mut c = RoutesFixture::new(2);
+        c.offer("n1", position);
+        c.offer("n2", FURTHER);
+        let spec = GroupSpec { primary: Some("n1".into()), ..GroupSpec::new("g1", ["n1", "n2"]) };
+        (c, RouteCommand::CreateGroup(spec))
+    }
+    let mut cases = Vec::from(
+        [Empty, Resyncing, Unknown, At(LogPosition::default())].map(create_with_first_primary),
+    );
+
+    let (mut c, create) = create_with_first_primary(FURTHER);
+    c.offer("n2", Unknown);
+    cases.push((c, create));
+
+    for start in [Empty, At(LogPosition { epoch: 900, offset: 1 })] {
+        let mut c = RoutesFixture::new(2);
+        c.create(1, &["n1"], GroupSpec { primary: Some("n1".into()), ..GroupSpec::default() })
+            .unwrap();
+        c.report(1, "n1", start);
+        c.promote(1);
+        c.offer("n2", FURTHER);
+        let change = ReplicaChange::Add("n2".into());
+        cases.push((c, RouteCommand::ChangeReplica { group: "g1".into(), change }));
+    }
+
+    let mut c = serving(Async, 3);
+    c.send(
+        "n1",
+        PositionReport { written: Some(c.at(9)), ..PositionReport::new(GroupId(1), At(c.at(9))) },
+    );
+    c.report_offsets(&[("n2", 5), ("n3", 9)]);
+    c.advance(1_000);
+    let epoch = c.row(1).epoch().unwrap();
+    cases.push((c, RouteCommand::Failover { group: "g1".into(), to: Some("n2".into()), epoch }));
+
+    for (mut c, command) in cases {
+        assert_eq!(c.execute(command.clone()), Err(RouteRejection::BetterCopy), "{command:?}");
+        c.force(command).unwrap();
+    }
+
+    let mut c = serving(Sync, 2);
+    assert_eq!(c.execute(RouteCommand::DropGroup("g1".into())), Err(RouteRejection::HasPrimary));
+    c.force(RouteCommand::DropGroup("g1".into())).unwrap();
+}
+
+#[test]
+fn election_checks_the_first_primary_again() {
+    let mut c = RoutesFixture::new(2);
+    let spec = GroupSpec { primary: Some("n1".into()), ..GroupSpec::new("g1", ["n1", "n2"]) };
+    c.execute(RouteCommand::CreateGroup(spec.clone())).unwrap();
+    c.report_offsets(&[("n1", 5)]);
+    assert_eq!(c.blocker(), missing(&["n2"]));
+    c.report_offsets(&[("n2", 6)]);
+    assert_eq!(
+        c.blocker(),
+        ElectionBlocker::BetterCopy { chosen: "n1".into(), better: "n2".into() }
+    );
+    c.force(RouteCommand::CreateGroup(spec)).unwrap();
+    assert_eq!(c.elected(1), "n1");
+}
+
+#[test]
+fn abort_does_not_remove_the_best_copy_of_a_blocked_group() {
+    let mut c = serving(Sync, 1);
+    let change = ReplicaChange::Add("n2".into());
+    let id = c.execute(RouteCommand::ChangeReplica { group: "g1".into(), change }).unwrap();
+    c.lose_primary();
+    c.report_offsets(&[("n2", 5)]);
+    assert_eq!(c.execute(RouteCommand::Abort(id)), Err(RouteRejection::BetterCopy));
+    c.report(1, "n2", Resyncing);
+    c.execute(RouteCommand::Abort(id)).unwrap();
+}
+
+#[test]
+fn accepted_loss_waits_for_a_running_replica_that_has_never_reported() {
+    let mut c = serving(Sync, 2);
+    c.ledger.recover(0, 1);
+    c.execute(RouteCommand::Confirm).unwrap();
+    ["n1", "n2"].iter().for_each(|node| c.start(node));
+    c.report(1, "n2", Empty);
+    c.execute(RouteCommand::AcceptLoss { group: "g1".into(), node: None }).unwrap();
+    assert_eq!(c.blocker(), missing(&["n1"]));
+    c.stop("n1");
+    assert_eq!(c.elected(1), "n2");
+}
+
+#[test]
+fn bound_of_a_buffered_primary_that_was_alone_covers_a_floor_that_stopped_rising() {
+    let mut c = serving(Async, 1);
+    c.restart("n1");
+    c.open_election(1).unwrap();
+    c.report_offsets(&[("n1", 5)]);
+    assert_eq!(c.reported_loss_ms(), Some(12_000));
 }

@@ -76,6 +76,7 @@ impl RoutesFixture {
             address: format!("{name}:1"),
             labels: BTreeMap::from([("zone".to_owned(), format!("z{name}"))]),
             weight: 1_000,
+            priority: DEFAULT_PRIORITY,
             max_groups: Some(1),
             modes: ReplicationMode::ALL.to_vec(),
             callback_timeout: Duration::from_secs(10),
@@ -141,11 +142,15 @@ impl RoutesFixture {
     }
 
     pub(super) fn execute(&mut self, command: RouteCommand) -> Result<u64, RouteRejection> {
-        match self.routes("", RouteOp::Command { command, expected: None }) {
+        match self.routes("", RouteOp::Command { command, expected: None, force: false }) {
             RouteOutcome::Done { .. } => Ok(0),
             RouteOutcome::Migrating { id } => Ok(id),
             RouteOutcome::Rejected(reason) => Err(reason),
         }
+    }
+
+    pub(super) fn force(&mut self, command: RouteCommand) -> Result<(), RouteRejection> {
+        self.submit("", RouteOp::Command { command, expected: None, force: true })
     }
 
     /// Creates the group `g{number}`, which has no primary yet.
@@ -183,7 +188,7 @@ impl RoutesFixture {
         let detached_in = (row.phase == GroupPhase::Electing).then_some(row.round);
         self.send(
             node,
-            PositionReport { group: GroupId(group), position, detached_in, has_regressed: false },
+            PositionReport { detached_in, ..PositionReport::new(GroupId(group), position) },
         );
     }
 

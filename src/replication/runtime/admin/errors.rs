@@ -3,9 +3,10 @@
 use crate::base::suggestions::did_you_mean;
 use crate::base::{Error, Status};
 use crate::ledger::replication::{
-    AbortReason, GroupRow, NodeSpec, Placement, ReplicaChange, RouteCommand, RouteRejection,
-    RouteTable, SettingsConflict, SpecDifference,
+    AbortReason, GroupRow, NodeSpec, Placement, ProgressPage, ReplicaChange, RouteCommand,
+    RouteRejection, RouteTable, SettingsConflict, SpecDifference,
 };
+use crate::replication::explain::describe_positions;
 
 /// Returns the name of an abort reason, as it appears in JSON.
 pub(crate) fn abort_reason_name(reason: AbortReason) -> String {
@@ -27,7 +28,8 @@ fn named_nodes(command: &RouteCommand) -> Vec<&str> {
             Vec::from_iter(change.added().or(change.removed()))
         }
         RouteCommand::Switchover { node, .. }
-        | RouteCommand::AcceptLoss { node, .. }
+        | RouteCommand::AcceptLoss { node: Some(node), .. }
+        | RouteCommand::Failover { to: Some(node), .. }
         | RouteCommand::Evacuate(node)
         | RouteCommand::Restore(node) => vec![node],
         _ => Vec::new(),
@@ -53,9 +55,88 @@ fn named_group(command: &RouteCommand) -> Option<&str> {
         | RouteCommand::ChangeReplica { group, .. }
         | RouteCommand::Switchover { group, .. }
         | RouteCommand::AcceptLoss { group, .. }
+        | RouteCommand::Failover { group, .. }
+        | RouteCommand::Pause(group)
+        | RouteCommand::Resume(group)
         | RouteCommand::Assign { to: group, .. } => Some(group),
         RouteCommand::AlterGroup { group, .. } => Some(group),
         _ => None,
+    }
+}
+
+/// Returns the existing group whose data a command affects.
+pub(super) fn affected_group<'a>(
+    command: &RouteCommand,
+    table: &'a RouteTable,
+) -> Option<&'a GroupRow> {
+    match command {
+        RouteCommand::Abort(id) => table.groups.get(&table.migrations.get(id)?.group()),
+        _ => table.group(named_group(command)?),
+    }
+}
+
+/// Returns whether an operator needs the servers' positions to understand a rejection.
+pub(super) fn depends_on_positions(reason: RouteRejection) -> bool {
+    matches!(
+        reason,
+        RouteRejection::BetterCopy | RouteRejection::NoSuccessor | RouteRejection::HasPrimary
+    )
+}
+
+/// Adds to an error the positions of the servers whose data a command affects.
+pub(super) fn with_positions(
+    error: &Error,
+    command: &RouteCommand,
+    table: &RouteTable,
+    page: &ProgressPage,
+) -> Error {
+    let positions = match affected_group(command, table) {
+        Some(group) => {
+            describe_positions(table, group, &page.group(group.id).cloned().unwrap_or_default())
+        }
+        None => {
+            let describe =
+                |name: &str| Some(format!("{name} {}", table.nodes.get(name)?.spec.position?));
+            named_nodes(command).into_iter().filter_map(describe).collect::<Vec<_>>().join(", ")
+        }
+    };
+    Error::new(error.status(), format!("{}; positions: {positions}", error.message()))
+}
+
+/// Says what a command would discard, and what to do instead.
+fn better_copy_message(command: Option<&RouteCommand>, node: &str) -> String {
+    let chosen = match command {
+        Some(RouteCommand::ChangeReplica { .. }) => {
+            return format!(
+                "adding {node} would erase its log, which the group does not have; empty the \
+                 server, or use --force"
+            );
+        }
+        Some(RouteCommand::Abort(_)) => {
+            return "aborting would remove the best running copy of a group without a primary; \
+                    resolve its election first"
+                .to_owned();
+        }
+        Some(RouteCommand::CreateGroup(spec)) => spec.primary.as_deref().unwrap_or(node),
+        _ => node,
+    };
+    format!(
+        "electing {chosen} could erase a better copy on another replica; choose the furthest \
+         running replica, or use --force to lose the difference"
+    )
+}
+
+fn no_successor_message(command: Option<&RouteCommand>, node: &str) -> String {
+    match command {
+        Some(RouteCommand::Failover { to: Some(_), .. }) => format!(
+            "cannot fail over: {node} is not running, or may lack more writes than the mode \
+             allows; choose another replica, or use --force to accept that loss"
+        ),
+        Some(RouteCommand::Failover { .. }) => String::from(
+            "cannot fail over: no running, eligible replica has the writes that the mode promises; \
+             start or repair one, or use --force to elect the furthest running replica",
+        ),
+        _ => "no replica has reported its position; start one".to_owned(),
     }
 }
 
@@ -167,6 +248,9 @@ pub(crate) fn rejection_error(
             Some(name) => unknown_group_error(name, table),
             None => invalid("group: does not exist"),
         },
+        RouteRejection::NoNode if matches!(command, Some(RouteCommand::AcceptLoss { .. })) => {
+            invalid(&format!("replica: {node} is down; start it, or choose a running replica"))
+        }
         RouteRejection::NoNode => invalid(&format!(
             "node: {} is not registered; a node registers shortly after it starts",
             command.map_or_else(String::new, |command| missing_nodes(command, table))
@@ -230,9 +314,7 @@ pub(crate) fn rejection_error(
         RouteRejection::InvalidSettings(conflict) => invalid(match conflict {
             SettingsConflict::MinInSyncAboveSize => "min_in_sync: must not exceed size",
             SettingsConflict::MinInSyncInAsyncMode => "min_in_sync: must be 1 in async mode",
-            SettingsConflict::TrustWithoutDurability => {
-                "trust_restarted_disks: requires a durable group"
-            }
+            SettingsConflict::MajorityInSyncMode => "require_majority: applies only to async mode",
         }),
         RouteRejection::UnsupportedMode(mode) => invalid(&format!(
             "mode: the host of {} does not support {} mode; every host of a group must declare the \
@@ -246,6 +328,26 @@ pub(crate) fn rejection_error(
             ttl.as_millis(),
             culprit(command, table, |spec| spec.session_ttl < ttl)
         )),
+        RouteRejection::BetterCopy => error(Status::Unsafe, better_copy_message(command, &node)),
+        RouteRejection::NoSuccessor => error(Status::Unsafe, no_successor_message(command, &node)),
+        RouteRejection::NotEligible => error(
+            Status::Unsafe,
+            format!("{node} is unhealthy or has priority 0; choose another replica"),
+        ),
+        RouteRejection::Paused => Error::new(
+            Status::Unsafe,
+            "the group is paused; run `tenure group resume` or `tenure group failover`",
+        ),
+        RouteRejection::HasPrimary if matches!(command, Some(RouteCommand::DropGroup(_))) => {
+            Error::new(
+                Status::Unsafe,
+                "the group has a primary, and dropping it would stop its writes and forget which \
+                 replicas have them; use --force",
+            )
+        }
+        RouteRejection::IsPrimary if matches!(command, Some(RouteCommand::Failover { .. })) => {
+            invalid(&format!("to: {node} is the primary that would be deposed"))
+        }
         RouteRejection::HasPrimary => error(
             Status::Unsafe,
             "cannot accept data loss: the group has a primary, or can elect one safely".to_owned(),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::errors::unknown_group_error;
 use super::{Administrator, migration_result};
-use crate::base::{Error, Result, Status};
+use crate::base::{Error, LedgerTime, Result, Status};
 use crate::ledger::replication::{
     GroupConfig, GroupPhase, GroupSpec, ReplicaChange, RouteCommand, RouteTable,
 };
@@ -18,16 +18,31 @@ use crate::replication::{ExplainSubject, GroupStatus, TableView};
 /// [`Status::Unsafe`] if the change would endanger the group, and with [`Status::Busy`] if it
 /// conflicts with a migration. A rejected call changes nothing.
 #[derive(Clone, Debug)]
-pub struct Groups(Administrator);
+pub struct Groups {
+    admin: Administrator,
+    force: bool,
+}
 
 impl Node {
     /// Returns the handle that administers replica groups.
     pub fn groups(&self) -> Groups {
-        Groups(Administrator(self.clone()))
+        Groups { admin: Administrator(self.clone()), force: false }
     }
 }
 
 impl Groups {
+    /// Returns a handle whose commands are forced, like `--force`. Unless it is forced, a command
+    /// fails with [`Status::Unsafe`] if it would discard a better copy of a group's data, or drop a
+    /// group that is serving. The error shows the replicas' positions.
+    #[must_use]
+    pub fn force(self, force: bool) -> Groups {
+        Groups { force, ..self }
+    }
+
+    fn execute(&self, command: RouteCommand) -> Result<Option<u64>> {
+        self.admin.execute_with(command, self.force)
+    }
+
     /// Creates a group from servers that are running. Does not wait for its first primary.
     ///
     /// # Errors
@@ -35,7 +50,7 @@ impl Groups {
     /// the group's replicas and settings still match it; [`Status::InvalidArgument`] if a server
     /// has not registered yet, or does not support the mode or the lease TTL.
     pub fn create(&self, spec: GroupSpec) -> Result<()> {
-        self.0.execute(RouteCommand::CreateGroup(spec)).map(drop)
+        self.execute(RouteCommand::CreateGroup(spec)).map(drop)
     }
 
     /// Changes a group's settings.
@@ -43,18 +58,19 @@ impl Groups {
     /// # Errors
     /// [`Status::Unsafe`] if fewer replicas are in sync than a new `min_in_sync` requires.
     pub fn alter(&self, group: &str, config: GroupConfig) -> Result<()> {
-        self.0.execute(RouteCommand::AlterGroup { group: group.to_owned(), config }).map(drop)
+        self.execute(RouteCommand::AlterGroup { group: group.to_owned(), config }).map(drop)
     }
 
     /// Deletes a group. Shard hosts delete its data; replica hosts keep theirs.
     ///
     /// # Errors
-    /// [`Status::Unsafe`] if the group has shards or a migration.
+    /// [`Status::Unsafe`] if the group has shards or a migration, or if it is serving; see
+    /// [`Groups::force`].
     pub fn drop(&self, group: &str) -> Result<()> {
         // The ledger accepts a request to drop an unknown group, so that retries succeed. Check the
         // name first, or a typo would go unnoticed.
         self.status(group)?;
-        self.0.execute(RouteCommand::DropGroup(group.to_owned())).map(drop)
+        self.execute(RouteCommand::DropGroup(group.to_owned())).map(drop)
     }
 
     /// Adds a replica on `node`, whose data is replaced with the primary's. If `replaces` is given,
@@ -68,7 +84,7 @@ impl Groups {
             Some(old) => ReplicaChange::Replace { old: old.to_owned(), new: node.to_owned() },
             None => ReplicaChange::Add(node.to_owned()),
         };
-        self.0.execute(RouteCommand::ChangeReplica { group: group.to_owned(), change })
+        self.execute(RouteCommand::ChangeReplica { group: group.to_owned(), change })
     }
 
     /// Removes the replica on `node`. The result is that of [`Groups::add`].
@@ -77,7 +93,7 @@ impl Groups {
     /// [`Status::Unsafe`] if fewer than `min_in_sync` in-sync replicas would remain.
     pub fn remove(&self, group: &str, node: &str) -> Result<Option<u64>> {
         let change = ReplicaChange::Remove(node.to_owned());
-        self.0.execute(RouteCommand::ChangeReplica { group: group.to_owned(), change })
+        self.execute(RouteCommand::ChangeReplica { group: group.to_owned(), change })
     }
 
     /// Waits until a migration has finished.
@@ -87,7 +103,7 @@ impl Groups {
     /// its current step; [`Status::InvalidArgument`] if it is neither in progress nor recent.
     pub fn wait(&self, migration: u64, timeout: Duration) -> Result<()> {
         let subject = ExplainSubject::Migration(migration);
-        self.0.wait(subject, timeout, |view| migration_result(view.table, migration))
+        self.admin.wait(subject, timeout, |view| migration_result(view.table, migration))
     }
 
     /// Transfers the primary role to `to`, or to any in-sync replica, and waits for the result.
@@ -102,24 +118,88 @@ impl Groups {
     pub fn switchover(&self, group: &str, to: Option<&str>, timeout: Duration) -> Result<String> {
         let node = match to {
             Some(node) => node.to_owned(),
-            None => choose_successor(&self.0.read(ExplainSubject::Group(group))?.table, group)?,
+            None => {
+                let snapshot = self.admin.read(ExplainSubject::Group(group))?;
+                choose_successor(&snapshot.table, group, snapshot.clock)?
+            }
         };
-        self.0.execute(RouteCommand::Switchover { group: group.to_owned(), node: node.clone() })?;
+        self.execute(RouteCommand::Switchover { group: group.to_owned(), node: node.clone() })?;
         let subject = ExplainSubject::Group(group);
-        self.0.wait(subject, timeout, |view| switchover_result(view, group, &node))
+        self.admin.wait(subject, timeout, |view| switchover_result(view, group, &node))
     }
 
-    /// Elects the replica on `node` in a group whose election is blocked, and waits until the group
-    /// has a primary. The writes that this replica lacks are lost. Returns the name of the primary,
-    /// which is another replica if the missing data came back first.
+    /// Deposes the primary without its cooperation, and waits for the next one, whose name it
+    /// returns. The election starts once the old gate has provably closed. It loses what any
+    /// failover of the group's mode can lose, so prefer [`Groups::switchover`] for a primary that
+    /// works.
+    ///
+    /// `to` wins unless another replica turns out to have more writes. A forced failover elects
+    /// `to`, or the furthest running replica, whatever that loses.
     ///
     /// # Errors
-    /// [`Status::Unsafe`] if the group has a primary or can elect one safely; [`Status::Timeout`],
-    /// after which the choice stays in effect.
-    pub fn accept_loss(&self, group: &str, node: &str, timeout: Duration) -> Result<String> {
-        self.0
-            .execute(RouteCommand::AcceptLoss { group: group.to_owned(), node: node.to_owned() })?;
-        self.0.wait(ExplainSubject::Group(group), timeout, |view| {
+    /// - [`Status::Unsafe`] if `to`, or every replica, cannot take over within the loss bound.
+    /// - [`Status::Cancelled`] if the old primary was elected again, because no other could be.
+    /// - [`Status::Timeout`], after which the failover continues.
+    pub fn failover(&self, group: &str, to: Option<&str>, timeout: Duration) -> Result<String> {
+        let subject = ExplainSubject::Group(group);
+        let table = self.admin.read(subject)?.table;
+        let row = table.group(group).ok_or_else(|| unknown_group_error(group, &table))?;
+        let epoch = row.epoch().unwrap_or_default();
+        self.execute(RouteCommand::Failover {
+            group: group.to_owned(),
+            to: to.map(str::to_owned),
+            epoch,
+        })?;
+        self.admin.wait(subject, timeout, |view| {
+            if view.table.group(group).is_none() {
+                return Some(Err(unknown_group_error(group, view.table)));
+            }
+            let node = &view.primaries.get(group).filter(|primary| primary.epoch > epoch)?.node;
+            if row.is_last_primary(node) {
+                let message =
+                    format!("cannot fail over group {group}: only {node} could be elected");
+                return Some(Err(Error::new(Status::Cancelled, message)));
+            }
+            Some(Ok(node.clone()))
+        })
+    }
+
+    /// Suspends a group's automatic failover and repair, for maintenance. Only the last primary can
+    /// be elected, and a primary that cannot serve is kept. Commands and switchovers still work.
+    /// Idempotent.
+    ///
+    /// # Errors
+    /// See [`Groups`].
+    pub fn pause(&self, group: &str) -> Result<()> {
+        self.execute(RouteCommand::Pause(group.to_owned())).map(drop)
+    }
+
+    /// Ends a [`Groups::pause`]. Idempotent.
+    ///
+    /// # Errors
+    /// See [`Groups`].
+    pub fn resume(&self, group: &str) -> Result<()> {
+        self.execute(RouteCommand::Resume(group.to_owned())).map(drop)
+    }
+
+    /// Elects `node`, or the furthest running replica, in a group whose election is blocked, and
+    /// waits until the group has a primary. The writes that this replica lacks are lost. Returns
+    /// the name of the primary, which is another replica if the missing data came back first.
+    ///
+    /// # Errors
+    /// [`Status::Unsafe`] if the group has a primary or can elect one safely, or if another running
+    /// replica has a better copy; [`Status::Timeout`], after which the choice stays in effect.
+    pub fn accept_loss(
+        &self,
+        group: &str,
+        node: Option<&str>,
+        timeout: Duration,
+    ) -> Result<String> {
+        self.execute(RouteCommand::AcceptLoss {
+            group: group.to_owned(),
+            node: node.map(str::to_owned),
+        })?;
+        self.admin.wait(ExplainSubject::Group(group), timeout, |view| {
             if view.table.group(group).is_none() {
                 return Some(Err(unknown_group_error(group, view.table)));
             }
@@ -132,8 +212,8 @@ impl Groups {
     /// # Errors
     /// See [`Groups`].
     pub fn status(&self, group: &str) -> Result<GroupStatus> {
-        let snapshot = self.0.read(ExplainSubject::Group(group))?;
-        let found = snapshot.groups(self.0.engine()?, snapshot.table.group(group))?.pop();
+        let snapshot = self.admin.read(ExplainSubject::Group(group))?;
+        let found = snapshot.groups(self.admin.engine()?, snapshot.table.group(group))?.pop();
         found.ok_or_else(|| unknown_group_error(group, &snapshot.table))
     }
 
@@ -142,16 +222,16 @@ impl Groups {
     /// # Errors
     /// See [`Groups`].
     pub fn list(&self) -> Result<Vec<GroupStatus>> {
-        let snapshot = self.0.read(ExplainSubject::All)?;
-        snapshot.groups(self.0.engine()?, snapshot.table.groups.values())
+        let snapshot = self.admin.read(ExplainSubject::All)?;
+        snapshot.groups(self.admin.engine()?, snapshot.table.groups.values())
     }
 }
 
 /// Returns a replica that can take over from the group's primary.
-pub(crate) fn choose_successor(table: &RouteTable, group: &str) -> Result<String> {
+pub(crate) fn choose_successor(table: &RouteTable, group: &str, now: LedgerTime) -> Result<String> {
     let row = table.group(group).ok_or_else(|| unknown_group_error(group, table))?;
     let candidates = row.others().filter(|replica| table.is_primary_candidate(replica));
-    let Some(best) = candidates.min_by_key(|replica| !replica.is_proven()) else {
+    let Some(best) = candidates.min_by_key(|replica| table.successor_order(replica, now)) else {
         let message =
             format!("cannot switch over group {group}: no replica is in sync and available");
         return Err(Error::new(Status::Unsafe, message));

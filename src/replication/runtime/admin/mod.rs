@@ -48,13 +48,25 @@ impl Administrator {
 
     /// Executes a command. Returns the ID of the migration that it has started.
     fn execute(&self, command: RouteCommand) -> Result<Option<u64>> {
-        match submit(self.engine()?, &command, None)? {
+        self.execute_with(command, false)
+    }
+
+    /// Like [`Administrator::execute`]. See [`RouteOp::Command`] for `force`.
+    fn execute_with(&self, command: RouteCommand, force: bool) -> Result<Option<u64>> {
+        let op = RouteOp::Command { command: command.clone(), expected: None, force };
+        match outcome(self.engine()?.execute_op(SessionId::default(), op))? {
             RouteOutcome::Done { .. } => Ok(None),
             RouteOutcome::Migrating { id } => Ok(Some(id)),
             RouteOutcome::Rejected(reason) => {
                 // The table only adds detail. A failed read must not hide that nothing has changed.
                 let (table, _) = refresh_table(&self.0, self.engine()?).unwrap_or_default();
-                Err(errors::rejection_error(reason, Some(&command), &table))
+                let error = errors::rejection_error(reason, Some(&command), &table);
+                if !errors::depends_on_positions(reason) {
+                    return Err(error);
+                }
+                let groups = Vec::from_iter(errors::affected_group(&command, &table).map(|g| g.id));
+                let page = read_progress(self.engine()?, &groups).unwrap_or_default();
+                Err(errors::with_positions(&error, &command, &table, &page))
             }
         }
     }
@@ -105,7 +117,7 @@ pub(super) fn submit(
     expected: Option<u64>,
 ) -> Result<RouteOutcome> {
     // A command belongs to no session.
-    let op = RouteOp::Command { command: command.clone(), expected };
+    let op = RouteOp::Command { command: command.clone(), expected, force: false };
     outcome(engine.execute_op(SessionId::default(), op))
 }
 

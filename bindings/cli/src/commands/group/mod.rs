@@ -50,6 +50,27 @@ pub enum Action {
         /// The successor [default: an in-sync replica]
         #[arg(long, value_name = "NODE")]
         to: Option<Id>,
+        /// Name a first primary even if another replica has a better copy
+        #[arg(long)]
+        force: bool,
+        /// Maximum time to wait for the new primary
+        #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = time::duration)]
+        timeout: Duration,
+    },
+    /// Replace the primary without its cooperation
+    ///
+    /// Use this if a switchover fails. The election starts once the primary's gate has provably
+    /// closed. An async group can lose writes, as in any failover. Exit status 1: no replica can
+    /// take over, the old primary was elected again, or the failover is still in progress.
+    Failover {
+        /// Group name
+        group: Id,
+        /// The successor, unless another replica turns out to be further ahead
+        #[arg(long, value_name = "NODE")]
+        to: Option<Id>,
+        /// Fail over even if that discards a better copy, or loses more than the mode allows
+        #[arg(long)]
+        force: bool,
         /// Maximum time to wait for the new primary
         #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = time::duration)]
         timeout: Duration,
@@ -62,11 +83,27 @@ pub enum Action {
     AcceptLoss {
         /// Group name
         group: Id,
-        /// The new primary
-        node: Id,
+        /// The new primary [default: the running replica that is furthest ahead]
+        node: Option<Id>,
+        /// Elect NODE even if another replica has a better copy
+        #[arg(long)]
+        force: bool,
         /// Maximum time to wait for the new primary
         #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = time::duration)]
         timeout: Duration,
+    },
+    /// Suspend automatic failover and repair
+    ///
+    /// The primary is not replaced if it fails, but may resume its role. Switchovers and
+    /// `tenure group failover` still work.
+    Pause {
+        /// Group name
+        group: Id,
+    },
+    /// Resume automatic failover and repair
+    Resume {
+        /// Group name
+        group: Id,
     },
     /// Add a replica, whose data is replaced with the primary's
     ///
@@ -79,6 +116,9 @@ pub enum Action {
         /// Remove the replica on OLD once NODE is in sync
         #[arg(long, value_name = "OLD")]
         replaces: Option<Id>,
+        /// Add NODE even if its log comes from another group
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         wait: MigrationWait,
     },
@@ -98,6 +138,9 @@ pub enum Action {
     Drop {
         /// Group name
         group: Id,
+        /// Delete the group even if it has a primary
+        #[arg(long)]
+        force: bool,
     },
 }
 
@@ -111,6 +154,9 @@ pub struct Create {
     /// The first primary, whose data replaces that of the others; needed if any node has data
     #[arg(long, value_name = "NODE")]
     primary: Option<Id>,
+    /// Use the first primary even if another node has a better copy
+    #[arg(long)]
+    force: bool,
     /// Shards to assign to the group, such as 0-4095,5000; no other group may own them
     #[arg(long)]
     shards: Option<String>,
@@ -132,16 +178,32 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
             };
             status::print(wait.poll(query, have_primaries)??, out)
         }
-        Action::Create(args) => create(args, groups, out),
+        Action::Create(args) => create(args, &client.groups().force(args.force), out),
         Action::Alter { group, settings } => alter(group, &settings.0, groups, out),
-        Action::Switchover { group, to, timeout } => {
+        Action::Switchover { group, to, force, timeout } => {
+            let groups = &client.groups().force(*force);
             switch_over(group.as_str(), to.as_ref().map(Id::as_str), *timeout, groups, out)
         }
-        Action::AcceptLoss { group, node, timeout } => {
-            groups.accept_loss(group.as_str(), node.as_str(), *timeout)?;
+        Action::Failover { group, to, force, timeout } => {
+            let groups = &client.groups().force(*force);
+            groups.failover(group.as_str(), to.as_ref().map(Id::as_str), *timeout)?;
             print_primary(group.as_str(), groups, out)
         }
-        Action::Add { group, node, replaces, wait } => {
+        Action::AcceptLoss { group, node, force, timeout } => {
+            let groups = &client.groups().force(*force);
+            groups.accept_loss(group.as_str(), node.as_ref().map(Id::as_str), *timeout)?;
+            print_primary(group.as_str(), groups, out)
+        }
+        Action::Pause { group } => {
+            groups.pause(group.as_str())?;
+            print_change("paused", group, out)
+        }
+        Action::Resume { group } => {
+            groups.resume(group.as_str())?;
+            print_change("resumed", group, out)
+        }
+        Action::Add { group, node, replaces, force, wait } => {
+            let groups = &client.groups().force(*force);
             let migration =
                 groups.add(group.as_str(), node.as_str(), replaces.as_ref().map(Id::as_str))?;
             wait.report(migration, "the node is already a replica", groups, out)
@@ -150,10 +212,9 @@ pub fn run(action: Action, context: &Context) -> Result<Exit> {
             let migration = groups.remove(group.as_str(), node.as_str())?;
             wait.report(migration, "the node is not a replica", groups, out)
         }
-        Action::Drop { group } => {
-            groups.drop(group.as_str())?;
-            out.value(&json!({ "dropped": group }), format_args!("dropped group {group}"))?;
-            Ok(Exit::SUCCESS)
+        Action::Drop { group, force } => {
+            client.groups().force(*force).drop(group.as_str())?;
+            print_change("dropped", group, out)
         }
     }
 }
@@ -203,6 +264,11 @@ fn alter(group: &Id, config: &GroupConfig, groups: &Groups, out: &Output) -> Res
 /// Explains why a group has no primary. The result is never empty.
 pub(super) fn why_no_primary(group: &GroupStatus) -> String {
     group.problem_summary().unwrap_or_else(|| "no primary".to_owned())
+}
+
+fn print_change(change: &str, group: &Id, out: &Output) -> Result<Exit> {
+    out.value(&json!({ change: group }), format_args!("{change} group {group}"))?;
+    Ok(Exit::SUCCESS)
 }
 
 fn print_primary(group: &str, groups: &Groups, out: &Output) -> Result<Exit> {

@@ -1,7 +1,10 @@
 //! `tenure group status`, and the descriptions of groups that other commands share.
 
 use serde_json::{Value, json};
-use tenure::replication::{GroupStatus, ReplicaData, ReplicaStatus, ReplicationMode};
+use tenure::replication::{
+    DEFAULT_PRIORITY, GroupStatus, ReplicaData, ReplicaStatus, ReplicationMode,
+};
+use tenure::status::format_duration;
 
 use crate::error::{Exit, Result};
 use crate::name::{Name, escaped_json};
@@ -34,9 +37,17 @@ fn print_replicas(group: &GroupStatus, out: &Output) -> Result<()> {
     out.table(&rows, COLUMNS, "no replicas")?;
     group.problems.iter().try_for_each(|problem| out.text(&problem.message))?;
     pending_lease_ttl(group).map_or(Ok(()), |note| out.text(note))?;
+    if let Some(loss) = &group.last_loss {
+        let age = format_duration(loss.age);
+        out.text(format_args!("a failover {age} ago had no bound on its loss: {}", loss.reason))?;
+    }
     for replica in &group.replicas {
+        let node = Name::new(&replica.node);
+        if replica.priority != DEFAULT_PRIORITY {
+            out.text(format_args!("{node}: priority {}", replica.priority))?;
+        }
         for error in &replica.errors {
-            let (node, callback) = (Name::new(&replica.node), &error.callback);
+            let callback = &error.callback;
             let state = if error.is_failing { "is failing" } else { "failed earlier" };
             out.text(format_args!("{node}: callback {callback} {state}: {}", error.message))?;
         }
@@ -62,6 +73,12 @@ pub fn summary(group: &GroupStatus) -> String {
         Some((primary, epoch)) => format!("primary {}, epoch {epoch}", Name::new(primary)),
         None => "no primary".to_owned(),
     });
+    if group.primary_fault.is_some() {
+        parts.push("cannot serve".to_owned());
+    }
+    if group.paused {
+        parts.push("paused".to_owned());
+    }
     parts.push(format!("{} of {} in sync", group.in_sync_count(), group.settings.size));
     if group.settings.mode == ReplicationMode::Sync {
         parts.push(format!("min_in_sync {}", group.settings.min_in_sync));

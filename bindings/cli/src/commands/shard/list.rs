@@ -56,7 +56,7 @@ impl Placement {
             lines.extend(table_lines(&rows, MIGRATION_COLUMNS)?);
         }
         let spare = self.nodes.iter().filter(|node| node.alive && node.groups.is_empty());
-        let spare: Vec<_> = spare.map(|node| Name::new(&node.name).to_string()).collect();
+        let spare: Vec<_> = spare.map(spare_label).collect();
         if !spare.is_empty() {
             lines.push(format!("unassigned nodes: {}", spare.join(", ")));
         }
@@ -114,6 +114,17 @@ fn replica_label(replica: &ReplicaStatus) -> String {
         ReplicaState::Primary | ReplicaState::InSync => node.to_string(),
         state => format!("{node}({state})"),
     }
+}
+
+fn spare_label(server: &ServerStatus) -> String {
+    let mut label = Name::new(&server.name).to_string();
+    if let Some(position) = server.position {
+        label += &format!(" (position {position})");
+    }
+    if let Some(reason) = &server.unhealthy {
+        label += &format!(" (unhealthy: {reason})");
+    }
+    label
 }
 
 fn migration_row(migration: &MigrationStatus) -> Value {

@@ -118,13 +118,21 @@ fn replica_rows(status: &GroupStatus) -> impl Iterator<Item = Vec<String>> {
 }
 
 fn replica_row(status: &GroupStatus, replica: &ReplicaStatus) -> Vec<String> {
+    let fault = status.primary_fault.as_ref().filter(|_| replica.state == ReplicaState::Primary);
+    let is_healthy = replica.unhealthy.is_none() && !replica.link_down;
     let level = match replica.state {
-        ReplicaState::Primary | ReplicaState::InSync => AlertLevel::Ok,
+        ReplicaState::Primary if fault.is_some() => AlertLevel::Critical,
+        ReplicaState::Primary | ReplicaState::InSync if is_healthy => AlertLevel::Ok,
         ReplicaState::Down => AlertLevel::Critical,
         _ => AlertLevel::Warning,
     };
     let failing = replica.errors.iter().filter(|error| error.is_failing);
-    let errors: Vec<String> = failing.map(|e| format!("{}: {}", e.callback, e.message)).collect();
+    let mut errors = Vec::from_iter(failing.map(|e| format!("{}: {}", e.callback, e.message)));
+    errors.extend(fault.map(|fault| format!("cannot serve: {fault}")));
+    errors.extend(replica.unhealthy.as_ref().map(|reason| format!("unhealthy: {reason}")));
+    if replica.link_down {
+        errors.push("link down".to_owned());
+    }
     vec![
         Name::new(&status.name).to_string(),
         status.settings.mode.as_str().to_owned(),

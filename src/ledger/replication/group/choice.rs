@@ -1,0 +1,125 @@
+//! Commands that choose which copy of a group's data survives. Unless it is forced, such a command
+//! is rejected if it would discard a better copy. The election repeats the check on fresh reports.
+
+use super::epochs::LogRank;
+use super::tally::{ElectionBlocker, ElectionTally};
+use crate::ledger::replication::op::RouteOpResult;
+use crate::ledger::replication::state::RouteChange;
+use crate::ledger::replication::{
+    ElectionBasis, GroupPhase, GroupProgress, GroupRow, ReplicaPosition, RouteRejection,
+};
+
+impl RouteChange<'_> {
+    /// Checks that the election of `node` would overwrite no better copy.
+    pub(crate) fn check_choice(
+        &self,
+        group: &GroupRow,
+        progress: &GroupProgress,
+        node: &str,
+    ) -> Result<(), RouteRejection> {
+        let copies = ElectionTally::new(self.table(), group, progress).copies_at_stake();
+        if copies.better_copy(node).is_some() && !self.is_forced {
+            return Err(RouteRejection::BetterCopy);
+        }
+        Ok(())
+    }
+
+    /// Checks that a server that joins `group` has no log of which the group knows nothing.
+    pub(crate) fn check_overwrite(
+        &self,
+        group: &GroupRow,
+        node: &str,
+    ) -> Result<(), RouteRejection> {
+        let position = self.table().nodes.get(node).and_then(|node| node.spec.position);
+        if let Some(progress) = self.routes.progress.get(&group.id)
+            && let Some(position @ ReplicaPosition::At(log)) = position
+            && !self.is_forced
+        {
+            let is_better = match progress.epochs.rank(node, position) {
+                LogRank::Foreign(_) => true,
+                // Such as the primary that a restored snapshot did not know.
+                LogRank::Unrelated(_) => progress.epochs.origin().is_none_or(|origin| log > origin),
+                LogRank::Shares(shared) => Some(shared) == progress.epochs.origin() && log > shared,
+                _ => false,
+            };
+            if is_better {
+                return Err(RouteRejection::BetterCopy);
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a group without a primary does not remove its best running copy.
+    pub(crate) fn check_removal(&self, group: &GroupRow, node: &str) -> Result<(), RouteRejection> {
+        let Some(progress) = self.routes.progress.get(&group.id) else { return Ok(()) };
+        let copies = ElectionTally::new(self.table(), group, progress).copies_at_stake();
+        let has_data = copies.reporter(node).is_some_and(|reporter| reporter.rank.has_data());
+        let is_as_good = |other: &String| {
+            other != node && copies.reporter(other).is_some() && copies.better_copy(other).is_none()
+        };
+        if group.phase == GroupPhase::Electing
+            && has_data
+            && !group.members().iter().any(is_as_good)
+        {
+            return Err(RouteRejection::BetterCopy);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn name_first_primary(&mut self, group: GroupRow, node: &str) -> RouteOpResult {
+        self.choose(group, node, ElectionBasis::FirstPrimary)
+    }
+
+    /// Makes the election choose `node`, or the best running copy, although it may lack writes. If
+    /// a regular election becomes possible first, the regular result applies instead.
+    pub(crate) fn accept_loss(&mut self, name: &str, node: Option<&str>) -> RouteOpResult {
+        let group = self.find_group(name)?;
+        let progress = self.progress(group.id).clone();
+        if let Some(node) = node {
+            let replica = group.replica(node).ok_or(RouteRejection::NoReplica)?;
+            replica.session.ok_or(RouteRejection::NoNode)?;
+        }
+        let tally = ElectionTally::new(self.table(), &group, &progress);
+        let is_blocked = match &group.phase {
+            GroupPhase::Serving if group.last_primary() == node => return Ok(self.done()),
+            GroupPhase::Serving => false,
+            GroupPhase::Elected(elect) if node == Some(&elect.node) => return Ok(self.done()),
+            // A winner that keeps failing blocks the group too.
+            GroupPhase::Elected(elect) => progress.has_failed(&elect.node),
+            GroupPhase::Electing => match tally.count(false) {
+                Ok((winner, _)) => progress.has_failed(&winner.replica.node),
+                Err(ElectionBlocker::Paused) => return Err(RouteRejection::Paused),
+                Err(_) => true,
+            },
+        };
+        if !is_blocked && !matches!(group.basis, ElectionBasis::AcceptedLoss(_)) {
+            return Err(RouteRejection::HasPrimary);
+        }
+        let node = match node {
+            Some(node) => node.to_owned(),
+            None => {
+                let best = tally.copies_at_stake().best_copy();
+                best.ok_or(RouteRejection::NoSuccessor)?.replica.node.clone()
+            }
+        };
+        self.choose(group, &node, ElectionBasis::AcceptedLoss)
+    }
+
+    fn choose(
+        &mut self,
+        group: GroupRow,
+        node: &str,
+        basis: fn(String) -> ElectionBasis,
+    ) -> RouteOpResult {
+        let id = group.id;
+        let progress = self.progress(id).clone();
+        self.check_choice(&group, &progress, node)?;
+        self.put_group(GroupRow {
+            basis: basis(node.to_owned()),
+            is_forced: self.is_forced,
+            ..group
+        });
+        self.evaluate_election(id);
+        Ok(self.done())
+    }
+}

@@ -1,0 +1,158 @@
+//! The *deposal* of a primary that still holds its lease, because it cannot serve or because an
+//! operator asks for it.
+//!
+//! The ledger first counts the replicas' last reports, to see whether another replica could win. It
+//! then revokes the lease. The election opens only once the lease is free, so the old primary's
+//! gate has closed by then, whether or not that primary cooperates.
+
+use std::time::Duration;
+
+use super::tally::ElectionTally;
+use crate::base::Token;
+use crate::base::mutant::mutant;
+use crate::ledger::replication::op::RouteOpResult;
+use crate::ledger::replication::state::RouteChange;
+use crate::ledger::replication::{
+    Deposal, ElectionBasis, FailoverBackoff, GroupPhase, GroupProgress, GroupRow, RouteRejection,
+    group_lock_key,
+};
+
+/// Longest backoff between two replacements of a primary that cannot serve.
+const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
+
+impl RouteChange<'_> {
+    pub(crate) fn set_fault(
+        &mut self,
+        mut group: GroupRow,
+        fault: Option<&String>,
+        has_served: bool,
+    ) -> RouteOpResult {
+        group.primary_fault = fault.cloned();
+        if has_served {
+            group.backoff = None;
+        }
+        self.put_group(group);
+        Ok(self.done())
+    }
+
+    /// Delays the next replacement. A fault that all servers share would otherwise move the primary
+    /// role once per `failure_timeout`.
+    pub(crate) fn back_off(&self, group: &mut GroupRow) {
+        let delay = match group.backoff {
+            Some(last) if self.now < last.until + 2 * BACKOFF_MAX => 4 * last.delay,
+            _ => 3 * group.settings.failure_timeout,
+        };
+        let delay = delay.min(BACKOFF_MAX);
+        if !mutant!("failover-without-backoff") {
+            group.backoff = Some(FailoverBackoff { delay, until: self.now + delay });
+        }
+    }
+
+    /// Returns the last reports of the replicas that could report in an election now, other than
+    /// the primary.
+    fn survivors<'a>(
+        &'a self,
+        group: &'a GroupRow,
+        progress: &'a GroupProgress,
+    ) -> ElectionTally<'a> {
+        if group.phase == GroupPhase::Electing {
+            return ElectionTally::new(self.table(), group, progress);
+        }
+        ElectionTally::of_last_reports(self.table(), group, progress, |replica| {
+            !group.is_last_primary(&replica.node)
+                && self.in_contact_until(group, replica).is_some()
+                && self.table().can_report(group, &replica.node)
+        })
+    }
+
+    /// Deposes a primary that cannot serve, if that loses no more than the group's mode allows.
+    pub(crate) fn step_down(&mut self, mut group: GroupRow) -> RouteOpResult {
+        if !group.may_replace_primary(self.now) {
+            return Err(RouteRejection::Stale);
+        }
+        let progress = self.progress(group.id).clone();
+        if self.survivors(&group, &progress).count_regular().is_err()
+            && !mutant!("step-down-without-successor")
+        {
+            return Err(RouteRejection::NoSuccessor);
+        }
+        self.back_off(&mut group);
+        group.deposal = Some(Deposal::Fault);
+        self.depose(group)
+    }
+
+    /// Deposes the primary of `epoch` for an operator.
+    pub(crate) fn fail_over(
+        &mut self,
+        name: &str,
+        to: Option<&String>,
+        epoch: Token,
+    ) -> RouteOpResult {
+        let mut group = self.find_group(name)?;
+        if group.epoch().ok_or(RouteRejection::NoPrimary)? != epoch {
+            // A retry must not depose the successor.
+            return Ok(self.done());
+        }
+        if let Some(node) = to {
+            group.replica(node).ok_or(RouteRejection::NoReplica)?;
+            if group.is_last_primary(node) {
+                return Err(RouteRejection::IsPrimary);
+            }
+            if !self.table().is_eligible(node) && !self.is_forced {
+                return Err(RouteRejection::NotEligible);
+            }
+        }
+        let deposal = Some(Deposal::Requested(to.cloned()));
+        if group.deposal == deposal && !self.is_forced {
+            return Ok(self.done());
+        }
+        if matches!(group.phase, GroupPhase::Elected(_)) {
+            return Err(RouteRejection::NoPrimary);
+        }
+        group.deposal = deposal;
+        // Count as if the command were forced, to see whether `to` can win at all.
+        group.is_forced = true;
+        let progress = self.progress(group.id).clone();
+        let survivors = self.survivors(&group, &progress);
+        let winner = survivors.count_regular().ok().map(|(winner, _)| &winner.replica.node);
+        let can_win = winner.is_some_and(|winner| to.is_none_or(|node| node == winner));
+        if !self.is_forced {
+            if !can_win {
+                return Err(RouteRejection::NoSuccessor);
+            }
+            // Reports are not simultaneous, so a small difference between them means nothing.
+            let tolerance = 2 * group.settings.report_interval();
+            let is_behind = |node: &String| {
+                survivors.better_copy(node).is_some()
+                    && progress.lag(node, self.now) > Some(tolerance)
+            };
+            if to.is_some_and(is_behind) {
+                return Err(RouteRejection::BetterCopy);
+            }
+        } else if !can_win {
+            let chosen = to.map_or_else(|| survivors.best_copy(), |node| survivors.reporter(node));
+            let chosen = chosen.ok_or(RouteRejection::NoSuccessor)?;
+            group.basis = ElectionBasis::AcceptedLoss(chosen.replica.node.clone());
+        }
+        group.is_forced = self.is_forced;
+        self.depose(group)
+    }
+
+    fn depose(&mut self, group: GroupRow) -> RouteOpResult {
+        let id = group.id;
+        self.effects.revoked_locks.extend(group_lock_key(&group.name));
+        self.put_group(group);
+        self.evaluate_election(id);
+        Ok(self.done())
+    }
+
+    pub(crate) fn set_paused(&mut self, name: &str, is_paused: bool) -> RouteOpResult {
+        let group = self.find_group(name)?;
+        if group.is_paused != is_paused {
+            let id = group.id;
+            self.put_group(GroupRow { is_paused, ..group });
+            self.evaluate_election(id);
+        }
+        Ok(self.done())
+    }
+}

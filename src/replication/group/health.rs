@@ -1,0 +1,199 @@
+//! [`PrimaryHealth`]: detects a primary that holds its lease but cannot serve.
+//!
+//! The lease is renewed by a library thread, which keeps running when the host's disk hangs or its
+//! port is unreachable. So the primary is judged by its write path. A *fault* is a condition that
+//! has lasted for the group's `failure_timeout`. The primary records the fault in the ledger, which
+//! raises an alert, and the `switchover` module then gives up the role if it can.
+
+use std::fmt;
+
+use super::lag::{LagMeter, reached, reported};
+use crate::base::mutant::mutant;
+use crate::base::{LocalTime, Token};
+use crate::ledger::replication::{GroupReplica, GroupRow, PrimaryOp, ReplicaPosition};
+use crate::replication::calls::CallPacer;
+use crate::replication::context::{PollContext, truncate_note};
+
+/// Why a primary cannot serve.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum PrimaryFault {
+    Unhealthy(String),
+    StorageFailing,
+    WriteStuck,
+    NoPosition,
+    Unreachable,
+}
+
+impl PrimaryFault {
+    /// Returns false if a switchover can complete only by luck, or if the primary recovers.
+    pub(crate) fn allows_switchover(&self) -> bool {
+        matches!(self, PrimaryFault::Unhealthy(_) | PrimaryFault::StorageFailing)
+    }
+}
+
+impl fmt::Display for PrimaryFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            PrimaryFault::Unhealthy(reason) => write!(f, "its host is unhealthy: {reason}"),
+            PrimaryFault::StorageFailing => f.write_str("its writes fail in storage"),
+            PrimaryFault::WriteStuck => f.write_str("its writes do not finish"),
+            PrimaryFault::NoPosition => f.write_str("its position callback fails or hangs"),
+            PrimaryFault::Unreachable => f.write_str("its replicas cannot reach it"),
+        }
+    }
+}
+
+/// Writes that have failed in storage, with no successful write among them.
+#[derive(Clone, Copy, Debug)]
+struct StorageFailures {
+    first_at: LocalTime,
+    last_at: LocalTime,
+}
+
+#[derive(Debug)]
+pub(crate) struct PrimaryHealth {
+    epoch: Token,
+    pub(crate) pacer: CallPacer<()>,
+    pub(crate) fault: Option<PrimaryFault>,
+    /// Time of the promotion, or of the end of the last fault.
+    sound_since: LocalTime,
+    /// True if the primary served clients for a while before `fault`.
+    has_served: bool,
+    unhealthy_since: Option<LocalTime>,
+    /// The gate's count of storage failures at the last poll.
+    failure_count: u64,
+    failures: Option<StorageFailures>,
+}
+
+impl PrimaryHealth {
+    pub(crate) fn new(epoch: Token, lag: &LagMeter, now: LocalTime) -> PrimaryHealth {
+        PrimaryHealth {
+            epoch,
+            pacer: CallPacer::default(),
+            fault: None,
+            sound_since: now,
+            has_served: false,
+            unhealthy_since: None,
+            failure_count: lag.activity.storage_failures,
+            failures: None,
+        }
+    }
+
+    /// Updates the fault, here and in the ledger. `reading_since` is the time of the first
+    /// `position` call since the last successful one.
+    pub(crate) fn step(
+        &mut self,
+        group: &GroupRow,
+        lag: &LagMeter,
+        reading_since: Option<LocalTime>,
+        context: &mut PollContext<'_>,
+    ) {
+        let now = context.now;
+        self.observe(lag, context);
+        let fault = self.diagnose(group, lag, reading_since, context);
+        match (&self.fault, &fault) {
+            (None, Some(fault)) => {
+                tracing::error!(group = group.name, %fault, "the primary cannot serve");
+                // A request that hangs every server may recur, between periods of normal service.
+                let has_lasted = group
+                    .backoff
+                    .is_some_and(|backoff| now - self.sound_since >= 4 * backoff.delay);
+                self.has_served = has_lasted && lag.last_write_at > Some(self.sound_since);
+            }
+            (Some(_), None) => {
+                tracing::info!(group = group.name, "the primary can serve again");
+                self.sound_since = now;
+            }
+            _ => {}
+        }
+        self.fault = fault;
+        let fault = self.fault.as_ref().map(|fault| truncate_note(fault.to_string()));
+        if fault != group.primary_fault && context.can_call(&self.pacer) {
+            let op = PrimaryOp::SetFault { fault, has_served: self.has_served };
+            context.propose(&mut self.pacer, (), &group.name, self.epoch, op);
+        }
+    }
+
+    fn observe(&mut self, lag: &LagMeter, context: &PollContext<'_>) {
+        let now = context.now;
+        self.unhealthy_since = context.unhealthy.and(self.unhealthy_since.or(Some(now)));
+        self.failures.take_if(|failures| lag.last_write_at > Some(failures.first_at));
+        if self.failure_count != lag.activity.storage_failures {
+            self.failure_count = lag.activity.storage_failures;
+            let first_at = self.failures.map_or(now, |failures| failures.first_at);
+            self.failures = Some(StorageFailures { first_at, last_at: now });
+        }
+    }
+
+    fn diagnose(
+        &self,
+        group: &GroupRow,
+        lag: &LagMeter,
+        reading_since: Option<LocalTime>,
+        context: &PollContext<'_>,
+    ) -> Option<PrimaryFault> {
+        let timeout = group.settings.failure_timeout;
+        let has_lasted = |since: LocalTime| context.now - since >= timeout;
+        if let Some(reason) = context.unhealthy
+            && self.unhealthy_since.is_some_and(has_lasted)
+            && !mutant!("unhealthy-primary-stays")
+        {
+            return Some(PrimaryFault::Unhealthy(reason.to_owned()));
+        }
+        // One failed write on an idle server is not evidence that the next one would fail.
+        if self.failures.is_some_and(|failures| failures.last_at - failures.first_at >= timeout)
+            && !mutant!("storage-failures-ignored")
+        {
+            return Some(PrimaryFault::StorageFailing);
+        }
+        // A server that finishes other writes is serving, however long one transaction takes. A
+        // write that waits for replicas says nothing about the local storage.
+        if lag.activity.oldest_permit >= timeout
+            && lag.idle_for(context.now) >= timeout
+            && !lag.activity.is_waiting
+            && !mutant!("stuck-write-ignored")
+        {
+            return Some(PrimaryFault::WriteStuck);
+        }
+        if reading_since.is_some_and(has_lasted) && !mutant!("failing-primary-keeps-lease") {
+            return Some(PrimaryFault::NoPosition);
+        }
+        if is_unreachable(group, lag, context) && !mutant!("unreachable-primary-stays") {
+            return Some(PrimaryFault::Unreachable);
+        }
+        None
+    }
+}
+
+/// Returns whether too few replicas receive the log, and the primary is the likely cause.
+fn is_unreachable(group: &GroupRow, lag: &LagMeter, context: &PollContext<'_>) -> bool {
+    let needed = group.settings.min_in_sync as usize - 1;
+    let running = group.others().filter(|replica| replica.session.is_some());
+    let is_stalled = |replica: &&GroupReplica| {
+        lag.stalled_for(replica, context.now) >= group.settings.failure_timeout
+    };
+    let (mut stalled, connected): (Vec<_>, Vec<_>) = running.partition(is_stalled);
+    if connected.len() >= needed.max(1) {
+        return false;
+    }
+    // These replicas have their own reason not to advance.
+    stalled.retain(|replica| {
+        let position = context.progress(group, None).and_then(|p| p.position(&replica.node));
+        context.table.unhealthy(&replica.node).is_none()
+            && context.table.can_report(group, &replica.node)
+            && (replica.is_link_down || position != Some(ReplicaPosition::Resyncing))
+    });
+    let awaited = lag.activity.awaited.filter(|last| group.is_in_epoch(*last));
+    let blocks_writes =
+        needed > 0 && stalled.iter().any(|replica| reached(group, replica, context) < awaited);
+    // Any other replica that has never reached this epoch may be waiting for a snapshot.
+    let needs_only_the_log = |replica: &GroupReplica| {
+        let has_log = reported(group, replica, context).is_some();
+        reached(group, replica, context).is_some()
+            || replica.in_sync && replica.is_proven() && has_log
+    };
+    // One stalled replica is as likely to be at fault as its primary.
+    blocks_writes
+        || stalled.iter().any(|replica| replica.is_link_down)
+        || stalled.iter().filter(|replica| needs_only_the_log(replica)).count() >= 2
+}

@@ -1,0 +1,179 @@
+//! [`LagMeter`]: how far each replica is behind its primary.
+//!
+//! A replica's *lag* is the age of the oldest client write that it lacks. Hosts also write
+//! keep-alive records, which nobody would miss. So a sample of the primary's position counts only
+//! if a write has finished since the previous sample. A missing sample or report makes the lag of
+//! an `async` group look larger, never smaller.
+//!
+//! A replica is *stalled* while it lacks any record and does not advance.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::acks::WriteActivity;
+use super::sampler::PositionSample;
+use crate::base::LocalTime;
+use crate::base::mutant::mutant;
+use crate::ledger::replication::{
+    GroupReplica, GroupRow, LogPosition, PositionHistory, ReplicaPosition, ReplicationMode,
+};
+use crate::replication::command::CallId;
+use crate::replication::context::PollContext;
+
+/// Returns the position that a replica has reported since it last became unproven.
+pub(crate) fn reported(
+    group: &GroupRow,
+    replica: &GroupReplica,
+    context: &PollContext<'_>,
+) -> Option<LogPosition> {
+    let progress = context.progress(group, replica.unproven_rev)?;
+    progress.position(&replica.node).and_then(ReplicaPosition::log)
+}
+
+/// Returns the position that a replica has reached, as far as the primary knows.
+pub(crate) fn reached(
+    group: &GroupRow,
+    replica: &GroupReplica,
+    context: &PollContext<'_>,
+) -> Option<LogPosition> {
+    let position = match group.settings.mode {
+        ReplicationMode::Sync => context.writes.confirmed(&group.name, replica.session?),
+        ReplicationMode::Async => reported(group, replica, context),
+    };
+    position.filter(|position| group.is_in_epoch(*position))
+}
+
+/// The position at which a replica is stalled.
+#[derive(Clone, Copy, Debug)]
+struct ReplicaStall {
+    position: Option<LogPosition>,
+    since: LocalTime,
+}
+
+#[derive(Debug)]
+pub(crate) struct LagMeter {
+    promoted_at: LocalTime,
+    /// The activity at the last poll.
+    pub(crate) activity: WriteActivity,
+    /// When this primary last saw a write finish.
+    pub(crate) last_write_at: Option<LocalTime>,
+    /// True if the last `position` call has failed, so that every replica seems to lag.
+    pub(crate) is_position_failing: bool,
+    /// Positions that cover the writes up to each time.
+    history: PositionHistory<LocalTime>,
+    /// Set while a write may be missing from `history`. A sample after this call covers it.
+    uncovered_at: Option<CallId>,
+    /// The end of the primary's log.
+    end: Option<LogPosition>,
+    stalls: BTreeMap<String, ReplicaStall>,
+}
+
+impl LagMeter {
+    pub(crate) fn new(group: &GroupRow, context: &PollContext<'_>) -> LagMeter {
+        LagMeter {
+            promoted_at: context.now,
+            activity: context.writes.activity(&group.name),
+            last_write_at: None,
+            is_position_failing: false,
+            history: PositionHistory::default(),
+            // The log contains the writes of earlier primaries.
+            uncovered_at: Some(context.calls.last_call),
+            end: None,
+            stalls: BTreeMap::new(),
+        }
+    }
+
+    /// Records the writes since the last poll, and the primary's position if it has been read.
+    pub(crate) fn observe(
+        &mut self,
+        group: &GroupRow,
+        sample: Option<&PositionSample>,
+        context: &PollContext<'_>,
+    ) {
+        let activity = context.writes.activity(&group.name);
+        if std::mem::replace(&mut self.activity, activity).finished != activity.finished {
+            self.last_write_at = Some(context.now);
+            self.uncovered_at = Some(context.calls.last_call);
+        }
+        if let Some(sample) = sample
+            && let Some(end) = sample.position.log()
+        {
+            self.end = Some(end);
+            if self.uncovered_at.is_some() || mutant!("keep-alives-count-as-lag") {
+                let written = match activity.awaited {
+                    Some(last)
+                        if group.settings.mode == ReplicationMode::Sync
+                            && group.is_in_epoch(last) =>
+                    {
+                        last.min(end)
+                    }
+                    _ => end,
+                };
+                self.record(sample.issued_at, written);
+                self.uncovered_at.take_if(|call| sample.call > *call);
+            }
+        }
+        if let Some(written) = self.all_written() {
+            self.record(context.now, written);
+        }
+        self.update_stalls(group, context);
+    }
+
+    fn record(&mut self, at: LocalTime, written: LogPosition) {
+        let (last_at, last) = self.history.last().unwrap_or((at, written));
+        self.history.push(at.max(last_at), written.max(last));
+    }
+
+    fn update_stalls(&mut self, group: &GroupRow, context: &PollContext<'_>) {
+        let mut old = std::mem::take(&mut self.stalls);
+        for replica in group.others().filter(|replica| replica.session.is_some()) {
+            let position = reached(group, replica, context);
+            if position < self.end || replica.is_link_down {
+                let unchanged =
+                    old.remove(&replica.node).filter(|stall| stall.position == position);
+                let stall = unchanged.unwrap_or(ReplicaStall { position, since: context.now });
+                self.stalls.insert(replica.node.clone(), stall);
+            }
+        }
+    }
+
+    /// Discards the samples that cannot matter under `lag_limit`, to keep the others dense.
+    pub(crate) fn trim(&mut self, lag_limit: Duration, now: LocalTime) {
+        self.history.forget_older_than(2 * lag_limit, now);
+    }
+
+    /// Returns the end of the primary's log at the last sample.
+    pub(crate) fn end(&self) -> Option<LogPosition> {
+        self.end
+    }
+
+    /// Returns a position that covers the writes before the last sample.
+    pub(crate) fn written(&self) -> Option<LogPosition> {
+        self.history.last().map(|(_, position)| position)
+    }
+
+    /// Like [`LagMeter::written`], but `None` if a write has finished since.
+    pub(crate) fn all_written(&self) -> Option<LogPosition> {
+        if self.uncovered_at.is_none() { self.written() } else { None }
+    }
+
+    /// Returns a time at which a replica at `position` certainly lacked a write.
+    pub(crate) fn behind_since(&self, position: Option<LogPosition>) -> Option<LocalTime> {
+        self.history.behind_since(position)
+    }
+
+    /// Returns a time up to which a replica at `position` certainly has all writes of this primary.
+    pub(crate) fn caught_up_at(&self, position: Option<LogPosition>) -> LocalTime {
+        self.history.caught_up_at(position).unwrap_or(self.promoted_at)
+    }
+
+    /// Returns how long no write has finished.
+    pub(crate) fn idle_for(&self, now: LocalTime) -> Duration {
+        now - self.last_write_at.unwrap_or(self.promoted_at)
+    }
+
+    /// Returns how long a replica has been stalled, or has reported that its link is down.
+    pub(crate) fn stalled_for(&self, replica: &GroupReplica, now: LocalTime) -> Duration {
+        self.stalls.get(&replica.node).map_or(Duration::ZERO, |stall| now - stall.since)
+    }
+}

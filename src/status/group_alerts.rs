@@ -1,0 +1,157 @@
+//! The alert rules for replica groups and their hosts.
+
+use std::time::Duration;
+
+use super::NodeCallbackError;
+use super::alerts::{AlertLevel, Finding, command};
+use super::format::{count, escaped, format_duration, name_argument};
+use super::view::StatusView;
+use crate::replication::{GroupStatus, LossStatus, ProblemCode};
+
+/// How long the alert about an unbounded loss stays active. Nothing else could clear it, because
+/// the group is healthy again.
+const LOSS_ALERT_DURATION: Duration = Duration::from_secs(3_600);
+
+/// Ranks a group for a status that cannot list all groups. Only listed groups raise alerts.
+pub(super) fn urgency(group: &GroupStatus) -> AlertLevel {
+    let is_degraded = is_under_replicated(group) || !group.problems.is_empty();
+    if group.primary.is_none() || group.primary_fault.is_some() {
+        AlertLevel::Critical
+    } else if is_degraded || recent_loss(group).is_some() {
+        AlertLevel::Warning
+    } else if !group.unsafe_options.is_empty() {
+        AlertLevel::Info
+    } else {
+        AlertLevel::Ok
+    }
+}
+
+fn recent_loss(group: &GroupStatus) -> Option<&LossStatus> {
+    group.last_loss.as_ref().filter(|loss| loss.age < LOSS_ALERT_DURATION)
+}
+
+fn is_under_replicated(group: &GroupStatus) -> bool {
+    group.in_sync_count() < group.settings.size as usize
+}
+
+fn group_finding(status: &StatusView, group: &GroupStatus, title: String, effect: &str) -> Finding {
+    let details = match group.problem_summary() {
+        None => String::new(),
+        Some(problems) => format!(" Status: {problems}."),
+    };
+    Finding {
+        node: None,
+        subject: Some(group.name.clone()),
+        title,
+        text: format!("{effect}{details}"),
+        fix: command(status, &format!("group status {}", name_argument(&group.name))),
+    }
+}
+
+pub(super) fn no_primary(status: &StatusView) -> Vec<Finding> {
+    let finding = |group: &GroupStatus| {
+        let title = format!("Group {} has no primary", escaped(&group.name));
+        group_finding(status, group, title, "The group rejects writes.")
+    };
+    status.known_groups().filter(|group| group.primary.is_none()).map(finding).collect()
+}
+
+pub(super) fn below_min_in_sync(status: &StatusView) -> Vec<Finding> {
+    let finding = |group: &GroupStatus| {
+        let running = group.replicas.iter().filter(|r| r.alive && r.in_sync).count();
+        let title = format!("Group {} cannot acknowledge writes", escaped(&group.name));
+        let consequence = format!(
+            "Writes wait until {} replicas are running and in sync; currently {running}.",
+            group.settings.min_in_sync
+        );
+        (running < group.settings.min_in_sync as usize)
+            .then(|| group_finding(status, group, title, &consequence))
+    };
+    status.known_groups().filter(|group| group.primary.is_some()).filter_map(finding).collect()
+}
+
+pub(super) fn under_replicated(status: &StatusView) -> Vec<Finding> {
+    let finding = |group: &GroupStatus| {
+        let current = group.in_sync_count();
+        let title = format!("Group {} is under-replicated", escaped(&group.name));
+        let consequence = format!(
+            "In sync: {current} of {}. If the primary fails, an automatic failover may not be \
+             possible.",
+            count(group.settings.size.into(), "replica"),
+        );
+        is_under_replicated(group).then(|| group_finding(status, group, title, &consequence))
+    };
+    status.known_groups().filter(|group| group.primary.is_some()).filter_map(finding).collect()
+}
+
+pub(super) fn callback_failing(status: &StatusView) -> Vec<Finding> {
+    let failing = status.callback_errors.iter().flatten().filter(|row| row.error.is_failing);
+    let finding = |NodeCallbackError { node, error }: &NodeCallbackError| {
+        let group = match &error.group {
+            None => String::new(),
+            Some(group) => format!(" for group {}", escaped(group)),
+        };
+        Finding {
+            node: Some(node.clone()),
+            subject: error.group.clone(),
+            title: format!("The {} callback of {} is failing", error.callback, escaped(node)),
+            text: format!("Last error{group}: {}", error.message),
+            fix: command(status, "exec 'SHOW CALLBACK_ERRORS'"),
+        }
+    };
+    failing.map(finding).collect()
+}
+
+pub(super) fn primary_failing(status: &StatusView) -> Vec<Finding> {
+    let finding = |group: &GroupStatus| {
+        let title = format!("The primary of group {} cannot serve", escaped(&group.name));
+        let effect = "It holds the lease, and has not been replaced.";
+        Finding { node: group.primary.clone(), ..group_finding(status, group, title, effect) }
+    };
+    let with_primary = status.known_groups().filter(|group| group.primary.is_some());
+    with_primary.filter(|group| group.primary_fault.is_some()).map(finding).collect()
+}
+
+pub(super) fn unbounded_loss(status: &StatusView) -> Vec<Finding> {
+    let finding = |group: &GroupStatus| {
+        let loss = recent_loss(group)?;
+        Some(Finding {
+            node: None,
+            subject: Some(group.name.clone()),
+            title: format!("Group {} may have lost acknowledged writes", escaped(&group.name)),
+            text: format!(
+                "A failover {} ago had no bound on its loss: {}. Check the data.",
+                format_duration(loss.age),
+                loss.reason,
+            ),
+            fix: command(status, "events"),
+        })
+    };
+    status.known_groups().filter_map(finding).collect()
+}
+
+pub(super) fn replica_degraded(status: &StatusView) -> Vec<Finding> {
+    let finding = |group: &GroupStatus| {
+        // Such a group already has an alert that lists all its problems.
+        if group.primary.is_none() || is_under_replicated(group) {
+            return None;
+        }
+        let title = format!("Group {} has a degraded replica", escaped(&group.name));
+        let effect = "A replica is unhealthy, cannot reach the primary or is lagging.";
+        let is_reported = group.replicas.iter().any(|r| r.unhealthy.is_some() || r.link_down);
+        let is_lagging = group.problems.iter().any(|p| p.code == ProblemCode::ReplicaLagging);
+        (is_reported || is_lagging).then(|| group_finding(status, group, title, effect))
+    };
+    status.known_groups().filter_map(finding).collect()
+}
+
+pub(super) fn paused(status: &StatusView) -> Vec<Finding> {
+    let finding = |group: &GroupStatus| Finding {
+        node: None,
+        subject: Some(group.name.clone()),
+        title: format!("Group {} is paused", escaped(&group.name)),
+        text: "A primary or replica that fails is not replaced automatically.".to_owned(),
+        fix: command(status, &format!("group resume {}", name_argument(&group.name))),
+    };
+    status.known_groups().filter(|group| group.paused).map(finding).collect()
+}
