@@ -47,6 +47,8 @@ constexpr Setting kSettings[] = {
      "join a sharded cluster, in which Tenure assigns groups and migrates slots"},
     {"advertise-address", "", "", false,
      "HOST:PORT advertised to clients and other servers; defaults to bind and port"},
+    {"priority", "100", "0..4294967295", false,
+     "in a group, the highest priority wins among equal candidates; 0 is never elected"},
     {"replica-options", "{}", "", false, "options of Tenure's replica, as a JSON object"},
     {"shards-wait-ms", "3000", "0..600000", true,
      "maximum time a request waits during a failover, a switchover or a cutover"},
@@ -127,7 +129,7 @@ bool Config::parse(int argc, char** argv, std::string& error) {
     values_[name.substr(2)] = argv[i + 1];
   }
   const bool in_group = flag("shards") || !text("replica-group").empty();
-  // Groups are durable by default, which requires synced writes.
+  // The default persistence of a sync group is fsync, which requires synced writes.
   if (values_["sync-writes"].empty()) values_["sync-writes"] = in_group ? "yes" : "no";
   // A write must outlast the lag limit, after which Tenure stops waiting for a failed replica.
   std::string& ack_timeout = values_["replica-ack-timeout-ms"];

@@ -29,6 +29,8 @@ class Group {
   virtual Admission enter_all() = 0;
   // Passes a replica's acknowledgement to Tenure.
   virtual void confirmed(uint64_t replica_id, LogPosition position) = 0;
+  // Tells Tenure whether this replica can reach its primary.
+  virtual tenure::Result<void> report_link(bool is_up) = 0;
 
   // Returns whether a read of a slot may be served. Check before and after the read: the result is
   // valid if `stamp` is unchanged. With `from_replica`, a replica may serve it.

@@ -110,10 +110,22 @@ void Replica::run() {
     server_.feeders().join();
     server_.storage().settle();
     Link link = Link::connect(connected_.host, connected_.port, kReplyTimeoutMs, wakeup_);
-    if (link.open() && request_sync(link)) tail(link, target);
+    if (!link.open()) {
+      report_link(false);
+    } else if (request_sync(link)) {
+      tail(link, target);
+    }
     link_up_.store(false);
     if (current(target)) pause(kReconnectMs);
   }
+}
+
+void Replica::report_link(bool is_up) {
+  Group* const group = server_.group();
+  // The lock keeps a report about the previous primary from arriving after follow() has returned.
+  std::lock_guard<std::mutex> guard(mutex_);
+  // The report fails only if the server is leaving the group.
+  if (group != nullptr && connected_ == source_) static_cast<void>(group->report_link(is_up));
 }
 
 bool Replica::send_ack(Link& link) {
@@ -160,7 +172,10 @@ void Replica::tail(Link& link, uint64_t target) {
     const int timeout_ms = pending.empty() ? kReplyTimeoutMs : std::max(0, remaining_ms());
     const Link::Received received = link.receive(frame, timeout_ms, wakeup_);
     if (received != Link::Received::kFrame) {
-      if (received == Link::Received::kBroken || pending.empty()) return;
+      if (received == Link::Received::kBroken || pending.empty()) {
+        report_link(false);
+        return;
+      }
     } else if (frame.size() == 4 && frame[0] == "batch") {
       pending.emplace_back(Clock::now(), std::move(frame));
     } else if (frame.empty() || !handle_frame(link, frame)) {
@@ -184,6 +199,7 @@ bool Replica::handle_frame(Link& link, const Args& frame) {
     ack_pending_ = true;  // writes may be waiting for what this replica already has
     rejection_.clear();
     link_up_.store(true);
+    report_link(true);
     return true;
   }
   if (kind == "ping" && frame.size() == 2) {
@@ -199,6 +215,7 @@ bool Replica::handle_frame(Link& link, const Args& frame) {
   message = "the primary rejected replication:" + message.substr(0, 200);
   if (message != rejection_) log_line(LogLevel::kWarning, message);
   rejection_ = message;
+  report_link(false);
   return false;
 }
 
@@ -246,6 +263,7 @@ bool Replica::install_snapshot(Link& link, const Args& frame) {
   std::string reason = "the transfer was interrupted";
   const uint64_t min_epoch = is_elected ? connected_.epoch : local.epoch;
   resyncing_.store(true);
+  report_link(true);
   const bool ok = !error && receive_files(link, incoming) &&
                   server_.storage().replace(incoming, min_epoch, reason);
   resyncing_.store(false);

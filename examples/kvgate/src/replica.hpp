@@ -69,6 +69,9 @@ class Replica {
   void run();
   // Applies the primary's frames until the connection breaks or the target changes.
   void tail(Link& link, uint64_t target);
+  // Tells the group, if any, whether the primary responds. A failure of this server's own storage
+  // is not reported as a broken link, because that would count against the primary.
+  void report_link(bool is_up);
   bool request_sync(Link& link);
   // Syncs the applied batches to disk and acknowledges them to the primary.
   bool send_ack(Link& link);

@@ -7,6 +7,7 @@ namespace kvgate {
 bool ReplicaGroup::open(const std::string& address, std::string& error) {
   tenure::ReplicaOptions options;
   options.address = address_ = address;
+  options.priority = static_cast<uint32_t>(server_.config().number("priority"));
   const std::map<std::string, uint64_t*> numbers = {
       {"callback_timeout_ms", &options.callback_timeout_ms},
       {"unreachable_ms", &options.unreachable_ms}};
@@ -25,6 +26,8 @@ tenure::Result<void> ReplicaGroup::close() {
 void ReplicaGroup::confirmed(uint64_t replica_id, LogPosition position) {
   replica_->confirmed(replica_id, position);
 }
+
+tenure::Result<void> ReplicaGroup::report_link(bool is_up) { return replica_->report_link(is_up); }
 
 bool ReplicaGroup::may_read(int, bool from_replica, uint64_t& stamp) {
   if (replica_->gate().check(&stamp)) return true;

@@ -20,6 +20,7 @@ class ReplicaGroup final : public Group {
   Admission enter(int) override { return enter_all(); }
   Admission enter_all() override { return Admission(replica_->gate().enter()); }
   void confirmed(uint64_t replica_id, LogPosition position) override;
+  tenure::Result<void> report_link(bool is_up) override;
   bool may_read(int slot, bool from_replica, uint64_t& stamp) override;
   bool is_primary() override { return replica_->gate().check(); }
   std::optional<std::string> redirect(int slot) override;

@@ -189,9 +189,10 @@ bool Server::listen(std::string& error) {
 
 void Server::stop() {
   // Leave the group first. A primary switches over, so its replicas must still be served.
+  // Tenure then detaches the server and reads its final position from the database.
   std::string error;
   if (group_ && !succeeded(group_->close(), error))
-    log_line(LogLevel::kWarning, "cannot leave the group: " + error);
+    log_line(LogLevel::kError, "cannot leave the group cleanly: " + error);
   routing_changes_.reset();
   // Cancel all waits for replicas, so that the event loops can stop.
   feeders_.retire();

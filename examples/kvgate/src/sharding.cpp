@@ -38,6 +38,7 @@ std::vector<SlotRange> slots_of(const tenure::Routing& routing, size_t group) {
 bool Sharding::open(const std::string& address, std::string& error) {
   tenure::ShardOptions options;
   options.address = address;
+  options.priority = static_cast<uint32_t>(server_.config().number("priority"));
   const std::map<std::string, uint64_t*> numbers = {
       {"callback_timeout_ms", &options.callback_timeout_ms},
       {"unreachable_ms", &options.unreachable_ms},
@@ -77,6 +78,10 @@ tenure::Result<tenure::CopyPermit> Sharding::enter_copy(uint64_t migration, uint
 
 void Sharding::confirmed(uint64_t replica_id, LogPosition position) {
   shards_->confirmed(server_.failover()->group(), replica_id, position);
+}
+
+tenure::Result<void> Sharding::report_link(bool is_up) {
+  return shards_->report_link(server_.failover()->group(), is_up);
 }
 
 // -- Routing --------------------------------------------------------------------------------------

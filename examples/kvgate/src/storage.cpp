@@ -201,7 +201,7 @@ WriteOutcome PermittedWrites::write(rocksdb::WriteBatch* batch) {
   }
   const rocksdb::Status status = storage_.write(batch, turn, outcome.epoch, class_);
   if (status.ok()) return outcome;
-  if (status.IsIOError()) admission_.storage_failed();
+  admission_.storage_failed();
   return failed(status);
 }
 

@@ -372,6 +372,18 @@ def test_primary_with_a_failed_disk_steps_down(deployment: Deployment, tmp_path:
     wait_until(lambda: "Input/output error" in str(deployment.replica(primary.name)["errors"]))
 
 
+def test_replica_reports_its_priority_and_an_unreachable_primary(deployment: Deployment) -> None:
+    deployment.register(
+        deployment.server("a", replica_group=GROUP, advertise_address="127.0.0.1:1"),
+        deployment.server("b", replica_group=GROUP, priority="0"),
+    )
+    deployment.operator.groups.create(
+        GROUP, ["a", "b"], primary="a", mode="async", **GROUP_SETTINGS
+    )
+    assert [deployment.replica(name)["priority"] for name in "ab"] == [100, 0]
+    wait_until(lambda: deployment.replica("b")["link_down"])
+
+
 # -- Existing data ---------------------------------------------------------------------------------
 
 
