@@ -49,7 +49,7 @@ class Store:
     def join(self, node: tenure.Node, address: str) -> None:
         """Lets Tenure call ``position``, ``follow`` and ``promote``."""
         self.replica = node.replica("g1", self, address=address)
-        self.confirmed = self.replica.confirmed
+        self.confirmed, self.report_link = self.replica.confirmed, self.replica.report_link
         self.replica.start()
 
     def position(self, group: str) -> Position | NoPosition:
@@ -66,9 +66,8 @@ class Store:
 
     def promote(self, group: str, epoch: int) -> None:
         """Becomes the primary, and starts the epoch with an empty record."""
-        with self.lock:
-            self.role = epoch
-            self.append(epoch, [(None, None)])
+        self.role = epoch
+        self.append(epoch, [(None, None)])
 
     def query(self, sql: str, *parameters: object) -> list[Any]:
         """Returns the rows of a statement."""
@@ -77,11 +76,10 @@ class Store:
 
     def append(self, epoch: int, pairs: list[Any]) -> int:
         """Persists keys and values on the primary. Returns the offset of the end of the log."""
-        records = [(epoch, key, value) for key, value in pairs]
         with self.lock, self.db:
             if self.role != epoch:
                 raise OSError(f"not the primary of epoch {epoch}")
-            self.db.executemany("INSERT INTO log VALUES (NULL, ?, ?, ?)", records)
+            self.db.executemany("INSERT INTO log VALUES (NULL,?,?,?)", [(epoch, *p) for p in pairs])
             self.lock.notify_all()
             return int(self.query("SELECT max(n) FROM log")[0][0])
 
@@ -93,21 +91,23 @@ class Store:
                 keep, records = call(primary.address, "pull", primary.replica_id, epoch, *end)
                 with self.lock, self.db:
                     if self.role is primary:
+                        self.report_link(True)
                         self.db.execute("DELETE FROM log WHERE n > ?", (keep,))
                         self.db.executemany("INSERT INTO log VALUES (?, ?, ?, ?)", records)
             except (OSError, ValueError):
+                # If the primary has just changed, the next pull corrects this report.
+                self.report_link(False)
                 time.sleep(0.1)
 
-    def on_pull(self, replica_id: int, epoch: int, last_epoch: int, offset: int) -> Any:
+    def on_pull(self, replica_id: int, epoch: int, end_epoch: int, offset: int) -> Any:
         """Returns how many of its records a replica may keep, and the records that follow."""
         with self.lock:
             if self.role != epoch:
                 raise OSError(f"not the primary of epoch {epoch}")
             # Logs that have a record with the same epoch and offset are equal up to that record.
-            same = "SELECT n FROM log WHERE n = ? AND epoch = ?"
-            if offset and not self.query(same, offset, last_epoch):
+            if offset and self.query("SELECT epoch FROM log WHERE n = ?", offset) != [(end_epoch,)]:
                 return offset - 1, []
-            self.confirmed(replica_id, Position(last_epoch, offset))
+            self.confirmed(replica_id, Position(end_epoch, offset))
             tail = "SELECT * FROM log WHERE n > ? ORDER BY n LIMIT 1000"
             self.lock.wait_for(lambda: self.query(tail, offset), timeout=1)
             return offset, self.query(tail, offset) if self.role == epoch else []
@@ -115,12 +115,16 @@ class Store:
     def on_set(self, key: str, value: str) -> None:
         """Writes a key. In ``sync`` mode, ``finish_at`` waits for the in-sync replicas."""
         with self.replica.write() as permit:
-            permit.finish_at(self.append(permit.epoch, [(key, value)]))
+            try:
+                permit.finish_at(self.append(permit.epoch, [(key, value)]))
+            except sqlite3.Error:
+                # The block then raises UncertainError, so the write is not acknowledged.
+                permit.storage_failed()
 
     def on_get(self, key: str) -> Any:
         """Reads a key from the local log, which may be stale on a replica."""
-        rows = self.query("SELECT value FROM log WHERE key = ? ORDER BY n DESC LIMIT 1", key)
-        return rows[0][0] if rows else None
+        # SQLite takes `value` from the row that has the maximum, or returns NULL if there is none.
+        return self.query("SELECT value, max(n) FROM log WHERE key = ?", key)[0][0]
 
     def serve(self, client: socket.socket) -> None:
         """Handles one connection."""

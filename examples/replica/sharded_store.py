@@ -6,6 +6,7 @@ value deletes its key. A copy replays the source's log, filtered by shard.
 
 import dataclasses
 import functools
+import sqlite3
 import sys
 import threading
 import time
@@ -16,7 +17,8 @@ from replicated_store import Store, call, main
 
 import tenure
 from tenure.errors import AgainError
-from tenure.shards import CopyOutcome, CopyProgress, ShardCopy, key_slot
+from tenure.replica import GroupPermit, Upstream
+from tenure.shards import CopyOutcome, CopyPermit, CopyProgress, ShardCopy, key_slot
 
 
 def is_in(key: str | None, shards: Sequence[range]) -> bool:
@@ -43,15 +45,28 @@ class ShardedStore(Store):
         self.shards = node.shards(self, address=address)
         self.shards.start()
 
+    def follow(self, group: str, primary: Upstream | None, epoch: int) -> None:
+        """Replicates ``group`` from ``primary``, or detaches."""
+        self.report_link = functools.partial(self.shards.report_link, group)
+        super().follow(group, primary, epoch)
+
     def promote(self, group: str, epoch: int) -> None:
         """Becomes the primary of ``group``."""
         self.confirmed = functools.partial(self.shards.confirmed, group)
         super().promote(group, epoch)
 
+    def commit(self, permit: GroupPermit | CopyPermit, pairs: list[Any]) -> None:
+        """Persists keys and values, and waits until the write may be acknowledged."""
+        try:
+            permit.finish_at(self.append(permit.epoch, pairs))
+        except sqlite3.Error:
+            permit.storage_failed()
+            raise
+
     def on_set(self, key: str, value: str) -> None:
         """Writes a key if this node is the primary of its shard."""
         with self.shards.enter(key_slot(key)) as permit:
-            permit.finish_at(self.append(permit.epoch, [(key, value)]))
+            self.commit(permit, [(key, value)])
 
     def on_get(self, key: str) -> Any:
         """Reads a key if this node is the primary of its shard throughout the read."""
@@ -96,7 +111,7 @@ class ShardedStore(Store):
                 raise OSError("the batch is obsolete")
             self.last_batches[migration] = epoch, sent
             deletions = self.deletions([range(*part) for part in reset]) if reset else []
-            permit.finish_at(self.append(permit.epoch, deletions + pairs))
+            self.commit(permit, deletions + pairs)
 
     def copy_poll(self, copy: ShardCopy) -> CopyProgress:
         """Returns the progress. The first batch contains all existing data."""
@@ -121,7 +136,7 @@ class ShardedStore(Store):
     def drop_shards(self, group: str, shards: tuple[range, ...]) -> None:
         """Deletes shards through the log, so that the replicas delete them too."""
         with self.shards.enter_group(group) as permit:
-            permit.finish_at(self.append(permit.epoch, self.deletions(shards)))
+            self.commit(permit, self.deletions(shards))
 
     def drop_group(self, group: str) -> None:
         """Deletes the log."""

@@ -42,19 +42,19 @@ class IncompleteCopy(ShardedStore):
 class DivergedLog(Store):
     """Compares only offsets when a replica connects."""
 
-    def on_pull(self, replica_id, epoch, last_epoch, offset):
+    def on_pull(self, replica_id, epoch, end_epoch, offset):
         own = self.query("SELECT epoch FROM log WHERE n = ?", offset)
-        return super().on_pull(replica_id, epoch, own[0][0] if own else last_epoch, offset)
+        return super().on_pull(replica_id, epoch, own[0][0] if own else end_epoch, offset)
 
 
 class NotDetached(Store):
     """Serves its log to any replica from the start, until it is given a role."""
 
-    def on_pull(self, replica_id, epoch, last_epoch, offset):
+    def on_pull(self, replica_id, epoch, end_epoch, offset):
         with self.lock:
             if not hasattr(self, "has_role"):
                 self.role = epoch
-        return super().on_pull(replica_id, epoch, last_epoch, offset)
+        return super().on_pull(replica_id, epoch, end_epoch, offset)
 
     def follow(self, group, primary, epoch):
         self.has_role = True
