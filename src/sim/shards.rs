@@ -22,15 +22,21 @@
 //! | [`writers`] | clients that write through the routing table and gates |
 //! | [`checks`] | invariants checked after every event |
 //! | [`faults`] | random faults and operator commands, and healing |
+//! | [`liveness`] | random permanent faults, and the check that the group still serves |
 //! | [`scenario`] | helpers for the scenarios with one group |
 //! | [`rules`] | scenarios for each rule that makes failover safe |
+//! | [`elections`] | scenarios for each rule that ends an election |
+//! | [`failing`] | scenarios with a primary that runs but cannot serve |
 //! | [`races`] | scenarios in which a migration races with another operation |
 
 mod checks;
 mod cluster;
 mod copies;
+mod elections;
+mod failing;
 mod faults;
 mod host;
+mod liveness;
 mod process;
 mod races;
 mod rules;

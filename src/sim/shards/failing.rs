@@ -1,0 +1,261 @@
+//! Scenarios with a primary that renews its lease but cannot serve, and the commands for such a
+//! group. All use the default timeouts.
+
+use super::host::{CallbackFault, StorageFault};
+use super::liveness::PermanentFault;
+use super::scenario::{BOUNDED, FOREVER, SECOND, UNBOUNDED, one_group};
+use crate::ledger::replication::ReplicationMode::{Async, Sync};
+use crate::ledger::replication::{
+    ElectionBlocker, PrimaryOp, RouteCommand, RouteOp, RouteOutcome, RouteRejection, group_lock_key,
+};
+use crate::ledger::{ComponentOutcome, HistoryKind, Outcome, RequiredLock};
+
+#[test]
+fn primary_that_cannot_serve_is_replaced_after_the_failure_timeout() {
+    use PermanentFault::*;
+    for mode in [Sync, Async] {
+        for (fault, switches_over) in [
+            (HungDisk, false),
+            (FullDisk, true),
+            (Unhealthy, true),
+            (Unreachable, false),
+            (NoPosition, false),
+        ] {
+            let mut c = one_group(3, mode);
+            c.host_params.writes_keep_alives = true;
+            c.start_writers(100_000);
+            c.apply_fault(0, fault);
+            c.assert_stable(9 * SECOND);
+            assert_eq!(c.group().in_sync(), 3, "{mode:?} {fault:?}");
+            c.run_until("a successor", 5 * SECOND, |c| c.primary_of("g1") > Some(0));
+            let is_switchover = matches!(c.checks.events[..], [HistoryKind::HandedOver { .. }]);
+            assert_eq!(is_switchover, switches_over, "{mode:?} {fault:?}");
+            assert!(c.checks.lost_count == 0 || mode == Async && !switches_over);
+            c.heal();
+            c.await_convergence();
+        }
+    }
+}
+
+#[test]
+fn slow_or_briefly_failing_primary_keeps_its_role() {
+    for mode in [Sync, Async] {
+        let mut c = one_group(3, mode);
+        // A command that blocks the whole server.
+        c.machines[0].callback_faults.insert("position", CallbackFault::Slow(7 * SECOND));
+        let acks = c.checks.ack_count;
+        c.write_to(0, 1);
+        c.execute_write(c.pid(0).unwrap(), "g1".into(), Some(0), 7 * SECOND);
+        c.run_for(SECOND);
+        c.heal();
+        c.run_for(7 * SECOND);
+        assert_eq!(c.checks.ack_count, acks + 2);
+
+        c.machines[0].storage_fault = Some(StorageFault::Full);
+        c.write_to(0, 5);
+        c.heal();
+        c.run_for(15 * SECOND);
+
+        // A long transaction among short ones.
+        c.execute_write(c.pid(0).unwrap(), "g1".into(), Some(0), 15 * SECOND);
+        c.start_writers(500_000);
+        c.run_for(20 * SECOND);
+        assert_eq!(c.checks.events, []);
+    }
+}
+
+#[test]
+fn keep_alive_records_cause_no_lag() {
+    for mode in [Sync, Async] {
+        let mut c = one_group(3, mode);
+        c.host_params.writes_keep_alives = true;
+        c.cut_replication(2);
+        c.assert_stable(15 * SECOND);
+        assert_eq!(c.group().in_sync(), 3);
+        c.write_to(0, 1);
+        c.run_until("the exclusion", 6 * SECOND, |c| c.group().in_sync() == 2);
+    }
+}
+
+#[test]
+fn sync_primary_that_nobody_confirms_expels_only_if_it_can_serve_alone() {
+    for (size, in_sync, primary) in [(2, 1, 0), (3, 3, 1)] {
+        let mut c = one_group(size, Sync);
+        c.cut_replication(0);
+        c.start_writers(100_000);
+        c.run_for(9 * SECOND);
+        assert_eq!(c.group().in_sync(), in_sync);
+        let acks = c.checks.ack_count;
+        c.run_for(7 * SECOND);
+        assert!(c.checks.ack_count > acks);
+        assert_eq!(c.primary_of("g1"), Some(primary));
+    }
+}
+
+#[test]
+fn unreachable_async_primary_keeps_the_replicas_that_lack_its_last_writes() {
+    let mut c = one_group(3, Async);
+    c.cut_replication(0);
+    c.write_to(0, 5);
+    assert_eq!(c.await_promotion(), 1);
+    assert_eq!((c.checks.lost_count, &c.checks.events[..]), (5, &[BOUNDED][..]));
+}
+
+#[test]
+fn write_beyond_the_loss_bound_is_acknowledged_only_after_the_exclusion() {
+    for has_ledger in [false, true] {
+        let mut c = one_group(2, Async);
+        c.cut_replication(1);
+        c.write_to(0, 1);
+        c.assert_stable(20 * SECOND);
+        if !has_ledger {
+            c.machines[0].ledger_partition_until_us = FOREVER;
+        }
+        let acks = c.checks.ack_count;
+        c.write_to(0, 1);
+        c.run_for(5 * SECOND);
+        assert_eq!(c.checks.ack_count > acks, has_ledger);
+        assert_eq!(c.primary_of("g1") == Some(0), has_ledger);
+    }
+}
+
+#[test]
+fn link_reports_reveal_an_unreachable_primary_of_an_idle_pair() {
+    for mode in [Sync, Async] {
+        let mut c = one_group(2, mode);
+        c.host_params.reports_link = true;
+        c.cut_replication(0);
+        assert_eq!(c.await_promotion(), 1);
+        c.assert_recovers_without_loss();
+    }
+}
+
+#[test]
+fn primary_without_a_successor_is_kept_until_an_operator_accepts_the_loss() {
+    let mut c = one_group(3, Async);
+    c.set_priority(2, 0);
+    c.make_stale(1);
+    c.machines[0].is_unhealthy = true;
+    c.assert_stable(30 * SECOND);
+    assert!(c.group().primary_fault.is_some() && c.primary_of("g1") == Some(0));
+    // A primary with an outdated table might still try to step down.
+    let lock =
+        RequiredLock { key: group_lock_key("g1").unwrap(), token: c.group().epoch().unwrap() };
+    let session = c.group().replicas[0].session.unwrap();
+    assert_eq!(
+        c.apply_route_op(session, RouteOp::Primary { lock, step: PrimaryOp::StepDown }),
+        Outcome::Component(ComponentOutcome::Routes(RouteOutcome::Rejected(
+            RouteRejection::NoSuccessor
+        )))
+    );
+    assert_eq!(c.fail_over(None, false), Err(RouteRejection::NoSuccessor));
+    assert_eq!(c.fail_over(Some("n3"), false), Err(RouteRejection::NotEligible));
+    c.fail_over(Some("n2"), true).unwrap();
+    assert_eq!(c.await_promotion(), 1);
+    assert_eq!(c.checks.events, [UNBOUNDED]);
+}
+
+#[test]
+fn failing_primary_resumes_if_its_successor_dies() {
+    let mut c = one_group(2, Async);
+    c.machines[0].is_unhealthy = true;
+    c.run_until("the handover", 11 * SECOND, |c| c.group().serving().is_none());
+    c.kill(1);
+    assert_eq!(c.await_promotion(), 0);
+}
+
+#[test]
+fn fault_that_all_servers_share_causes_few_failovers() {
+    let mut c = one_group(3, Async);
+    c.host_params.write_us = FOREVER;
+    c.start_writers(SECOND);
+    c.run_for(300 * SECOND);
+    assert_eq!(c.checks.events.len(), 3);
+}
+
+#[test]
+fn backoff_ends_once_a_failover_has_helped() {
+    let mut c = one_group(2, Sync);
+    c.start_writers(SECOND);
+    for (failing, served_us) in [(0, 120 * SECOND), (1, 25 * SECOND), (0, 0)] {
+        c.machines[failing].is_unhealthy = true;
+        assert_ne!(c.await_promotion(), failing);
+        c.heal();
+        c.run_for(served_us);
+    }
+}
+
+#[test]
+fn failover_waits_for_the_gate_of_a_primary_that_does_not_cooperate() {
+    for mode in [Sync, Async] {
+        let mut c = one_group(3, mode);
+        let epoch = c.group().epoch().unwrap();
+        c.machines[0].ledger_partition_until_us = FOREVER;
+        assert_eq!(c.fail_over(Some("n1"), false), Err(RouteRejection::IsPrimary));
+        c.fail_over(Some("n3"), false).unwrap();
+        assert_eq!(c.await_promotion(), 2);
+        c.execute(RouteCommand::Failover { group: "g1".into(), to: None, epoch }).unwrap();
+        c.assert_stable(3 * SECOND);
+        c.fail_over(None, false).unwrap();
+        assert_eq!(c.await_promotion(), 1);
+    }
+}
+
+#[test]
+fn paused_group_changes_its_primary_only_by_a_command() {
+    let mut c = one_group(3, Async);
+    c.execute(RouteCommand::Pause("g1".into())).unwrap();
+    c.machines[0].is_unhealthy = true;
+    c.assert_stable(15 * SECOND);
+    c.machines[0].is_unhealthy = false;
+    c.run_for(SECOND);
+
+    c.kill(0);
+    c.assert_blocked();
+    assert_eq!(c.blocker(), Some(ElectionBlocker::Paused));
+    c.start(0);
+    assert_eq!(c.await_promotion(), 0);
+
+    c.kill(0);
+    c.assert_blocked();
+    c.fail_over(None, false).unwrap();
+    assert_eq!(c.await_promotion(), 1);
+
+    c.kill(1);
+    c.assert_blocked();
+    c.execute(RouteCommand::Resume("g1".into())).unwrap();
+    assert_eq!(c.await_promotion(), 2);
+}
+
+#[test]
+fn evacuation_does_not_keep_handing_over_to_a_replica_that_cannot_be_promoted() {
+    let mut c = one_group(2, Async);
+    c.apply_fault(1, PermanentFault::NoPromotion);
+    c.execute(RouteCommand::Evacuate("n1".into())).unwrap();
+    c.run_for(2 * SECOND);
+    c.machines[1].callback_faults.clear();
+    c.assert_stable(50 * SECOND);
+    assert_eq!(c.await_promotion(), 1);
+}
+
+#[test]
+fn forced_failover_to_a_replica_that_fails_does_not_block_the_group() {
+    for fault in [PermanentFault::Dead, PermanentFault::NoPromotion, PermanentFault::HungDisk] {
+        let mut c = one_group(3, Async);
+        c.make_stale(2);
+        c.fail_over(Some("n3"), true).unwrap();
+        c.apply_fault(2, fault);
+        assert_eq!(c.await_promotion(), 1, "{fault:?}");
+    }
+}
+
+#[test]
+fn primary_that_no_replica_has_ever_reached_is_replaced() {
+    for mode in [Sync, Async] {
+        let mut c = one_group(3, mode);
+        c.apply_fault(1, PermanentFault::Unreachable);
+        c.fail_over(Some("n2"), false).unwrap();
+        assert_eq!(c.await_promotion(), 1);
+        assert_eq!(c.await_promotion(), 2);
+    }
+}

@@ -1,0 +1,200 @@
+//! The progress guarantee (I-41): if a running, eligible server provably has the data that the mode
+//! promises, writes resume without an operator, even if the other servers never return.
+//!
+//! The guarantee is restated here from the hosts' real disks, without the ledger's election code.
+
+use std::collections::BTreeMap;
+
+use super::cluster::Cluster;
+use super::host::{CallbackFault, StorageFault};
+use super::scenario::{FOREVER, SECOND, spec};
+use crate::base::Rng;
+use crate::ledger::replication::ReplicationMode::{Async, Sync};
+use crate::ledger::replication::{GroupReplica, GroupSpec, RouteCommand};
+use crate::replication::ShardOptions;
+use crate::sim::runs::seeds;
+
+/// The time within which writes must resume, for each faulty replica. It covers the failure
+/// timeout, a switchover that times out, the wait for a slow report, and a promotion that hangs.
+const RECOVERY_US: u64 = 40 * SECOND;
+
+/// A fault that lasts until the cluster is healed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PermanentFault {
+    Dead,
+    NoLedger,
+    HungDisk,
+    FullDisk,
+    Unhealthy,
+    /// Neither clients nor replicas can reach the server.
+    Unreachable,
+    NoPosition,
+    NoPromotion,
+}
+
+const FAULTS: [PermanentFault; 8] = [
+    PermanentFault::Dead,
+    PermanentFault::NoLedger,
+    PermanentFault::HungDisk,
+    PermanentFault::FullDisk,
+    PermanentFault::Unhealthy,
+    PermanentFault::Unreachable,
+    PermanentFault::NoPosition,
+    PermanentFault::NoPromotion,
+];
+
+/// The permanent fault of each machine that has one.
+type FaultyMachines = BTreeMap<usize, PermanentFault>;
+
+impl Cluster {
+    pub fn apply_fault(&mut self, machine: usize, fault: PermanentFault) {
+        let host = &mut self.machines[machine];
+        match fault {
+            PermanentFault::Dead => self.kill(machine),
+            PermanentFault::NoLedger => host.ledger_partition_until_us = FOREVER,
+            PermanentFault::HungDisk => host.storage_fault = Some(StorageFault::Hung),
+            PermanentFault::FullDisk => host.storage_fault = Some(StorageFault::Full),
+            PermanentFault::Unhealthy => host.is_unhealthy = true,
+            PermanentFault::Unreachable => {
+                host.host_partition_until_us = FOREVER;
+                host.rejects_clients = true;
+            }
+            PermanentFault::NoPosition => {
+                _ = host.callback_faults.insert("position", CallbackFault::Fail)
+            }
+            PermanentFault::NoPromotion => {
+                _ = host.callback_faults.insert("promote", CallbackFault::FailAfterEffect)
+            }
+        }
+    }
+
+    /// Runs for one second. Repeats the faults, because the end of an earlier one may undo them.
+    fn run_with(&mut self, faulty: &FaultyMachines) {
+        for _ in 0..10 {
+            for machine in 0..self.machines.len() {
+                match faulty.get(&machine) {
+                    Some(fault) => self.apply_fault(machine, *fault),
+                    None if !self.machines[machine].is_clone => self.start(machine),
+                    None => {}
+                }
+            }
+            self.run_for(SECOND / 10);
+        }
+    }
+
+    /// Returns whether the group serves writes again in time. A backoff extends the time.
+    fn resumes(&mut self, faulty: &FaultyMachines) -> bool {
+        let mut remaining_us = RECOVERY_US * faulty.len() as u64;
+        let mut serving_us = 0;
+        // A doomed primary can serve for a few more seconds.
+        while remaining_us > 0 && serving_us < 15 * SECOND {
+            let acks = self.checks.ack_count;
+            self.run_with(faulty);
+            let backoff = self.group().backoff.filter(|b| {
+                b.until.as_millis() > self.ledger.clock_ms() && b.delay.as_secs() <= 120
+            });
+            if self.checks.ack_count > acks {
+                serving_us += SECOND;
+            } else {
+                serving_us = 0;
+                if backoff.is_none() {
+                    remaining_us -= SECOND;
+                }
+            }
+        }
+        remaining_us > 0
+    }
+
+    fn sound_replicas(&self, faulty: &FaultyMachines) -> Vec<&GroupReplica> {
+        let is_sound =
+            |replica: &&GroupReplica| !faulty.contains_key(&self.machine_of(&replica.node));
+        self.group().replicas.iter().filter(is_sound).collect()
+    }
+
+    /// Returns why the guarantee does not apply to the group in its current state.
+    fn excuse(&self, faulty: &FaultyMachines) -> Option<&'static str> {
+        let group = self.group();
+        let sound = self.sound_replicas(faulty);
+        if sound.len() < group.settings.min_in_sync as usize {
+            return Some("too few replicas");
+        }
+        if let Some(primary) = group.serving()
+            && !faulty.contains_key(&self.machine_of(&primary.node))
+        {
+            return None;
+        }
+        let floor = self.progress(group).floor;
+        let has_floor = |replica: &GroupReplica| {
+            let disk = self.disk(self.machine_of(&replica.node), "g1");
+            let mut log = self.records.iter(disk.head).map(|record| self.log_position(record));
+            !disk.is_unknown
+                && !disk.is_resyncing
+                && floor.is_none_or(|floor| log.any(|position| position == floor))
+        };
+        let is_eligible = |r: &GroupReplica| self.machines[self.machine_of(&r.node)].priority > 0;
+        let in_sync = || group.replicas.iter().filter(|replica| replica.in_sync);
+        let has_data = |r: &GroupReplica| sound.contains(&r) && is_eligible(r) && has_floor(r);
+        if in_sync().any(|replica| has_data(replica) && replica.is_proven()) {
+            return None;
+        }
+        // Without a proven replica, only the furthest log can win, so every log must be able to.
+        let is_silent =
+            |r: &GroupReplica| faulty.get(&self.machine_of(&r.node)) == Some(&PermanentFault::Dead);
+        let all_can_win =
+            group.replicas.iter().all(|r| sound.contains(&r) && is_eligible(r) || is_silent(r));
+        if all_can_win && in_sync().all(has_data) { None } else { Some("no provable copy") }
+    }
+}
+
+/// Runs one simulation, and returns how it ended.
+fn simulate(seed: u64) -> &'static str {
+    let size = [2, 3, 3, 3, 4, 5][(seed / 4 % 6) as usize];
+    let mode = if seed.is_multiple_of(2) { Sync } else { Async };
+    let mut c = Cluster::new(seed, size, ShardOptions::default());
+    c.host_params.reports_link = true;
+    c.host_params.writes_keep_alives = c.chance(50);
+    let config = c.random_settings(mode).require_majority(false);
+    c.execute(RouteCommand::CreateGroup(GroupSpec { config, ..spec(size, mode) })).unwrap();
+    c.await_convergence();
+    if size > 2 {
+        let priority = [0, 100, 200][c.rng.below(3) as usize];
+        c.set_priority(1, priority);
+    }
+    c.start_writers(100_000);
+    c.run_for(SECOND);
+
+    // A healthy group must survive any single fault. An excuse could hide that the primary has left
+    // it without candidates.
+    let is_single_fault = seed % 4 < 2 && c.chance(50);
+    let mut faulty = FaultyMachines::new();
+    if !is_single_fault {
+        let duration_us = c.random_between(1, 10 * SECOND);
+        c.inject_for(duration_us);
+        c.heal();
+        for _ in 0..c.rng.below(size as u64 - 1) {
+            faulty.insert(c.rng.below(size as u64) as usize, FAULTS[c.rng.below(8) as usize]);
+        }
+    }
+    let primary = c.machines.iter().position(|machine| c.group().is_last_primary(&machine.name));
+    faulty.insert(primary.unwrap(), FAULTS[c.rng.below(8) as usize]);
+    if c.resumes(&faulty) {
+        return "resumed";
+    }
+    match c.excuse(&faulty) {
+        Some(excuse) if !is_single_fault => excuse,
+        _ => panic!("I-41: no writes with {faulty:?}\n{}", c.describe()),
+    }
+}
+
+// I-24, I-41.
+#[test]
+fn group_serves_although_servers_never_return() {
+    let mut outcomes = BTreeMap::<&str, u64>::new();
+    for seed in seeds(0..16) {
+        println!("seed {seed}");
+        *outcomes.entry(simulate(seed)).or_default() += 1;
+    }
+    println!("{outcomes:?}");
+    let runs: u64 = outcomes.values().sum();
+    assert!(runs < 16 || 2 * outcomes["resumed"] > runs, "I-35: most runs were excused");
+}
