@@ -40,7 +40,7 @@ impl Log {
         self.end().unwrap()
     }
 
-    fn contains(&self, record: LogPosition) -> bool {
+    pub fn contains(&self, record: LogPosition) -> bool {
         self.0.get(record.offset as usize - 1) == Some(&record.epoch)
     }
 }
@@ -52,12 +52,20 @@ enum Role {
     Primary(u64),
 }
 
+#[derive(Clone, Copy, PartialEq)]
+pub enum WriteFault {
+    Hang,
+    Fail,
+}
+
 pub struct Database {
     tasks: SimulatedMachine,
     log: Arc<Mutex<Log>>,
     role: Mutex<Role>,
     /// If set, `promote` blocks.
     pub is_promotion_stuck: Mutex<bool>,
+    /// If set, the clients' writes fail in this way.
+    pub write_fault: Mutex<Option<WriteFault>>,
 }
 
 impl ReplicaHost for Database {
@@ -104,6 +112,7 @@ impl Server {
             log: deployment.machine(process.name).log.clone(),
             role: Mutex::new(Role::Detached),
             is_promotion_stuck: Mutex::new(false),
+            write_fault: Mutex::new(None),
         });
         let options = ReplicaOptions {
             address: format!("{}:6379", process.name),
@@ -126,8 +135,14 @@ impl Server {
 
     fn write(&self, deployment: &Deployment, name: &str) {
         let Ok(permit) = self.replica.gate().enter() else { return };
-        let admitted_at = Instant::now();
         sleep(deployment.up_to(Duration::from_millis(20)));
+        while *lock(&self.database.write_fault) == Some(WriteFault::Hang) {
+            sleep(REPLICATION_INTERVAL);
+        }
+        if *lock(&self.database.write_fault) == Some(WriteFault::Fail) {
+            return permit.storage_failed();
+        }
+        let written_at = Instant::now();
         if *lock(&self.database.role) != Role::Primary(permit.epoch()) {
             assert!(!permit.precommit(), "I-02: {name} was demoted during a write");
             permit.nothing_written();
@@ -138,7 +153,7 @@ impl Server {
             deployment.trace.record(format_args!("{name} wrote {record}"));
             deployment.counts.record("group write");
             let log = lock(&self.database.log);
-            lock(&deployment.writes).acknowledge(deployment, record, admitted_at, &log);
+            lock(&deployment.writes).acknowledge(deployment, record, written_at, &log);
         }
     }
 
@@ -165,7 +180,7 @@ impl Server {
     }
 }
 
-/// The acknowledged writes that have survived so far, each with the time of its admission.
+/// The acknowledged writes that have survived so far, each with the time at which it was written.
 #[derive(Default)]
 pub struct AcknowledgedWrites(Vec<(LogPosition, Instant)>);
 
@@ -179,7 +194,7 @@ impl AcknowledgedWrites {
         &mut self,
         deployment: &Deployment,
         record: LogPosition,
-        admitted_at: Instant,
+        written_at: Instant,
         log: &Log,
     ) {
         if let Some(&(last, last_at)) = self.0.last()
@@ -197,7 +212,7 @@ impl AcknowledgedWrites {
         }
         // A process that was paused can return a verdict that it had reached before the pause.
         if self.0.last().is_none_or(|(last, _)| last.epoch <= record.epoch) {
-            self.0.push((record, admitted_at));
+            self.0.push((record, written_at));
         }
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::super::clock::ClockMode;
+use super::database::WriteFault;
 use super::machine::Process;
 use super::{Deployment, GROUP, OPERATOR};
 use crate::base::sync::lock;
@@ -144,6 +145,28 @@ const STUCK_PROMOTION: Fault = Fault {
         deployment.with_process(name, |process| process.set_promotion_stuck(true));
     },
 };
+pub const HUNG_WRITES: Fault = Fault {
+    name: "hung writes",
+    apply: |deployment, name| {
+        deployment.with_process(name, |process| process.set_write_fault(Some(WriteFault::Hang)));
+    },
+};
+
+pub const FAILING_WRITES: Fault = Fault {
+    name: "failing writes",
+    apply: |deployment, name| {
+        deployment.with_process(name, |process| process.set_write_fault(Some(WriteFault::Fail)));
+    },
+};
+
+const FAILOVER: Fault = Fault {
+    name: "failover",
+    apply: |deployment, _| {
+        deployment
+            .operate(|node| node.groups().failover(GROUP, None, Duration::from_secs(10)).map(drop));
+    },
+};
+
 pub const PERMISSION_CHANGE: Fault = Fault {
     name: "permission change",
     apply: |deployment, _| {
@@ -177,7 +200,10 @@ const FORCED_RELEASE: Fault = Fault {
     },
 };
 
-pub const ALL: [Fault; 20] = [
+pub const ALL: [Fault; 23] = [
+    HUNG_WRITES,
+    FAILING_WRITES,
+    FAILOVER,
     DEAF,
     MUTE,
     SUSPEND,
@@ -200,8 +226,19 @@ pub const ALL: [Fault; 20] = [
     FORCED_RELEASE,
 ];
 /// The faults that a machine outside the core gets in addition to those that it already has.
-pub const PERMANENT: [Fault; 9] =
-    [KILL, POWER_CUT, PAUSE, ISOLATION, DEAF, MUTE, SLOW_LINKS, SLOW_DISK, STUCK_PROMOTION];
+pub const PERMANENT: [Fault; 11] = [
+    KILL,
+    POWER_CUT,
+    PAUSE,
+    ISOLATION,
+    DEAF,
+    MUTE,
+    SLOW_LINKS,
+    SLOW_DISK,
+    STUCK_PROMOTION,
+    HUNG_WRITES,
+    FAILING_WRITES,
+];
 /// Lasting conditions, each of which is combined with each of the [`DISRUPTIONS`].
 const CONDITIONS: [Fault; 4] = [SLOW_LINKS, SLOW_DISK, FULL_DISKS, PERMISSION_CHANGE];
 /// Routine events that make requests be retried.
@@ -211,6 +248,12 @@ impl Process {
     fn set_sync_time(&self, time: Duration) {
         if let Some(consensus) = self.consensus.get() {
             consensus.set_sync_time(time);
+        }
+    }
+
+    fn set_write_fault(&self, fault: Option<WriteFault>) {
+        if let Some(server) = self.server.get() {
+            *lock(&server.database.write_fault) = fault;
         }
     }
 
@@ -266,6 +309,7 @@ impl Deployment {
                 process.tasks.resume();
                 process.set_sync_time(Duration::ZERO);
                 process.set_promotion_stuck(false);
+                process.set_write_fault(None);
             });
             self.machine(name).boot(self);
         }

@@ -13,9 +13,10 @@ use tokio::time::{Instant, sleep};
 
 use super::application::{LEADER, MUTEX};
 use super::{APPLICATION, Deployment, GROUP};
+use crate::base::LedgerTime;
 use crate::base::sync::lock;
 use crate::ledger::replication::{
-    GroupPhase, GroupProgress, GroupRow, ReplicationMode, RouteQuery, RouteQueryResult, RouteRow,
+    GroupProgress, GroupReplica, GroupRow, RouteQuery, RouteQueryResult, RouteRow,
 };
 use crate::ledger::{ComponentQuery, ComponentResult, Ledger, Query, QueryResult};
 use crate::net::MemberHealth;
@@ -94,7 +95,15 @@ impl Deployment {
         }
         let mut missing = self.await_services(services).await;
         if missing.iter().any(|service| of_group.contains(service))
-            && let Some(reason) = self.excuse(core)
+            && let Some(backoff) = self.remaining_backoff()
+        {
+            self.counts.record("failover backoff");
+            self.be_quiet(backoff).await;
+            missing.retain(|service| !of_group.contains(service));
+            missing.extend(self.await_services(of_group.clone()).await);
+        }
+        if missing.iter().any(|service| of_group.contains(service))
+            && let Some(reason) = self.excuse(core, !missing.contains(&Service::Write))
         {
             self.counts.record(reason);
             core.retain(|name| !self.replicas.contains(name));
@@ -171,29 +180,43 @@ impl Deployment {
         Some(records.iter().any(|(key, count)| *count > if is_unwanted(key) { 0 } else { 1 }))
     }
 
+    /// Returns how much longer a primary that cannot serve is kept because of an earlier
+    /// replacement.
+    fn remaining_backoff(&self) -> Option<Duration> {
+        let (group, _) = self.read_ledger(read_group)??;
+        let now = LedgerTime::from_millis(self.read_ledger(Ledger::clock_ms)?);
+        let backoff = group.backoff.filter(|backoff| backoff.until > now)?;
+        group.primary_fault.map(|_| backoff.until - now)
+    }
+
     /// Returns the documented rule by which the core's replicas cannot serve on their own. The
     /// rules are restated from the guide, so that a mistake in the ledger cannot excuse itself.
-    fn excuse(&self, core: &[&str]) -> Option<&'static str> {
+    fn excuse(&self, core: &[&str], is_writable: bool) -> Option<&'static str> {
         let (group, progress) = self.read_ledger(read_group)??;
         let (inside, outside): (Vec<_>, Vec<_>) =
             group.replicas.iter().partition(|replica| core.contains(&replica.node.as_str()));
         if outside.is_empty() {
             return None;
         }
-        if group.phase != GroupPhase::Electing {
-            let keeps_lease = self.primaries().iter().any(|name| !core.contains(name));
-            return keeps_lease.then_some("excused: the primary is faulty but keeps its lease");
-        }
-        let proven = inside.iter().filter(|replica| replica.is_proven()).count();
-        let has_witness = inside.iter().any(|replica| replica.in_sync && replica.is_proven());
-        let has_enough = match self.mode {
-            ReplicationMode::Sync => has_witness || outside.iter().all(|replica| !replica.in_sync),
-            ReplicationMode::Async => has_witness && 2 * proven >= group.replicas.len(),
+        let has_floor = |replica: &GroupReplica| {
+            progress
+                .floor
+                .is_none_or(|floor| lock(&self.machine(&replica.node).log).contains(floor))
         };
-        if !has_enough {
-            return Some("excused: too few proven replicas");
+        if group.serving().is_some_and(|primary| core.contains(&primary.node.as_str()))
+            || outside.iter().all(|replica| !replica.in_sync)
+        {
+            return None;
         }
-        let furthest = inside.iter().filter_map(|r| lock(&self.machine(&r.node).log).end()).max();
-        (furthest < progress.floor).then_some("excused: behind the floor")
+        let mut witnesses = inside.into_iter().filter(|r| r.in_sync && r.is_proven()).peekable();
+        if witnesses.peek().is_none() {
+            return Some("excused: no proven in-sync replica");
+        }
+        if !witnesses.any(has_floor) {
+            return Some("excused: behind the floor");
+        }
+        // A primary that some replicas reach is serving, so it is not replaced for the others.
+        (group.serving().is_some() && is_writable)
+            .then_some("excused: a link of the primary is cut")
     }
 }

@@ -79,6 +79,17 @@ fn rejected_retry_leaves_no_waiter() {
 }
 
 #[test]
+fn primary_whose_writes_hang_or_fail_is_replaced() {
+    for (seed, fault) in [(0, faults::HUNG_WRITES), (1, faults::FAILING_WRITES)] {
+        run(seed, async move |deployment| {
+            deployment.inject(fault, deployment.primaries()[0]);
+            sleep(SECOND).await;
+            deployment.assert_none_missing(&deployment.await_services(vec![Service::Write]).await);
+        });
+    }
+}
+
+#[test]
 fn replicas_return_while_the_disks_are_full() {
     run(0, async |deployment| {
         deployment.inject(faults::FULL_DISKS, "t1");
