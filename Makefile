@@ -166,7 +166,7 @@ test-portable: ## cross-check for macOS, and test the macOS fallback on Linux
 
 ##@ Long runs
 
-.PHONY: sim mutants fuzz soak test-hostile test-orchestrator bench
+.PHONY: sim mutants fuzz soak test-elections test-hostile test-orchestrator bench
 sim: ## deterministic simulation with fault injection; SEEDS=200
 	@$(SETUP)
 	@$(CARGO) test --no-run --profile sim --features mutants
@@ -184,6 +184,10 @@ fuzz: ## fuzz every decoder and the C API; SECONDS=60 each, TARGETS="name ..." s
 soak: python ## check for leaks and lost leases; MINUTES=10, SESSIONS=10000
 	@$(PY) tests/python/support/soak.py --minutes $(or $(MINUTES),10) \
 	  --sessions $(or $(SESSIONS),10000)
+
+test-elections: python ## a replica group under faults; MINUTES=10 each, MODES="sync async", SEED
+	@$(PY) tests/python/elections/nemesis.py --minutes $(or $(MINUTES),10) \
+	  --modes $(or $(MODES),sync async) $(if $(SEED),--seed $(SEED))
 
 test-hostile: python ## a malicious client alongside a normal one; SECONDS=60, CONNECTIONS=1000
 	@$(PY) tests/python/security/hostile.py --seconds $(or $(SECONDS),60) \
