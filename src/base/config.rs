@@ -178,6 +178,17 @@ pub const SETTINGS: &[Setting] = &[
         description: "Prefix of the lock keys in etcd.",
     },
     Setting {
+        name: "failsafe_listen",
+        value_type: SettingType::Text("host:port"),
+        default: "",
+        description: "TCP address on which the other servers of this node's replica groups reach \
+                      it. If all servers of a group have one, the primary keeps serving without a \
+                      quorum for as long as it reaches every replica. Port 0 picks a free port. \
+                      With a wildcard host, the others connect to the host in the replica's \
+                      address. Secured like the connections to the cluster. Requires `listen` or \
+                      `connect`.",
+    },
+    Setting {
         name: "first_token",
         value_type: SettingType::Number(0, 1 << 62),
         default: "0",

@@ -461,6 +461,11 @@ impl ClusterLink {
         &self.runtime
     }
 
+    /// Returns the link's network endpoint.
+    pub fn endpoint(&self) -> Option<Net> {
+        self.dispatcher.net.get().cloned()
+    }
+
     /// Closes the link and joins its thread. Operations still in the send queue fail with
     /// [`Status::Closed`].
     pub fn close(&self) {

@@ -559,6 +559,11 @@ impl Consensus {
         &self.runtime
     }
 
+    /// Returns the member's network endpoint, if its transport has one.
+    pub fn endpoint(&self) -> Option<crate::net::Net> {
+        self.core.transport.endpoint()
+    }
+
     /// Shuts the member down. Pending operations fail with [`Code::Closed`].
     pub fn close(&self) {
         let stop = lock(&self.stop).take();

@@ -4,7 +4,7 @@
 use super::{ClientEngine, RaftEngine};
 use crate::base::Result;
 use crate::consensus::SnapshotFile;
-use crate::net::AdminCommand;
+use crate::net::{AdminCommand, Net};
 
 /// The engine of a node that belongs to a cluster.
 #[derive(Clone, Copy, Debug)]
@@ -56,6 +56,14 @@ impl<'a> ClusterEngine<'a> {
             ClusterEngine::Client(engine) => (engine.cluster(), engine.download_snapshot()?),
         };
         SnapshotFile::encode(cluster, now_us, &parts)
+    }
+
+    /// Returns the node's network endpoint, or `None` if its transport has none.
+    pub fn endpoint(self) -> Option<Net> {
+        match self {
+            ClusterEngine::Member(engine) => engine.consensus().endpoint(),
+            ClusterEngine::Client(engine) => engine.endpoint(),
+        }
     }
 
     /// Returns the engine's network runtime. The runtime is single-threaded and must not be

@@ -512,6 +512,10 @@ impl ClientEngine {
         self.link.runtime()
     }
 
+    pub(super) fn endpoint(&self) -> Option<crate::net::Net> {
+        self.link.endpoint()
+    }
+
     /// Returns the connection status.
     pub fn status(&self) -> Option<ClusterLinkStatus> {
         self.link.status()

@@ -275,7 +275,7 @@ pub(super) async fn dial(
         .check_compatible(&hello)?;
     check_certificate(&own, &hello, certificate.as_ref())?;
     match (&hello.party, expected) {
-        (Party::Client(_), _) => {
+        (Party::Client(_), _) if !shared.is_for_servers() => {
             return Err(ConnectionRejection::new(
                 ConnectionRejectionReason::WrongNode,
                 format!("expected a node at {address}, but found {}", hello.party),
@@ -302,7 +302,7 @@ pub(super) async fn dial(
         .into());
     }
     shared.admission.admit(&hello)?;
-    if is_client {
+    if is_client && !shared.is_for_servers() {
         shared.pin_cluster(own.incarnation, &hello)?;
     }
     Ok((stream, RemoteIdentity { hello, address: address.to_owned(), certificate }))
@@ -408,6 +408,16 @@ pub(super) async fn accept(
     }
 }
 
+/// Keeps the connections between database servers apart from those of the cluster.
+fn check_endpoint(shared: &NetCore, hello: &Hello) -> std::result::Result<(), ConnectionRejection> {
+    let message = match (shared.is_for_servers(), hello.class == ConnectionClass::Server) {
+        (true, false) => "this is a failsafe_listen address; use a member's listen address instead",
+        (false, true) => "this is a member's address, not a failsafe_listen address",
+        _ => return Ok(()),
+    };
+    Err(ConnectionRejection::new(ConnectionRejectionReason::NotAllowed, message))
+}
+
 /// Validates the dialler's hello. Returns that hello and the hello to send in reply.
 fn validate_hello(
     shared: &NetCore,
@@ -433,6 +443,7 @@ fn validate_hello(
         ));
     }
     check_certificate(&own, &hello, certificate)?;
+    check_endpoint(shared, &hello)?;
     if allowed == AllowedParties::Nodes && hello.role == PartyRole::Client {
         return Err(ConnectionRejection::new(
             ConnectionRejectionReason::NotAllowed,

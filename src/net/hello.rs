@@ -73,15 +73,18 @@ pub enum ConnectionClass {
     Snapshot,
     /// Client operations, including those forwarded by a member.
     Client,
+    /// Direct requests between database servers. See [`super::Net::for_servers`].
+    Server,
 }
 
 impl ConnectionClass {
     /// All classes.
-    pub const ALL: [ConnectionClass; 4] = [
+    pub const ALL: [ConnectionClass; 5] = [
         ConnectionClass::Control,
         ConnectionClass::Bulk,
         ConnectionClass::Snapshot,
         ConnectionClass::Client,
+        ConnectionClass::Server,
     ];
 
     /// Returns the maximum payload size of a request, response or event, in bytes. The handler or
@@ -91,7 +94,7 @@ impl ConnectionClass {
             ConnectionClass::Control => 256 << 10,
             ConnectionClass::Bulk => 8 << 20,
             ConnectionClass::Snapshot => (1 << 20) + 64,
-            ConnectionClass::Client => 1 << 20,
+            ConnectionClass::Client | ConnectionClass::Server => 1 << 20,
         }
     }
 }

@@ -12,6 +12,7 @@
 //! | `budget` | memory budget shared by all client connections |
 //! | `connection`, `driver` | a single connection: requests, responses and events |
 //! | `peer` | outgoing connections to one process, one per traffic class |
+//! | `servers` | a second endpoint, for connections between database servers |
 //! | `datagram`, `seal` | datagram transport and encryption |
 //! | `transport`, `socket` | byte streams over TCP or a simulated network |
 //! | `simulated_network` | in-memory network with injected loss, delay and partitions |
@@ -38,6 +39,7 @@ mod peer;
 mod protocol_check;
 mod seal;
 mod secret;
+mod servers;
 #[cfg(test)]
 pub mod simulated_network;
 mod socket;
@@ -83,7 +85,7 @@ pub use tls::{Tls, TlsFiles};
 pub use transport::{Duplex, Tcp, Transport, TransportListener};
 
 /// Transport security mode.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum TransportSecurity {
     /// Mutual TLS 1.3.
     Tls(Arc<Tls>),
@@ -521,6 +523,11 @@ impl Net {
         let bound = listener.address();
         task::spawn_on(&shared.runtime, accept(shared.clone(), listener, allowed));
         Ok(bound)
+    }
+
+    /// Returns the identity that this process presents in handshakes.
+    pub fn party(&self) -> Party {
+        lock(&self.0.hello).party.clone()
     }
 
     /// Returns the address given to [`Net::set_address`], or an empty string.

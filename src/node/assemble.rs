@@ -115,7 +115,7 @@ fn open_durable_or_cluster(
 ) -> Result<Option<(Engine, NodeId)>> {
     // This build has no cluster support. Reject the cluster settings, because ignoring them would
     // silently give the host weaker guarantees than it configured.
-    for name in ["connect", "listen", "peers", "seeds", "gossip_listen"] {
+    for name in ["connect", "listen", "peers", "seeds", "gossip_listen", "failsafe_listen"] {
         if !config.get(name)?.is_empty() {
             return Err(Error::not_in_minimal_build(format_args!("use the setting {name}")));
         }

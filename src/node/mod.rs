@@ -43,6 +43,8 @@ pub(crate) mod report;
 pub(crate) mod reported;
 #[cfg(feature = "cluster")]
 mod rpc;
+#[cfg(feature = "cluster")]
+pub(crate) mod server_links;
 pub(crate) mod session;
 mod status;
 mod stores;
@@ -122,6 +124,8 @@ use self::delivery::{DeliveryMode, HostDelivery, check_may_block};
 use self::peers::{GossipSettings, NodePeers};
 #[cfg(feature = "cluster")]
 use self::report::OperationsState;
+#[cfg(feature = "cluster")]
+use self::server_links::ServerLinks;
 use self::stores::{MachineGenerationStore, TakeOverPolicy};
 use self::wake::WakeSignal;
 use crate::base::interrupt::{is_interrupted, receive_within};
@@ -178,6 +182,8 @@ pub(crate) struct OpenNode {
     companion: Mutex<Option<Box<dyn Any + Send>>>,
     #[cfg(feature = "cluster")]
     pub(crate) operations: OperationsState,
+    #[cfg(feature = "cluster")]
+    server_links: Option<Arc<ServerLinks>>,
 }
 
 /// A handle that does not keep the node open.
@@ -222,6 +228,10 @@ impl OpenNode {
         }
         let recorded =
             finished && (context.check().is_err() || close_sessions(core, deadline.remaining()));
+        #[cfg(feature = "cluster")]
+        if let Some(links) = &self.server_links {
+            links.close();
+        }
         let first = context.begin_close();
         core.end_waits();
         context.wake.stop();
@@ -265,6 +275,10 @@ impl Drop for OpenNode {
             // Other threads may be waiting for this callback, so it must not block. The locks are
             // left to expire.
             self.core.gates.close_all();
+            #[cfg(feature = "cluster")]
+            if let Some(links) = &self.server_links {
+                links.close();
+            }
             self.context.begin_close();
             self.core.end_waits();
             self.context.wake.stop();
@@ -362,6 +376,9 @@ impl Node {
         let wake = Arc::new(WakeSignal::default());
         let sink = Arc::new(NodeEventSink::new(wake.clone()));
         let (engine, id) = open_engine(&mut env, sink.clone())?;
+        // Bind before the session opens, so that a failure leaves nothing in the ledger.
+        #[cfg(feature = "cluster")]
+        let server_links = ServerLinks::open(config, &engine)?;
         let epochs = stores::epochs(&engine);
         let (policy, secrets) = stores::take_over_policy(config, &engine, &*env.clock)?;
         let clock_monitor = ClockMonitor::new(config, MachineGenerationStore::new(&engine))?;
@@ -408,6 +425,8 @@ impl Node {
             companion: Mutex::default(),
             #[cfg(feature = "cluster")]
             operations: OperationsState::default(),
+            #[cfg(feature = "cluster")]
+            server_links,
         };
         #[cfg(feature = "cluster")]
         if let Some(settings) = gossip {

@@ -82,6 +82,8 @@ impl Sources {
                 settings.set(setting.name, &value).map_err(|error| located(&name, &error))?;
             }
         }
+        // The address belongs to a database server that shares these settings.
+        settings.remove("failsafe_listen");
         Ok(settings)
     }
 

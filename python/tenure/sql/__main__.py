@@ -44,6 +44,8 @@ def _settings(args: argparse.Namespace) -> dict[str, str]:
     variables = {name: os.environ.get(f"TENURE_{name.replace('.', '_').upper()}") for name in NAMES}
     settings = dict(map(_assignment, lines))
     settings |= {name: value for name, value in variables.items() if value}
+    # The address belongs to a database server that shares these settings.
+    settings.pop("failsafe_listen", None)
     settings |= map(_assignment, args.set)
     if args.connect:
         settings["connect"] = args.connect

@@ -235,6 +235,10 @@ impl PeerTransport for PeerNetwork {
         self.net.levels()
     }
 
+    fn endpoint(&self) -> Option<Net> {
+        Some(self.net.clone())
+    }
+
     fn has_exited(&self, name: &str, address: &str) -> ExitProbeFuture {
         let (net, name, address) = (self.net.clone(), name.to_owned(), address.to_owned());
         Box::pin(async move { !net.is_connected(&name) && net.is_port_closed(&address).await })

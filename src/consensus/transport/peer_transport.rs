@@ -51,6 +51,11 @@ pub trait PeerTransport: Send + Sync {
         BTreeMap::new()
     }
 
+    /// Returns the underlying network endpoint, if there is one.
+    fn endpoint(&self) -> Option<crate::net::Net> {
+        None
+    }
+
     /// Returns whether the member's process appears to have exited: no connection to it is open,
     /// and new connections are refused.
     fn has_exited(&self, name: &str, address: &str) -> ExitProbeFuture {

@@ -2,6 +2,7 @@
 
 mod breaker;
 mod rpc;
+mod server_links;
 mod simulation;
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};

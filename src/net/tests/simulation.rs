@@ -255,17 +255,24 @@ async fn slow_dns_lookup_is_reported_and_still_connects() {
     }
 }
 
-/// Creates a process with a TLS certificate from `ca`, whose files are kept in `directory`.
-fn tls_process(
-    network: &SimulatedNetwork,
-    name: &str,
+pub fn certificate_authority() -> CertifiedIssuer<'static, KeyPair> {
+    let mut params = CertificateParams::default();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+}
+
+/// Gives a process a TLS certificate from `ca`, whose files are kept in `directory`.
+pub fn with_tls(
+    builder: NetProcessBuilder,
     ca: &CertifiedIssuer<'_, KeyPair>,
     directory: &Path,
-) -> NetProcess {
-    let builder = process_on(network, name);
+) -> NetProcessBuilder {
     let Hello { cluster, party, .. } = &builder.hello;
     let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
-    let uri = format!("tenure://{cluster}/{name}");
+    let uri = match party {
+        Party::Node(name) => format!("tenure://{cluster}/{name}"),
+        Party::Client(name) => format!("tenure://{cluster}/client/{name}"),
+    };
     params.subject_alt_names = vec![SanType::URI(uri.try_into().unwrap())];
     let write = |pem: String| {
         let (mut file, path) = NamedTempFile::new_in(directory).unwrap().keep().unwrap();
@@ -279,16 +286,15 @@ fn tls_process(
         revoked: None,
     };
     let tls = Tls::open(files, cluster, party, Arc::new(crate::base::SystemClock)).unwrap();
-    NetProcessBuilder { security: TransportSecurity::Tls(Arc::new(tls)), ..builder }.build()
+    NetProcessBuilder { security: TransportSecurity::Tls(Arc::new(tls)), ..builder }
 }
 
 #[tokio::test(start_paused = true)]
 async fn aged_tls_connections_are_replaced_whether_busy_or_idle() {
-    let (directory, mut params) = (tempfile::tempdir().unwrap(), CertificateParams::default());
-    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+    let (directory, ca) = (tempfile::tempdir().unwrap(), certificate_authority());
     let network = SimulatedNetwork::new(Box::new(SeededRng::new(3)));
-    let [a, b] = ["a", "b"].map(|name| tls_process(&network, name, &ca, directory.path()));
+    let [a, b] =
+        ["a", "b"].map(|name| with_tls(process_on(&network, name), &ca, directory.path()).build());
     b.net.listen("b:1", AllowedParties::All).await.unwrap();
     let peer = a.net.peer(Some(id("b")), vec!["b:1".to_owned()]);
     let echo = || peer.call(ConnectionClass::Control, short_call(ECHO), b"");
