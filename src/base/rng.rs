@@ -1,5 +1,7 @@
 //! Injectable random number generators, so that simulations can seed them.
 
+use std::time::Duration;
+
 use super::error::{Error, Result};
 
 /// A source of random numbers.
@@ -16,6 +18,13 @@ pub trait Rng: Send {
     fn below(&mut self, bound: u64) -> u64 {
         // Multiply-shift range reduction. The bias is less than bound / 2^64.
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
+    }
+
+    /// Returns a delay between half of `limit` and `limit`, so that processes that have failed
+    /// together do not retry together.
+    fn jitter(&mut self, limit: Duration) -> Duration {
+        let spread_ns = u64::try_from(limit.as_nanos() / 2).unwrap_or(u64::MAX);
+        limit - Duration::from_nanos(self.below(spread_ns))
     }
 }
 

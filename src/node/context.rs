@@ -214,6 +214,11 @@ impl NodeContext {
         NodeRng(self)
     }
 
+    /// Returns when to retry, on `CLOCK_BOOTTIME`: after `limit`, less some [jitter](Rng::jitter).
+    pub(super) fn retry_at_ns(&self, limit: Duration) -> u64 {
+        self.now().boottime_ns.saturating_add(self.rng().jitter(limit).as_nanos() as u64)
+    }
+
     pub(crate) fn nonce(&self) -> u128 {
         self.with_rng(|rng| rng.next_u128())
     }

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use super::registry::GateLeaseEntry;
 use crate::base::{Key, Moment, Result, Token};
+use crate::node::context::NodeContext;
 use crate::node::options::LockOptions;
 use crate::node::session::{AcquireId, Session};
 
@@ -40,8 +41,8 @@ pub(super) enum OnGrant {
     Notify(ElectedCallback),
 }
 
-/// Retry delay after a transient failure.
-const RETRY_DELAY_NS: u64 = 100_000_000;
+/// Maximum retry delay after a transient failure.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 enum CampaignPhase {
     /// No request is pending. The next one is due at `retry_ns` (on `CLOCK_BOOTTIME`).
@@ -144,9 +145,8 @@ impl GateCampaign {
     }
 
     /// Schedules the next request after the cluster was unreachable or the session expired.
-    pub(super) fn retry_soon(&mut self, now: Moment) {
-        self.phase =
-            CampaignPhase::Idle { retry_ns: now.boottime_ns.saturating_add(RETRY_DELAY_NS) };
+    pub(super) fn retry_soon(&mut self, context: &NodeContext) {
+        self.phase = CampaignPhase::Idle { retry_ns: context.retry_at_ns(RETRY_DELAY) };
     }
 
     /// If `token` is the current grant, moves the grant into a new `GateCampaign`, which the caller

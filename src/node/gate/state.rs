@@ -448,7 +448,7 @@ impl GateState {
             Ok(token) => *token,
             Err(error) => {
                 if matches!(error.status(), Status::Unavailable | Status::Expired) {
-                    campaign.retry_soon(self.context.now());
+                    campaign.retry_soon(&self.context);
                 } else {
                     campaign.back_off(self.context.now());
                 }

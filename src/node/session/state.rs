@@ -31,13 +31,13 @@ use crate::node::wake::Deadline;
 /// Value of `period_start_ns` that makes a renewal due immediately, even just after boot, when
 /// BOOTTIME is still less than one renewal period.
 const NEVER_NS: i64 = i64::MIN / 2;
-/// Minimum delay after a failed attempt to open the session.
-const REOPEN_DELAY_NS: u64 = 100 * NS_PER_MS;
+/// Maximum delay after a failed attempt to open the session.
+const REOPEN_DELAY: Duration = Duration::from_millis(100);
 /// Time after which a failure to open the session is logged as a warning. Long enough to avoid
 /// warnings during normal cluster startup.
 const OPEN_WARNING_DELAY_NS: u64 = 5_000 * NS_PER_MS;
-/// Delay before a failed renewal is retried, in ns.
-const RENEWAL_RETRY_DELAY_NS: u64 = 100 * NS_PER_MS;
+/// Maximum delay before a failed renewal is retried.
+const RENEWAL_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Maximum number of renewals in flight. A slow renewal does not delay the next one.
 const RENEWALS_IN_FLIGHT_MAX: u32 = 3;
 /// Poll interval while waiting for a session ID. Each poll checks that the node is still running.
@@ -345,9 +345,9 @@ impl SessionState {
         self.wake_keeper();
     }
 
-    /// Makes the next renewal due within [`RENEWAL_RETRY_DELAY_NS`].
+    /// Makes the next renewal due within [`RENEWAL_RETRY_DELAY`].
     pub(super) fn renew_soon(&self) {
-        let due = self.context.now().boottime_ns.saturating_add(RENEWAL_RETRY_DELAY_NS) as i64;
+        let due = self.context.retry_at_ns(RENEWAL_RETRY_DELAY) as i64;
         self.period_start_ns.fetch_min(due - self.period_ns() as i64, SeqCst);
         self.wake_keeper();
     }
@@ -516,7 +516,7 @@ impl SessionState {
         if let Err(error) = result {
             tracing::debug!(session = self.name, %error, "the session is not open yet");
             self.record_open_failure(error);
-            let retry_ns = self.context.now().boottime_ns.saturating_add(REOPEN_DELAY_NS) as i64;
+            let retry_ns = self.context.retry_at_ns(REOPEN_DELAY) as i64;
             self.period_start_ns.store(retry_ns - self.period_ns() as i64, SeqCst);
         }
         self.is_opening.store(false, SeqCst);

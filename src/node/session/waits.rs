@@ -143,7 +143,8 @@ impl Session {
             && matches!(error.status(), Status::Unavailable | Status::Expired)
         {
             wait.attempt = None;
-            wait.next_step = wait.elapsed(self.context.now()) + RETRY_DELAY;
+            let delay = self.context.with_rng(|rng| rng.jitter(RETRY_DELAY));
+            wait.next_step = wait.elapsed(self.context.now()) + delay;
             wait.last_error = Some(error.clone());
             drop(waits);
             if error.status() == Status::Expired {
