@@ -35,12 +35,13 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use super::hedging::{HedgedCall, Progress};
+use super::latency::ResponseLatency;
 use super::targets::{MemberTargets, TargetId};
 use super::wire::{
     self, CALL, ClientQuery, ClientQueryResult, ClientRequest, ClientResponse, Member, SessionEvent,
 };
 use crate::base::sync::lock;
-use crate::base::{Error, Result, SessionId, Status, task};
+use crate::base::{Error, Result, Rng, SeededRng, SessionId, Status, task};
 use crate::ledger::{Op, Outcome, Rejection, Request};
 use crate::net::{self, Connection, ConnectionClass, Net, Party};
 
@@ -57,10 +58,8 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(3);
 const CONNECT_WAIT: Duration = Duration::from_millis(100);
 /// Maximum number of sessions per `Attach` request.
 const SESSIONS_PER_ATTACH: usize = 16_384;
-/// Delay between retries.
-pub(super) const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Minimum delay before a request is hedged to another member.
-const HEDGE_DELAY_MIN: Duration = Duration::from_millis(200);
+/// Maximum delay between retries.
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(30);
 /// Minimum interval between DNS lookups for further member addresses.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -143,9 +142,9 @@ pub(super) struct RequestDispatcher {
     pub attaching: tokio::sync::Mutex<()>,
     pub is_reconnecting: AtomicBool,
     pub slots: Arc<Semaphore>,
-    /// Recent peak response time. The value rises immediately with a slow response, and decays
-    /// slowly.
-    pub latency: Mutex<Duration>,
+    pub latency: Mutex<ResponseLatency>,
+    /// Source of retry jitter.
+    pub rng: Mutex<SeededRng>,
     /// The Raft term and member list, as last reported by a member.
     pub members: Mutex<(u64, Vec<Member>)>,
 }
@@ -215,15 +214,13 @@ impl RequestDispatcher {
         batch
     }
 
-    /// Returns how long a request waits for one member before it is hedged to the next.
-    pub fn hedge_delay(&self) -> Duration {
-        let measured = (*lock(&self.latency) * 3 / 2).min(self.timeout * 2 / 3);
-        (self.timeout / 3).max(measured).max(HEDGE_DELAY_MIN)
+    pub fn latency(&self) -> MutexGuard<'_, ResponseLatency> {
+        lock(&self.latency)
     }
 
-    pub fn record_latency(&self, sample: Duration) {
-        let mut latency = lock(&self.latency);
-        *latency = sample.max((*latency * 7 + sample) / 8);
+    /// See [`Rng::jitter`].
+    pub fn jitter(&self, limit: Duration) -> Duration {
+        lock(&self.rng).jitter(limit)
     }
 
     /// Returns the current target (the member address in use) and its connection. Attaches all
@@ -269,7 +266,7 @@ impl RequestDispatcher {
                         .for_each(|target| dispatcher.targets().fail_over(target));
                 }
                 if is_detached() {
-                    tokio::time::sleep(RETRY_DELAY).await;
+                    tokio::time::sleep(dispatcher.jitter(RETRY_DELAY)).await;
                 }
             }
             dispatcher.is_reconnecting.store(false, SeqCst);
@@ -282,7 +279,7 @@ impl RequestDispatcher {
         target: TargetId,
         connection: &Connection,
     ) -> std::result::Result<(), ConnectError> {
-        let timeout = self.hedge_delay();
+        let timeout = self.latency().longest_wait();
         let Ok(_guard) = tokio::time::timeout(timeout, self.attaching.lock()).await else {
             return Err(ConnectError::transient("another call is still attaching the sessions"));
         };
@@ -429,7 +426,8 @@ impl RequestDispatcher {
         // Each attempt is tagged with the indexes in `batch` of the operations that it sends. A
         // completed operation is replaced by `None`.
         let mut batch: Vec<Option<PendingOperation>> = batch.into_iter().map(Some).collect();
-        let mut call = HedgedCall::<Vec<usize>>::new(self.clone());
+        let hedge_delay = self.latency().hedge_delay();
+        let mut call = HedgedCall::<Vec<usize>>::new(self.clone(), hedge_delay);
         while let Some(deadline) = batch.iter().flatten().map(|p| p.deadline).min() {
             match call.next(deadline).await {
                 Progress::Deadline => {
@@ -590,7 +588,14 @@ impl RequestDispatcher {
         request: ClientRequest,
     ) -> Result<(Connection, ClientResponse)> {
         let deadline = now() + self.timeout;
-        let mut call = HedgedCall::new(self);
+        let hedge_delay = match request {
+            ClientRequest::Query(
+                ClientQuery::Ledger(_) | ClientQuery::LocalLedger(_) | ClientQuery::Local(_),
+            ) => self.latency().hedge_delay(),
+            // Other requests, such as a membership change, may be slow on a healthy member.
+            _ => self.latency().longest_wait(),
+        };
+        let mut call = HedgedCall::new(self, hedge_delay);
         let mut attempts = 0;
         loop {
             match call.next(deadline).await {
@@ -643,7 +648,7 @@ impl RequestDispatcher {
     /// slot, because none became free in time.
     async fn next_slot(&self) -> Option<OwnedSemaphorePermit> {
         loop {
-            let interval = BATCH_INTERVAL.max(*lock(&self.latency) / 16);
+            let interval = BATCH_INTERVAL.max(self.latency().peak().unwrap_or_default() / 16);
             match tokio::time::timeout(interval, self.slots.clone().acquire_owned()).await {
                 Ok(slot) => return slot.ok(),
                 Err(_) if self.queue().in_flight < wire::OPERATIONS_MAX => return None,

@@ -51,17 +51,24 @@ pub(super) struct HedgedCall<T> {
     target: Option<TargetId>,
     /// When to start the next attempt. `None` while waiting for a connection.
     next_attempt: Option<Instant>,
+    /// How long to wait for the next member. Doubles with each member, because a request that is
+    /// slow everywhere indicates a slow cluster.
+    hedge_delay: Duration,
+    /// Whether a member was skipped in this round because its connection was not open yet.
+    has_skipped_member: bool,
     last_error: Option<Error>,
 }
 
 impl<T: Send + 'static> HedgedCall<T> {
-    pub fn new(dispatcher: Arc<RequestDispatcher>) -> HedgedCall<T> {
+    pub fn new(dispatcher: Arc<RequestDispatcher>, hedge_delay: Duration) -> HedgedCall<T> {
         let mut call = HedgedCall {
             dispatcher,
             steps: FuturesUnordered::new(),
             busy: Vec::new(),
             target: None,
             next_attempt: None,
+            hedge_delay,
+            has_skipped_member: false,
             last_error: None,
         };
         call.connect();
@@ -75,6 +82,15 @@ impl<T: Send + 'static> HedgedCall<T> {
         }
         self.next_attempt = None;
         self.steps.push(async move { Step::Connected(dispatcher.connection().await) }.boxed());
+    }
+
+    fn retry_soon(&mut self) {
+        self.next_attempt = Some(now() + self.dispatcher.jitter(RETRY_DELAY));
+    }
+
+    fn hedge_later(&mut self) {
+        self.next_attempt = Some(now() + self.hedge_delay);
+        self.hedge_delay = (self.hedge_delay * 2).min(self.dispatcher.latency().longest_wait());
     }
 
     /// Sends a request over the connection that [`Progress::Connected`] has just returned.
@@ -139,24 +155,33 @@ impl<T: Send + 'static> HedgedCall<T> {
             };
             match step {
                 Step::Connected(Err(ConnectError { target, cause })) => {
-                    (self.target, self.next_attempt) = (target, Some(now() + RETRY_DELAY));
+                    self.target = target;
+                    self.retry_soon();
+                    self.has_skipped_member |= cause.is_none();
                     self.last_error = cause.or(self.last_error.take());
                 }
                 Step::Connected(Ok((target, connection))) => {
                     self.target = Some(target);
-                    self.next_attempt = Some(now() + self.dispatcher.hedge_delay());
+                    let has_skipped_member = std::mem::take(&mut self.has_skipped_member);
                     // Do not duplicate an attempt that is still in flight on this connection.
                     if !self.busy.contains(&connection.id()) {
+                        self.hedge_later();
                         return Progress::Connected(connection);
+                    }
+                    if has_skipped_member {
+                        // On a long link, a handshake outlasts a round over all members.
+                        self.retry_soon();
+                    } else {
+                        self.hedge_later();
                     }
                 }
                 Step::Finished { tag, target, connection, sent_at, response } => {
                     self.busy.retain(|id| *id != connection.id());
                     if self.target == Some(target) {
-                        self.next_attempt = Some(now() + RETRY_DELAY);
+                        self.retry_soon();
                     }
                     if !response.as_ref().is_err_and(|e| e.status() == Status::Unavailable) {
-                        self.dispatcher.record_latency(sent_at.elapsed());
+                        self.dispatcher.latency().record(sent_at.elapsed());
                     }
                     return Progress::Finished(tag, connection, response);
                 }

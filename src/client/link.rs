@@ -13,6 +13,7 @@ use super::dispatch::{
     BATCHES_IN_FLIGHT, PendingOperation, RequestCallback, RequestDispatcher, SessionListener, now,
     peer_name, unavailable,
 };
+use super::latency::ResponseLatency;
 use super::survey::MemberReport;
 use super::targets::MemberTargets;
 use super::wire::{
@@ -22,7 +23,7 @@ use crate::base::interrupt::{receive, uninterruptible};
 use crate::base::sync::lock;
 use crate::base::thread::JoinHandle;
 use crate::base::timekeeping::TimingCriticalGuard;
-use crate::base::{Error, Result, Rng, SessionId, Status, process, task};
+use crate::base::{Error, Result, Rng, SeededRng, SessionId, Status, process, task};
 use crate::ledger::{Op, Request};
 use crate::net::{
     self, Admission, Connection, ConnectionClass, ConnectionHandler, ConnectionRejection, Hello,
@@ -118,7 +119,33 @@ impl Admission for MemberAdmission {
     }
 }
 
-fn open_net(options: ClusterLinkOptions, dispatcher: &Arc<RequestDispatcher>) -> Result<Net> {
+pub(super) fn new_dispatcher(
+    options: &ClusterLinkOptions,
+    listener: Arc<dyn SessionListener>,
+) -> Arc<RequestDispatcher> {
+    Arc::new(RequestDispatcher {
+        timeout: options.timeout,
+        listener,
+        queue: Mutex::default(),
+        submitted: Notify::new(),
+        targets: Mutex::new(MemberTargets::new(options.addresses.clone())),
+        net: OnceLock::new(),
+        attached: AtomicU64::new(0),
+        ready: AtomicU64::new(0),
+        opened_elsewhere: AtomicU64::new(0),
+        attaching: tokio::sync::Mutex::new(()),
+        is_reconnecting: AtomicBool::new(false),
+        slots: Arc::new(Semaphore::new(BATCHES_IN_FLIGHT)),
+        latency: Mutex::new(ResponseLatency::new(options.timeout)),
+        rng: Mutex::new(SeededRng::new(options.instance_id as u64)),
+        members: Mutex::default(),
+    })
+}
+
+pub(super) fn open_net(
+    options: ClusterLinkOptions,
+    dispatcher: &Arc<RequestDispatcher>,
+) -> Result<Net> {
     let hello = Hello {
         protocol: net::PROTOCOL,
         protocol_min: net::PROTOCOL_MIN,
@@ -200,22 +227,7 @@ impl ClusterLink {
         options: ClusterLinkOptions,
         listener: Arc<dyn SessionListener>,
     ) -> Result<ClusterLink> {
-        let dispatcher = Arc::new(RequestDispatcher {
-            timeout: options.timeout,
-            listener,
-            queue: Mutex::default(),
-            submitted: Notify::new(),
-            targets: Mutex::new(MemberTargets::new(options.addresses.clone())),
-            net: OnceLock::new(),
-            attached: AtomicU64::new(0),
-            ready: AtomicU64::new(0),
-            opened_elsewhere: AtomicU64::new(0),
-            attaching: tokio::sync::Mutex::new(()),
-            is_reconnecting: AtomicBool::new(false),
-            slots: Arc::new(Semaphore::new(BATCHES_IN_FLIGHT)),
-            latency: Mutex::default(),
-            members: Mutex::default(),
-        });
+        let dispatcher = new_dispatcher(&options, listener);
         let (sender, receiver) = mpsc::channel();
         let (stop, stopped) = oneshot::channel();
         let thread_dispatcher = dispatcher.clone();
@@ -400,6 +412,11 @@ impl ClusterLink {
             tokio::time::sleep(delay).await;
             callback();
         }));
+    }
+
+    /// Like [`ClusterLink::after`], but shortens the delay by some [jitter](Rng::jitter).
+    pub fn retry_within(&self, limit: Duration, callback: impl FnOnce() + Send + 'static) {
+        self.after(self.dispatcher.jitter(limit), callback);
     }
 
     /// Returns the cached Raft term and member list, as last reported by a member.

@@ -7,6 +7,7 @@
 mod dispatch;
 mod download;
 mod hedging;
+mod latency;
 mod link;
 mod survey;
 mod targets;

@@ -228,7 +228,7 @@ impl ClientEngineCore {
                     let result = request.result_of_retry(result);
                     core.on_acquire_response(op, request, result, connection_count);
                 } else if let Some(link) = core.link.get().and_then(Weak::upgrade) {
-                    link.after(RETRY_DELAY, move || {
+                    link.retry_within(RETRY_DELAY, move || {
                         core.state().resending.remove(&op);
                         core.resend_acquire(op);
                     });
@@ -272,7 +272,7 @@ impl ClientEngineCore {
             }
             tracing::debug!(?response, "cannot verify grants; retrying");
             if let Some(link) = core.link.get().and_then(Weak::upgrade) {
-                link.after(RETRY_DELAY, move || core.verify_grants(grants));
+                link.retry_within(RETRY_DELAY, move || core.verify_grants(grants));
             }
         });
     }
@@ -345,7 +345,9 @@ impl ClientEngineCore {
                         tracing::info!(?pattern, %error, "cannot register a watch; retrying");
                     }
                     if let Some(link) = core.link.get().and_then(Weak::upgrade) {
-                        link.after(WATCH_RETRY_DELAY, move || core.send_watch_state(pattern, true));
+                        link.retry_within(WATCH_RETRY_DELAY, move || {
+                            core.send_watch_state(pattern, true)
+                        });
                     }
                     return;
                 }

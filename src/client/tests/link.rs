@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, mpsc};
 
 use tokio::sync::watch;
 
-use crate::base::{Error, FeatureLevel, Key, Result, SessionId, Status, SystemRng, Token};
+use crate::base::{Error, FeatureLevel, Key, Result, SeededRng, SessionId, Status, Token};
 use crate::client::dispatch::SessionListener;
 use crate::client::link::{ClusterLink, ClusterLinkOptions};
 use crate::client::wire::{
@@ -16,7 +16,7 @@ use crate::client::wire::{
 use crate::ledger::{LATEST_LEVEL_MARKER, Op, OpResult, Outcome, Request};
 use crate::net::{
     self, Admission, AllowedParties, Connection, ConnectionClass, ConnectionHandler,
-    ConnectionRejection, Hello, Net, NetSettings, Party, PartyRole, ResponseFuture, Tcp,
+    ConnectionRejection, Hello, Net, NetSettings, Party, PartyRole, ResponseFuture, Tcp, Transport,
     TransportSecurity,
 };
 use crate::waiting::{LIMIT, wait_until};
@@ -114,16 +114,12 @@ impl Admission for OpenAdmission {
     }
 }
 
-/// Starts a scripted member. The last element of the result is its listen address.
-async fn start_member(name: &str) -> (Net, Arc<ScriptedMember>, String) {
-    start_member_at_level(name, FeatureLevel::CURRENT).await
-}
-
-async fn start_member_at_level(
+pub(super) fn member_net(
     name: &str,
     level: FeatureLevel,
-) -> (Net, Arc<ScriptedMember>, String) {
-    let script = Arc::new(ScriptedMember::default());
+    transport: Arc<dyn Transport>,
+    handler: Arc<dyn ConnectionHandler>,
+) -> Net {
     let hello = Hello {
         protocol: level.0,
         protocol_min: net::PROTOCOL_MIN,
@@ -138,15 +134,29 @@ async fn start_member_at_level(
         address: String::new(),
     };
     let net = Net::new(net::NetSetup {
-        transport: Arc::new(Tcp::default()),
+        transport,
         security: TransportSecurity::Loopback,
         hello,
         settings: NetSettings::default(),
-        handler: Arc::new(ScriptedService(script.clone())),
+        handler,
         admission: Arc::new(OpenAdmission),
-        rng: Box::new(SystemRng::new().unwrap()),
+        rng: Box::new(SeededRng::new(1)),
     });
-    let net = net.unwrap();
+    net.unwrap()
+}
+
+/// Starts a scripted member. The last element of the result is its listen address.
+async fn start_member(name: &str) -> (Net, Arc<ScriptedMember>, String) {
+    start_member_at_level(name, FeatureLevel::CURRENT).await
+}
+
+async fn start_member_at_level(
+    name: &str,
+    level: FeatureLevel,
+) -> (Net, Arc<ScriptedMember>, String) {
+    let script = Arc::new(ScriptedMember::default());
+    let handler = Arc::new(ScriptedService(script.clone()));
+    let net = member_net(name, level, Arc::new(Tcp::default()), handler);
     let address = net.listen("127.0.0.1:0", AllowedParties::All).await.unwrap();
     (net, script, address)
 }
@@ -157,7 +167,8 @@ struct ClientProcess {
     events_received: AtomicU32,
 }
 
-struct ScriptedListener(Arc<ClientProcess>);
+#[derive(Default)]
+pub(super) struct ScriptedListener(Arc<ClientProcess>);
 
 impl SessionListener for ScriptedListener {
     fn sessions(&self) -> Vec<(SessionId, u128)> {
@@ -169,22 +180,29 @@ impl SessionListener for ScriptedListener {
     fn reconnected(&self) {}
 }
 
+pub(super) fn link_options(
+    addresses: &[&str],
+    transport: Arc<dyn Transport>,
+) -> ClusterLinkOptions {
+    ClusterLinkOptions {
+        cluster: "c".into(),
+        name: "client".into(),
+        instance_id: 1,
+        addresses: addresses.iter().map(|address| address.to_string()).collect(),
+        transport,
+        security: TransportSecurity::Loopback,
+        secret: None,
+        breaker: crate::net::BreakerSettings::default(),
+        rng: Box::new(SeededRng::new(2)),
+        timeout: *LIMIT,
+    }
+}
+
 /// Opens a link to the member at `address`. The link is leaked, so that a failing test terminates
 /// even if the link hangs.
 fn link(address: &str) -> (&'static ClusterLink, Arc<ClientProcess>) {
     let process = Arc::new(ClientProcess::default());
-    let options = ClusterLinkOptions {
-        cluster: "c".into(),
-        name: "client".into(),
-        instance_id: 1,
-        addresses: vec![address.to_owned()],
-        transport: Arc::new(Tcp::default()),
-        security: TransportSecurity::Loopback,
-        secret: None,
-        breaker: crate::net::BreakerSettings::default(),
-        rng: Box::new(SystemRng::new().unwrap()),
-        timeout: *LIMIT,
-    };
+    let options = link_options(&[address], Arc::new(Tcp::default()));
     (
         Box::leak(Box::new(
             ClusterLink::open(options, Arc::new(ScriptedListener(process.clone()))).unwrap(),

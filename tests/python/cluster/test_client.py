@@ -30,7 +30,7 @@ from waiting import LIMIT, scaled, wait_until, wait_until_async
 pytestmark = pytest.mark.suite("integration")
 
 FAILOVER = {"request_timeout": scaled(6.0), "session_ttl": scaled(60.0)}
-"""Settings for tests that pause a member. A client fails over after a third of the timeout."""
+"""Settings for tests that pause a member. A client fails over within a third of the timeout."""
 
 
 def connected_to(client):

@@ -95,7 +95,7 @@ def test_reachable_primary_confirms_a_revocation(proxied, how: str) -> None:
 
 
 def test_slow_response_is_used(proxied) -> None:
-    """The delay exceeds a third of the request timeout, after which the client hedges."""
+    """The delay exceeds a third of the request timeout, within which the client hedges."""
     _, proxy = proxied
     with client_of(proxy.address, session_ttl=LONG_TTL) as client:
         proxy.response_delay = 1.5
