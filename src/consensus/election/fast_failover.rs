@@ -28,8 +28,9 @@ use crate::consensus::log::encoding::{RaftPosition, StoredVote};
 use crate::consensus::transport::wire::{MessageLane, PeerRequest, PeerResponse};
 use crate::consensus::types::MemberIdentity;
 
-/// Timeout for probing the leader's port, and for another member's confirmation.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
+/// Timeout for probing the leader's port, and for another member's confirmation, in addition to
+/// the measured round trips.
+const PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// Delay before asking the other voters, so that they have seen their own connections to the leader
 /// close.
 const DISCONNECT_DELAY: Duration = Duration::from_millis(4);
@@ -48,12 +49,16 @@ pub(crate) async fn run(core: Arc<MemberCore>) {
     }
 }
 
+fn probe_timeout(core: &MemberCore) -> Duration {
+    PROBE_TIMEOUT_MIN + core.round_trip() * 2
+}
+
 /// On a follower: returns the leader if its process has exited.
 async fn dead_leader(core: &MemberCore) -> Option<MemberIdentity> {
     let RaftRole::Follower { leader } = core.role() else { return None };
     let member = core.member(leader)?;
     let probe = core.transport.has_exited(&member.name, &member.address);
-    tokio::time::timeout(PROBE_TIMEOUT, probe).await.unwrap_or(false).then_some(member)
+    tokio::time::timeout(probe_timeout(core), probe).await.unwrap_or(false).then_some(member)
 }
 
 /// Returns whether this member agrees that another follower, the candidate, may start an election.
@@ -87,7 +92,7 @@ async fn replace_dead_leader(core: &Arc<MemberCore>) {
 }
 
 /// Campaigns if a quorum confirms that the leader's process has exited. Voters start half a
-/// heartbeat interval apart, to avoid a split vote.
+/// heartbeat interval plus a round trip apart, to avoid a split vote.
 async fn campaign(core: &Arc<MemberCore>, leader: &MemberIdentity) -> Result<()> {
     let raft = core.raft()?;
     let (vote, voters) = {
@@ -106,17 +111,18 @@ async fn campaign(core: &Arc<MemberCore>, leader: &MemberIdentity) -> Result<()>
     else {
         return Ok(());
     };
-    let stagger = core.options.timing.heartbeat / 2 * u32::try_from(rank).unwrap_or(u32::MAX);
+    let turn = core.options.timing.heartbeat / 2 + core.round_trip();
+    let stagger = turn * u32::try_from(rank).unwrap_or(u32::MAX);
     tokio::time::sleep(DISCONNECT_DELAY + stagger).await;
     let ballot = StoredVote::from(&vote);
     let request =
         PeerRequest::Vote { ballot, last: core.shared.log.ends().0, transfer: true, pre: true };
+    // The voter runs its own probe. The request takes one round trip, after up to three to connect.
+    let timeout = probe_timeout(core) + core.round_trip() * 4;
     let mut responses: FuturesUnordered<_> = successors
         .iter()
         .filter(|successor| successor.disk_id != core.options.disk_id)
-        .map(|successor| {
-            core.send_request(successor, MessageLane::Control, &request, &[], PROBE_TIMEOUT)
-        })
+        .map(|successor| core.send_request(successor, MessageLane::Control, &request, &[], timeout))
         .collect();
     let mut confirmations = 1;
     while confirmations <= voters.len() / 2 && !mutant!("leader-deposed-by-one") {

@@ -101,6 +101,8 @@ impl MemberCore {
             PeerRequest::Append { .. } if lane == MessageLane::Bulk => {
                 self.links.record_append(raft_id_of(to.disk_id), sent_at.elapsed());
             }
+            // The response to a fast failover includes a probe of the leader.
+            PeerRequest::Vote { transfer: true, .. } => {}
             // These responses do not wait for a disk sync, so they measure the network round trip.
             PeerRequest::Append { .. }
             | PeerRequest::Keepalive { .. }

@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::super::options::ElectionTiming;
 use super::rig::ClusterRig;
+use crate::waiting::wait_until_virtual;
 
 #[tokio::test(start_paused = true)]
 async fn crashed_leader_is_replaced_immediately() {
@@ -20,6 +21,28 @@ async fn crashed_leader_is_replaced_immediately() {
         // Failure detection by timeout would take at least `election_max` (260 ms).
         assert!(start.elapsed() < Duration::from_millis(100), "{seed}: {:?}", start.elapsed());
         rig.converge().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn crashed_leader_is_detected_over_long_links() {
+    for (seed, round_trip) in (130..).zip([80, 150, 400].map(Duration::from_millis)) {
+        let mut rig = ClusterRig::start(3, seed).await;
+        rig.leader().await;
+        sleep(Duration::from_secs(1)).await;
+        rig.net.slow_down(round_trip / 2);
+        sleep(Duration::from_secs(10)).await;
+        let old = rig.leader().await;
+        let (term, start) = (rig.core(old).term(), Instant::now());
+        rig.kill(old).await;
+        let has_campaigned = || (0..3).any(|i| i != old && rig.core(i).term() > term);
+        wait_until_virtual("an election starts", has_campaigned).await;
+        // The probe takes one round trip, the confirmation two, and the second follower's turn
+        // comes one later. Detection by timeout would take four round trips and at least 300 ms.
+        let limit = round_trip * 4 + Duration::from_millis(150);
+        assert!(start.elapsed() < limit, "{round_trip:?}: {:?}", start.elapsed());
+        let new = rig.leader().await;
+        assert_eq!(rig.core(new).term(), term + 1, "{round_trip:?}: the vote was split");
     }
 }
 

@@ -241,7 +241,8 @@ impl PeerTransport for TestTransport {
     fn has_exited(&self, _: &str, address: &str) -> ExitProbeFuture {
         let (net, pair) = (self.net.clone(), (self.me.clone(), address.to_owned()));
         Box::pin(async move {
-            tokio::time::sleep(net.delay()).await;
+            let way_back = net.0.lock().unwrap().extra_latency;
+            tokio::time::sleep(net.delay() + way_back).await;
             let network = net.0.lock().unwrap();
             network.refused.contains(&pair)
                 || !network.partitioned.contains(&pair) && !network.servers.contains_key(&pair.1)
