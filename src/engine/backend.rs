@@ -12,9 +12,11 @@ use crate::base::code::code_enum;
 use crate::base::interrupt::receive;
 use crate::base::{Error, FeatureLevel, Key, Moment, Result, SessionId, Status, Token};
 use crate::engine::lock_service::plug::Capabilities;
+use crate::ledger::queries::unexpected;
 use crate::ledger::schedules::OrchestratorState;
 use crate::ledger::{
-    KeyPattern, LedgerCounts, LedgerReading, LockView, Op, Outcome, Query, QueryResult, Request,
+    KeyPattern, LedgerCounts, LedgerReading, LockView, OldestHolder, Op, Outcome, Query,
+    QueryResult, Request,
 };
 use crate::store::{RedbState, SyncTimes};
 
@@ -104,6 +106,15 @@ pub trait Backend: LedgerReader + std::fmt::Debug + Send + Sync {
 
     /// Reads one lock from the nearest copy of the ledger, like [`Backend::query_local`].
     fn lock_local(&self, key: &Key) -> Result<LocalRead<Option<LockView>>>;
+
+    /// Like [`Backend::lock_local`], but reads only the oldest holder.
+    fn holder_local(&self, key: &Key) -> Result<LocalRead<Option<OldestHolder>>> {
+        let LocalRead { value, applied, age } = self.query_local(&Query::Holder(key.clone()))?;
+        match value {
+            QueryResult::Holder(value) => Ok(LocalRead { value, applied, age }),
+            other => Err(unexpected(&other)),
+        }
+    }
 
     /// Best-effort read of one lock, for use in an error message. Blocks for at most `timeout`, and
     /// returns `None` if the lock's state is unknown.

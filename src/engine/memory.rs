@@ -516,6 +516,12 @@ impl LedgerReader for MemoryEngine {
         self.check_open()?;
         Ok(match query {
             Query::Lock(key) => QueryResult::Lock(self.lock_view(&key)?),
+            Query::Holder(key) => {
+                let hashed_key = self.common.hash_key(key.borrowed());
+                let stripe = self.lock_stripe_for(hashed_key.hash)?;
+                let mut cx = OpContext::new(&self.common, OpTime::At(self.now()), false);
+                QueryResult::Holder(stripe.oldest_holder(&mut cx, &hashed_key))
+            }
             Query::Locks { prefix, after, limit } => {
                 let keys = |last: Option<&Key>, limit: usize| {
                     let range = KeyRange::prefix(&prefix).after(last.or(after.as_ref()));

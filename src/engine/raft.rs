@@ -24,8 +24,8 @@ use crate::consensus::{
     QueueBounds, Unconnected,
 };
 use crate::ledger::{
-    AclTable, Event, KeyPattern, Ledger, LedgerReading, LockView, Op, Outcome, Params, Query,
-    QueryResult, Request, WatchStart, schedules,
+    AclTable, Event, KeyPattern, Ledger, LedgerReading, LockView, OldestHolder, Op, Outcome,
+    Params, Query, QueryResult, Request, WatchStart, schedules,
 };
 use crate::net::{self, NetStatus, TransportSecurity};
 use crate::store::disk::Disk;
@@ -654,6 +654,13 @@ impl Backend for RaftEngine {
         self.tick()?;
         let (applied, value) =
             self.consensus.read_local(|ledger| (ledger.applied().index, ledger.lock(key)));
+        Ok(LocalRead { value, applied, age: self.age() })
+    }
+
+    fn holder_local(&self, key: &Key) -> Result<LocalRead<Option<OldestHolder>>> {
+        self.tick()?;
+        let (applied, value) =
+            self.consensus.read_local(|ledger| (ledger.applied().index, ledger.oldest_holder(key)));
         Ok(LocalRead { value, applied, age: self.age() })
     }
 

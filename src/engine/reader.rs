@@ -7,8 +7,8 @@ use crate::ledger::schedules::{
     HistoryRecord, OrchQuery, OrchQueryResult, OrchestratorStatus, RunInfo, ScheduleInfo,
 };
 use crate::ledger::{
-    ClaimInfo, ClaimQuery, IssuedLeaseInfo, IssuedLeaseQuery, LedgerCounts, LockView, PAGE_MAX,
-    Query, QueryResult, SessionGrant, SessionInfo,
+    ClaimInfo, ClaimQuery, IssuedLeaseInfo, IssuedLeaseQuery, LedgerCounts, LockView, OldestHolder,
+    PAGE_MAX, Query, QueryResult, SessionGrant, SessionInfo,
 };
 
 /// Read access to a ledger. An engine implements [`LedgerReader::query`], and the other methods
@@ -40,6 +40,17 @@ pub trait LedgerReader {
     fn lock(&self, key: &Key) -> Result<Option<LockView>> {
         match self.query(Query::Lock(key.clone()))? {
             QueryResult::Lock(lock) => Ok(lock),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Returns a lock's oldest holder, or `None` if it is not held.
+    ///
+    /// # Errors
+    /// Same as [`LedgerReader::query`].
+    fn oldest_holder(&self, key: &Key) -> Result<Option<OldestHolder>> {
+        match self.query(Query::Holder(key.clone()))? {
+            QueryResult::Holder(holder) => Ok(holder),
             other => Err(unexpected(&other)),
         }
     }

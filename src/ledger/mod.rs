@@ -95,5 +95,6 @@ pub use state::{Ledger, LogId};
 pub use summary::LedgerSummary;
 pub use view::{
     BusiestLocks, FirstHolder, GrantId, GrantStatus, HolderChange, HolderView, KeyPattern,
-    LedgerCounts, LockView, SessionAuth, SessionGrant, SessionInfo, WaiterView, WatchStart,
+    LedgerCounts, LockView, OldestHolder, SessionAuth, SessionGrant, SessionInfo, WaiterView,
+    WatchStart,
 };

@@ -5,7 +5,8 @@ use crate::base::{Error, Key, Result, SessionId, Status};
 
 use super::components::{ComponentQuery, ComponentResult};
 use super::view::{
-    BusiestLocks, GrantId, GrantStatus, LedgerCounts, LockView, SessionGrant, SessionInfo,
+    BusiestLocks, GrantId, GrantStatus, LedgerCounts, LockView, OldestHolder, SessionGrant,
+    SessionInfo,
 };
 
 /// Maximum number of locks or grants in one client query. This bounds how long a query occupies the
@@ -48,6 +49,8 @@ pub enum Query {
     },
     /// The status of each of these grants.
     Grants(Vec<GrantId>),
+    /// A lock's oldest holder. The cost does not depend on the number of holders or waiters.
+    Holder(Key),
 }
 
 impl Query {
@@ -61,7 +64,11 @@ impl Query {
             | Query::Held { limit, .. }
             | Query::Busiest { limit, .. } => *limit,
             Query::Grants(grants) => grants.len() as u64,
-            Query::Lock(_) | Query::Sessions | Query::Counts | Query::Component(_) => 0,
+            Query::Lock(_)
+            | Query::Holder(_)
+            | Query::Sessions
+            | Query::Counts
+            | Query::Component(_) => 0,
         };
         if size <= PAGE_MAX {
             return Ok(());
@@ -90,4 +97,6 @@ pub enum QueryResult {
     Busiest(BusiestLocks),
     /// One status per grant, in the order of the query.
     Grants(Vec<GrantStatus>),
+    /// The holder; `None` if the lock is not held.
+    Holder(Option<OldestHolder>),
 }

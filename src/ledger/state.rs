@@ -24,8 +24,8 @@ use super::outcome::Outcome;
 use super::params::Params;
 use super::reads::{Query, QueryResult};
 use super::view::{
-    BusiestLocks, GrantId, GrantStatus, KeyPattern, LedgerCounts, LockView, SessionAuth,
-    SessionGrant, SessionInfo, WatchStart,
+    BusiestLocks, GrantId, GrantStatus, KeyPattern, LedgerCounts, LockView, OldestHolder,
+    SessionAuth, SessionGrant, SessionInfo, WatchStart,
 };
 use super::{HashedKey, schedules};
 
@@ -139,6 +139,7 @@ impl Ledger {
     pub fn query(&self, query: &Query) -> QueryResult {
         match query {
             Query::Lock(key) => QueryResult::Lock(self.lock(key)),
+            Query::Holder(key) => QueryResult::Holder(self.oldest_holder(key)),
             Query::Locks { prefix, after, limit } => {
                 QueryResult::Locks(self.locks(prefix, after.as_ref(), limit_to_usize(*limit)))
             }
@@ -309,6 +310,12 @@ impl Ledger {
     pub fn lock(&self, key: &Key) -> Option<LockView> {
         let (stripe, hashed) = self.locate(key);
         stripe.lock_info(&mut self.cx(), &hashed)
+    }
+
+    /// Returns a lock's oldest holder, or `None` if it is not held.
+    pub fn oldest_holder(&self, key: &Key) -> Option<OldestHolder> {
+        let (stripe, hashed) = self.locate(key);
+        stripe.oldest_holder(&mut self.cx(), &hashed)
     }
 
     /// Returns the largest token issued so far.

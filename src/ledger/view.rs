@@ -25,6 +25,15 @@ pub struct HolderView {
     pub metadata: Vec<u8>,
 }
 
+/// A lock's oldest holder, and the length of its queue.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct OldestHolder {
+    /// The holder with the lowest token.
+    pub holder: HolderView,
+    /// Number of queued requests, including any that have expired but are not removed yet.
+    pub waiters: u32,
+}
+
 /// An entry in the list of a session's grants.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct SessionGrant {

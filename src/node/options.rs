@@ -272,7 +272,11 @@ pub(crate) fn contenders(info: ledger::LockView) -> Contenders {
 
 pub(super) fn holders(info: ledger::LockView) -> Vec<Holder> {
     let waiters = info.waiters.len() as u32;
-    let holder = |h: ledger::HolderView| Holder {
+    info.holders.into_iter().map(|h| holder(h, waiters)).collect()
+}
+
+pub(super) fn holder(h: ledger::HolderView, waiters: u32) -> Holder {
+    Holder {
         node: h.name,
         session: h.session,
         token: h.token,
@@ -281,6 +285,5 @@ pub(super) fn holders(info: ledger::LockView) -> Vec<Holder> {
         held_for: Duration::from_millis(h.held_ms),
         metadata: h.metadata,
         waiters,
-    };
-    info.holders.into_iter().map(holder).collect()
+    }
 }

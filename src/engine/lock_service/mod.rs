@@ -43,7 +43,7 @@ use crate::engine::lock_service::plug::{
     AcquireOutcome, Capabilities, HandoverService, LockService, ReportedHolder, unsupported,
 };
 use crate::ledger::{
-    HolderView, KeyPattern, LockMode, LockView, Params, Query, QueryResult, Request,
+    HolderView, KeyPattern, LockMode, LockView, OldestHolder, Params, Query, QueryResult, Request,
 };
 
 /// How long `close` waits for the in-flight calls of each thread pool.
@@ -386,6 +386,10 @@ impl Backend for LockServiceEngine {
         Err(unsupported("holder_local"))
     }
 
+    fn holder_local(&self, _: &Key) -> Result<LocalRead<Option<OldestHolder>>> {
+        Err(unsupported("holder_local"))
+    }
+
     fn watch(&self, _: KeyPattern) -> Result<KeyWatch> {
         Err(unsupported("watch"))
     }
@@ -407,6 +411,13 @@ impl LedgerReader for LockServiceEngine {
     fn query(&self, query: Query) -> Result<QueryResult> {
         match query {
             Query::Lock(key) => Ok(QueryResult::Lock(self.query_holder(&key)?)),
+            Query::Holder(key) => {
+                let oldest = self.query_holder(&key)?.and_then(|lock| {
+                    let holder = lock.holders.into_iter().next()?;
+                    Some(OldestHolder { holder, waiters: lock.waiters.len() as u32 })
+                });
+                Ok(QueryResult::Holder(oldest))
+            }
             Query::Sessions => Ok(QueryResult::Sessions(self.core.locks()?.sessions())),
             Query::Counts => Ok(QueryResult::Counts(self.core.locks()?.counts())),
             Query::Locks { .. } | Query::Busiest { .. } => Err(unsupported("locks")),

@@ -174,7 +174,9 @@ impl AclTable {
     /// Same as [`AclTable::require`].
     pub(crate) fn check_query(&self, client: Option<&str>, query: &Query) -> Result<()> {
         match query {
-            Query::Lock(key) => self.require(client, Permission::Read, key.as_bytes()),
+            Query::Lock(key) | Query::Holder(key) => {
+                self.require(client, Permission::Read, key.as_bytes())
+            }
             Query::Grants(grants) => grants
                 .iter()
                 .try_for_each(|grant| self.require(client, Permission::Read, grant.key.as_bytes())),

@@ -73,6 +73,7 @@ impl Ledger {
                 QueryResult::Component(ComponentResult::Gates(GateQueryResult::Leases(leases)))
             }
             Query::Lock(_)
+            | Query::Holder(_)
             | Query::Counts
             | Query::Held { .. }
             | Query::Component(_)
@@ -108,6 +109,7 @@ fn remove_unreadable(acl: &AclTable, client: Option<&str>, result: &mut QueryRes
         )
         // Authorized as a whole by `check_query`.
         | QueryResult::Lock(_)
+        | QueryResult::Holder(_)
         | QueryResult::Busiest(_)
         | QueryResult::Grants(_)
         | QueryResult::Component(

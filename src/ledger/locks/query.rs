@@ -10,7 +10,8 @@ use super::super::component::LockHolder;
 use super::super::key_range::KeyRange;
 use super::super::outcome::{Outcome, TerminationReason};
 use super::super::view::{
-    GrantId, GrantStatus, HolderView, LockView, SessionAuth, SessionGrant, SessionInfo, WaiterView,
+    GrantId, GrantStatus, HolderView, LockView, OldestHolder, SessionAuth, SessionGrant,
+    SessionInfo, WaiterView,
 };
 use super::common::{OpContext, granted};
 use super::session::Sessions;
@@ -101,6 +102,41 @@ impl Stripe {
         Some(Outcome::Queued { position })
     }
 
+    /// Describes the grant at index `at`, unless it has expired. `limit` is the capacity of the
+    /// key's semaphore.
+    fn holder_view(&self, cx: &mut OpContext<'_>, at: u32, limit: u32) -> Option<HolderView> {
+        let (now, r) = (cx.now(), &self.records[at]);
+        let slot = self.slot_of(cx, at).filter(|slot| now < Self::deadline(r, slot).0)?;
+        let name = slot.details().name.clone();
+        Some(HolderView {
+            session: slot.id(),
+            name,
+            token: Token(r.id),
+            mode: r.mode(limit),
+            remaining_ms: self.remaining(cx, at, now),
+            held_ms: now.saturating_sub(r.at()),
+            metadata: r.meta().to_vec(),
+        })
+    }
+
+    /// Returns the first holder that [`Stripe::lock_info`] would list.
+    pub(crate) fn oldest_holder(
+        &self,
+        cx: &mut OpContext<'_>,
+        hashed: &HashedKey<'_>,
+    ) -> Option<OldestHolder> {
+        let entry = self.find(hashed)?;
+        let (waiters, limit) = self.key_details(entry).map_or((0, 0), |x| (x.waiting, x.limit));
+        let mut at = self.entries[entry].first_holder;
+        while at != NONE {
+            if let Some(holder) = self.holder_view(cx, at, limit) {
+                return Some(OldestHolder { holder, waiters });
+            }
+            at = self.records[at].next();
+        }
+        None
+    }
+
     /// Returns a key's current holders, waiters and lock-delay, or `None` if it has none of these.
     pub(crate) fn lock_info(
         &self,
@@ -124,15 +160,7 @@ impl Stripe {
             if let Some(slot) = self.slot_of(cx, at) {
                 let (expires_at, reason) = Self::deadline(r, slot);
                 if now < expires_at {
-                    info.holders.push(HolderView {
-                        session: slot.id(),
-                        name: slot.details().name.clone(),
-                        token: Token(r.id),
-                        mode: r.mode(limit),
-                        remaining_ms: self.remaining(cx, at, now),
-                        held_ms: now.saturating_sub(r.at()),
-                        metadata: r.meta().to_vec(),
-                    });
+                    info.holders.extend(self.holder_view(cx, at, limit));
                 } else if r.delay() != 0 && reason != TerminationReason::Closed {
                     // The grant has expired but is not yet removed. Report its pending lock-delay.
                     delay_until = delay_until.max(expires_at + u64::from(r.delay()));

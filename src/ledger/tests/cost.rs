@@ -6,19 +6,25 @@
 //!
 //! N is the number of items in the tables that any client can fill. These tables hold the locks,
 //! holders of one lock, queues, sessions, watches, claims of job ticks, and granter-issued leases.
-//! Schedules, shards, gate campaigns and the catalog stay small.
+//! Schedules, shards, gate campaigns and the catalog stay small. Groups and servers have a test of
+//! their own.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
-use crate::base::{Key, SessionId, Token, codec, work};
+use crate::base::{Config, Key, SeededRng, SessionId, Token, VirtualClock, codec, work};
 use crate::ledger::HistoryQuery;
 use crate::ledger::bounds_probe::{self as probe, SESSION};
 use crate::ledger::catalog::{CatalogOp, CatalogQuery};
 use crate::ledger::gossip::GossipQuery;
 use crate::ledger::gossip::{GossipKeyOp, GossipOp, GossipSecret};
-use crate::ledger::replication::{GroupId, NodeSpec, PrimaryOp, RouteCommand, RouteOp, RouteQuery};
+use crate::ledger::replication::{
+    GroupId, GroupSpec, NodeSpec, PrimaryOp, RouteCommand, RouteOp, RouteOutcome, RouteQuery,
+};
 use crate::ledger::schedules::{AttemptOutcome, OrchOp, OrchQuery, WindowStatus};
 use crate::ledger::*;
+use crate::node::{Env, LockOptions, Node};
 
 const SIZES: [u64; 2] = [100, 100_000];
 const TTL_MS: u32 = 3_600_000;
@@ -300,6 +306,7 @@ fn queries() -> Vec<CostRow<Query>> {
     use {ComponentQuery as C, Query::Component};
     rows! { Query, f;
         Query::Lock(_) => Query::Lock(key("lock/000008")), Query::Lock(key("shared"));
+        Query::Holder(_) => Query::Holder(key("shared")), Query::Holder(key("semaphore"));
         Query::Locks { .. } =>
             Query::Locks { prefix: Vec::new(), after: Some(key("lock/")), limit: 10 },
             Query::Locks { prefix: f.last_keys(), after: None, limit: 10 },
@@ -417,4 +424,57 @@ fn every_operation_and_query_costs_log_n_plus_its_result() {
     };
     let failures: Vec<String> = small.iter().zip(&large).filter(over_budget).map(report).collect();
     assert!(failures.is_empty(), "{failures:#?}");
+}
+
+/// The test above allows for the size of a result, so it would not notice if a call requested all
+/// holders in order to return one.
+#[test]
+fn holder_of_a_shared_lock_does_not_visit_the_other_holders() {
+    let [small, large] = [10, 1_000].map(|holders| {
+        let clock = Arc::new(VirtualClock::new(1_000_000_000_000));
+        let env = Env { clock, rng: Box::new(SeededRng::new(7)), manual: true };
+        let node = Node::open_with(&Config::new(), env).unwrap();
+        let session = node.session();
+        let options = LockOptions { mode: SHARED, ..LockOptions::default() };
+        let acquire = |_| session.try_acquire(b"shared", &options).unwrap().unwrap();
+        let grants: Vec<_> = (0..holders).map(acquire).collect();
+        let (results, steps) = work::measure(|| {
+            [session.holder(b"shared").unwrap(), session.holder_local(b"shared").unwrap().holder]
+        });
+        assert_eq!(results.map(|holder| holder.unwrap().token), [grants[0].token(); 2]);
+        steps
+    });
+    assert!(large <= 2 * small, "cost grew from {small} to {large} accesses");
+}
+
+/// Registers three new servers, and creates a group on them. Returns the cost of the creation.
+fn create_group(fixture: &mut ScaledLedger, name: &str) -> u64 {
+    let mut servers = Vec::new();
+    for zone in ["a", "b", "c"] {
+        let session = fixture.new_session();
+        let labels = BTreeMap::from([("zone".to_owned(), zone.to_owned())]);
+        let spec = NodeSpec {
+            labels,
+            max_groups: Some(1),
+            session_ttl: Duration::from_millis(TTL_MS.into()),
+            ..NodeSpec::default()
+        };
+        fixture.apply(session, probe::join_routes(spec));
+        servers.push(format!("client-{}", fixture.last_secret));
+    }
+    let op = probe::route_command(RouteCommand::CreateGroup(GroupSpec::new(name, servers)));
+    let (outcome, steps) = work::measure(|| fixture.apply(SESSION, op));
+    assert!(
+        matches!(outcome, Outcome::Component(ComponentOutcome::Routes(RouteOutcome::Done { .. }))),
+        "{outcome:?}"
+    );
+    steps
+}
+
+#[test]
+fn creating_a_group_does_not_visit_other_groups_or_servers() {
+    let mut fixture = ScaledLedger::new(SIZES[0]);
+    let costs: Vec<_> = (0..1_000).map(|n| create_group(&mut fixture, &format!("g{n}"))).collect();
+    let (small, large) = (costs[10], costs[999]);
+    assert!(large <= 4 * small + 100, "cost grew from {small} to {large} accesses");
 }

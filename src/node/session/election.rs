@@ -67,7 +67,7 @@ impl LeaderView {
                 self.last_seen.clone()
             }
             None => {
-                let held = engine.lock_local(&self.key).ok()?.value?.holders.into_iter().next()?;
+                let held = engine.holder_local(&self.key).ok()?.value?.holder;
                 Some(Leader {
                     node: held.name,
                     session: held.session,

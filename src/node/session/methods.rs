@@ -77,8 +77,9 @@ impl Session {
     /// The common errors; see [`crate::node::Node`].
     pub fn holder_local(&self, key: &[u8]) -> Result<LocalHolder> {
         self.context.check()?;
-        let local = self.context.engine.lock_local(&Key::new(key)?)?;
-        let holder = local.value.and_then(|i| crate::node::options::holders(i).into_iter().next());
+        let local = self.context.engine.holder_local(&Key::new(key)?)?;
+        let holder =
+            local.value.map(|oldest| crate::node::options::holder(oldest.holder, oldest.waiters));
         Ok(LocalHolder { holder, applied: local.applied, age: local.age })
     }
 

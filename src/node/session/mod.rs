@@ -466,8 +466,8 @@ impl Session {
     /// The common errors; see [`super::Node`].
     pub fn holder(&self, key: &[u8]) -> Result<Option<Holder>> {
         self.context.check()?;
-        let info = self.context.engine.lock(&Key::new(key)?)?;
-        Ok(info.and_then(|i| super::options::holders(i).into_iter().next()))
+        let oldest = self.context.engine.oldest_holder(&Key::new(key)?)?;
+        Ok(oldest.map(|oldest| super::options::holder(oldest.holder, oldest.waiters)))
     }
 
     /// Returns a grant's remaining time in the holder's view. Returns zero if the grant is lost or

@@ -238,6 +238,7 @@ fn queries_are_filtered_by_read_permission() {
     let schedules = |query| Query::Component(ComponentQuery::Schedules(query));
     let check = |query| table.check_query(Some("web"), &query).is_ok();
     assert!(check(Query::Lock(key("x1"))) && !check(Query::Lock(key("y"))));
+    assert!(check(Query::Holder(key("x1"))) && !check(Query::Holder(key("y"))));
     assert!(check(schedules(OrchQuery::Schedule("x".into()))));
     assert!(!check(schedules(OrchQuery::Schedule("y".into()))));
     assert!(!check(schedules(OrchQuery::Status)));
