@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::NodeCallbackError;
-use super::alerts::{AlertLevel, Finding, command};
+use super::alerts::{Finding, command};
 use super::format::{count, escaped, format_duration, name_argument};
 use super::view::StatusView;
 use crate::replication::{GroupStatus, LossStatus, ProblemCode};
@@ -12,18 +12,17 @@ use crate::replication::{GroupStatus, LossStatus, ProblemCode};
 /// the group is healthy again.
 const LOSS_ALERT_DURATION: Duration = Duration::from_secs(3_600);
 
-/// Ranks a group for a status that cannot list all groups. Only listed groups raise alerts.
-pub(super) fn urgency(group: &GroupStatus) -> AlertLevel {
-    let is_degraded = is_under_replicated(group) || !group.problems.is_empty();
-    if group.primary.is_none() || group.primary_fault.is_some() {
-        AlertLevel::Critical
-    } else if is_degraded || recent_loss(group).is_some() {
-        AlertLevel::Warning
-    } else if !group.unsafe_options.is_empty() {
-        AlertLevel::Info
-    } else {
-        AlertLevel::Ok
-    }
+/// Returns whether a status may omit a group. Only listed groups raise alerts, so this must be
+/// false for every group that a rule would report.
+pub(super) fn is_healthy(group: &GroupStatus) -> bool {
+    group.primary.is_some()
+        && group.primary_fault.is_none()
+        && group.problems.is_empty()
+        && group.unsafe_options.is_empty()
+        && !group.paused
+        && !is_under_replicated(group)
+        && recent_loss(group).is_none()
+        && group.replicas.iter().all(|r| r.alive && r.unhealthy.is_none() && !r.link_down)
 }
 
 fn recent_loss(group: &GroupStatus) -> Option<&LossStatus> {

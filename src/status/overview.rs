@@ -1,11 +1,10 @@
 //! A summary of the ledger for operators: locks, schedules, groups and shards.
 
-use std::cmp::Reverse;
 use std::time::Duration;
 
 use serde::Serialize;
 
-use super::group_alerts::urgency;
+use super::group_alerts::is_healthy;
 use super::ledger_events::LedgerEvent;
 use crate::base::clock::NS_PER_MS;
 use crate::base::{Key, Result};
@@ -31,7 +30,7 @@ const OVERVIEW_TICKS_MAX: usize = 48;
 /// Maximum length of `RouteOverview::groups`. This is also the largest shard count for which the
 /// overview lists the owner of each shard.
 const OVERVIEW_GROUPS_MAX: usize = 64;
-/// Maximum number of group statuses, and of callback errors, in an overview.
+/// Length beyond which the lists of an overview omit healthy groups and past callback errors.
 const OVERVIEW_STATUSES_MAX: usize = 200;
 const DAY_MS: i64 = 86_400_000;
 
@@ -95,10 +94,10 @@ pub struct RouteOverview {
     pub groups: Vec<GroupOverview>,
     /// Total number of groups.
     pub group_count: u64,
-    /// The status of up to 200 groups, sorted by name. If there are more groups, the least healthy
-    /// ones are listed.
+    /// The status of every unhealthy group, and of healthy groups up to a total of 200, sorted by
+    /// name.
     pub statuses: Vec<GroupStatus>,
-    /// Up to 200 callback errors. Callbacks that are still failing come first.
+    /// The error of every failing callback, followed by past errors up to a total of 200.
     pub callback_errors: Vec<NodeCallbackError>,
     /// Migrations in progress.
     pub migrations: Vec<MigrationStatus>,
@@ -168,11 +167,10 @@ impl Node {
         let view = snapshot.view();
         let table = view.table;
         let mut statuses = snapshot.groups(ledger, table.groups.values())?;
-        statuses.sort_by_key(|group| Reverse(urgency(group)));
-        statuses.truncate(OVERVIEW_STATUSES_MAX);
+        shorten(&mut statuses, is_healthy);
         statuses.sort_by(|a, b| a.name.cmp(&b.name));
         let mut callback_errors = callback_errors(table);
-        callback_errors.truncate(OVERVIEW_STATUSES_MAX);
+        shorten(&mut callback_errors, |row| !row.error.is_failing);
         let groups = table.groups.values().take(OVERVIEW_GROUPS_MAX).map(|group| GroupOverview {
             name: group.name.clone(),
             primary: view.primaries.get(&group.name).map(|primary| primary.node.clone()),
@@ -195,6 +193,13 @@ impl Node {
             migrations: view.migrations(snapshot.clock).open,
         })
     }
+}
+
+/// Moves the optional rows to the end, and drops those beyond [`OVERVIEW_STATUSES_MAX`].
+fn shorten<T>(rows: &mut Vec<T>, is_optional: impl Fn(&T) -> bool) {
+    rows.sort_by_key(&is_optional);
+    let required = rows.partition_point(|row| !is_optional(row));
+    rows.truncate(required.max(OVERVIEW_STATUSES_MAX));
 }
 
 fn busiest(ledger: &LocalLedger<'_>, prefix: &[u8], limit: usize) -> Result<(u64, Vec<BusyLock>)> {
@@ -251,4 +256,65 @@ pub(crate) fn callback_errors(table: &RouteTable) -> Vec<NodeCallbackError> {
     }
     errors.sort_by_key(|row| !row.error.is_failing);
     errors
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::base::{Config, SeededRng, VirtualClock};
+    use crate::http::metrics::metrics;
+    use crate::ledger::replication::{GroupSpec, NodeSpec, ReplicationMode, RouteCommand, RouteOp};
+    use crate::node::Env;
+    use crate::replication::{ReplicaState, ReplicaStatus};
+
+    #[test]
+    fn metrics_and_alerts_cover_a_thousand_unhealthy_groups() {
+        let clock = Arc::new(VirtualClock::new(1_000_000_000_000));
+        let env = Env { clock, rng: Box::new(SeededRng::new(7)), manual: true };
+        let node = Node::open_with(&Config::new(), env).unwrap();
+        let session_ttl = Duration::from_secs(60);
+        let session = node.open_session("server", session_ttl).unwrap();
+        let execute = |op: RouteOp| node.0.context.engine.execute_op(session.id(), op).unwrap();
+        // The server never reports a position, so no group elects a primary.
+        let spec =
+            NodeSpec { modes: ReplicationMode::ALL.to_vec(), session_ttl, ..NodeSpec::default() };
+        execute(RouteOp::Join { spec: Box::new(spec), exited: None });
+        for n in 0..1_000 {
+            let command = RouteCommand::CreateGroup(GroupSpec::new(&format!("g{n}"), ["server"]));
+            execute(RouteOp::Command { command, expected: None, force: false });
+        }
+        let text = metrics(&node, false);
+        let samples = |prefix| text.lines().filter(|line| line.starts_with(prefix)).count();
+        assert_eq!(samples("tenure_group_has_primary{"), 1_000);
+        assert_eq!(samples(r#"tenure_alert_active{id="group_no_primary""#), 1_000);
+    }
+
+    #[test]
+    fn only_healthy_groups_are_omitted() {
+        let replica =
+            ReplicaStatus { alive: true, state: ReplicaState::Primary, ..ReplicaStatus::default() };
+        let mut healthy = GroupStatus {
+            primary: Some("a".to_owned()),
+            replicas: vec![replica],
+            ..GroupStatus::default()
+        };
+        healthy.settings.size = 1;
+        let faults: [fn(&mut GroupStatus); 5] = [
+            |group| group.primary = None,
+            |group| group.paused = true,
+            |group| group.settings.size = 2,
+            |group| group.replicas[0].alive = false,
+            |group| group.replicas[0].link_down = true,
+        ];
+        for fault in faults {
+            let mut groups = vec![healthy.clone(); 300];
+            groups[250..].iter_mut().for_each(fault);
+            shorten(&mut groups, is_healthy);
+            assert_eq!(groups.len(), OVERVIEW_STATUSES_MAX);
+            assert_eq!(groups.iter().filter(|group| **group != healthy).count(), 50);
+        }
+    }
 }

@@ -75,11 +75,11 @@ pub struct StatusView {
     pub locks: Vec<LockRow>,
     /// Schedules.
     pub schedules: Vec<ScheduleRow>,
-    /// The replica groups, sorted by name. If there are more than 200, only the 200 least healthy
-    /// groups are listed. Null if the groups cannot be read, for example without a quorum.
+    /// The replica groups, sorted by name. Lists every unhealthy group, and healthy groups up to a
+    /// total of 200. Null if the groups cannot be read, for example without a quorum.
     pub groups: Option<Vec<GroupStatus>>,
-    /// The last error of each host callback on each node: up to 200 errors, starting with the
-    /// callbacks that are still failing. Null if the errors cannot be read.
+    /// The last error of each host callback on each node: every callback that is still failing,
+    /// then past errors up to a total of 200. Null if the errors cannot be read.
     pub callback_errors: Option<Vec<NodeCallbackError>>,
     /// Shard placement, or null if no shards are defined.
     pub shards: Option<ShardMap>,
