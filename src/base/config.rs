@@ -539,7 +539,7 @@ pub const SETTINGS: &[Setting] = &[
         description: "Log growth, in bytes, after which a durable node writes a snapshot and \
                       truncates its log. If the previous snapshot is larger than this value, the \
                       snapshot's size is the threshold instead. A node that is low on disk space \
-                      writes a snapshot earlier.",
+                      writes a snapshot earlier, and so does one with many small log entries.",
     },
     Setting {
         name: "take_over",

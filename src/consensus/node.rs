@@ -308,13 +308,9 @@ async fn monitor(core: Arc<MemberCore>) {
         health::measure(&core);
         let log_growth =
             core.shared.bytes_since_snapshot.load(std::sync::atomic::Ordering::Relaxed);
-        let threshold = core
-            .options
-            .snapshot_threshold_bytes
-            .max(core.shared.snapshot_bytes.load(std::sync::atomic::Ordering::Relaxed));
         let frees_space = core.shared.disk_space.preallocation_failed()
             && log_growth >= core.shared.disk_space.early_snapshot_threshold();
-        if (log_growth >= threshold || frees_space)
+        if (core.shared.is_snapshot_due(core.options.snapshot_threshold_bytes) || frees_space)
             && let Err(error) = raft.trigger().snapshot().await
         {
             core.stop(&fatal(error));

@@ -27,6 +27,10 @@ use crate::base::{Error, Result, Status};
 use crate::ledger::{Event, KeyPattern, WatchStart};
 use crate::store::StateStore;
 
+/// Number of entries after which a snapshot is due. An entry occupies about 200 bytes of memory in
+/// addition to its command, so a limit on bytes alone is a poor bound for small commands.
+pub(super) const SNAPSHOT_ENTRIES: u64 = 32_768;
+
 /// Number of events after which the state machine yields to the other Raft tasks. During a mass
 /// expiry every entry expires many grants, and openraft applies entries in batches. One batch could
 /// otherwise block the thread for a long time.
@@ -96,6 +100,8 @@ pub(crate) struct StateMachineContext {
     pub workers: SnapshotWorkers,
     /// Bytes of commands applied since the last snapshot started.
     pub bytes_since_snapshot: Arc<AtomicU64>,
+    /// Number of commands applied since the last snapshot started.
+    pub entries_since_snapshot: Arc<AtomicU64>,
     /// Size of the last snapshot, in bytes.
     pub snapshot_bytes: Arc<AtomicU64>,
     /// Number of undecodable entries that were skipped.
@@ -125,11 +131,25 @@ impl StateMachineContext {
             disk_space,
             workers,
             bytes_since_snapshot: Arc::default(),
+            entries_since_snapshot: Arc::default(),
             snapshot_bytes: Arc::default(),
             skipped_entries: Arc::default(),
             monitor_wakeup: Arc::default(),
             saving: Arc::default(),
         }
+    }
+
+    fn reset_log_growth(&self) {
+        self.bytes_since_snapshot.store(0, Relaxed);
+        self.entries_since_snapshot.store(0, Relaxed);
+    }
+
+    /// Returns whether the log has grown by `threshold_bytes` or by [`SNAPSHOT_ENTRIES`]. It must
+    /// also have grown by the size of the last snapshot, which bounds write amplification.
+    pub fn is_snapshot_due(&self, threshold_bytes: u64) -> bool {
+        let bytes = self.bytes_since_snapshot.load(Relaxed);
+        let has_many_entries = self.entries_since_snapshot.load(Relaxed) >= SNAPSHOT_ENTRIES;
+        (bytes >= threshold_bytes || has_many_entries) && bytes >= self.snapshot_bytes.load(Relaxed)
     }
 
     pub fn live(&self) -> MutexGuard<'_, AppliedState> {
@@ -170,6 +190,7 @@ impl LedgerStateMachine {
                 EntryPayload::Blank => live.state.applied = Some(at),
                 EntryPayload::Normal(command) => {
                     self.shared.bytes_since_snapshot.fetch_add(command.bytes.len() as u64, Relaxed);
+                    self.shared.entries_since_snapshot.fetch_add(1, Relaxed);
                     let state = &mut live.state;
                     let is_bootstrapped = state.roster.incarnation() != 0;
                     let decoded = catch_unwind(AssertUnwindSafe(|| {
@@ -244,7 +265,7 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
 
     async fn get_snapshot_builder(&mut self) -> LedgerSnapshotBuilder {
         let live = self.shared.live();
-        self.shared.bytes_since_snapshot.store(0, Relaxed);
+        self.shared.reset_log_growth();
         LedgerSnapshotBuilder {
             shared: self.shared.clone(),
             upto: live.state.applied,
@@ -287,7 +308,7 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
         *live = AppliedState { state, membership, applied_at: now() };
         drop(live);
         self.shared.snapshot_bytes.store(bytes, Relaxed);
-        self.shared.bytes_since_snapshot.store(0, Relaxed);
+        self.shared.reset_log_growth();
         self.shared
             .observer
             .missed_events(&|pattern| self.shared.live().state.ledger.watch_start(pattern));

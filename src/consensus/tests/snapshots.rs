@@ -3,6 +3,7 @@
 //! An ID such as I-15 names an invariant in `docs/internals/testing.md`.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use openraft::storage::RaftStateMachine;
 use tokio::time::sleep;
 
 use super::super::node::status;
-use super::super::state_machine::LedgerStateMachine;
+use super::super::state_machine::{LedgerStateMachine, SNAPSHOT_ENTRIES};
 use super::super::types::RaftEntryId;
 use super::rig::ClusterRig;
 use crate::base::{SessionId, Status};
@@ -160,4 +161,17 @@ async fn gap_between_snapshot_and_log_is_rejected() {
     rig.machines[behind].state = good;
     rig.boot(behind).await.unwrap();
     rig.converge().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_small_entries_trigger_a_snapshot() {
+    let rig = ClusterRig::start(1, 140).await;
+    let session = rig.open_session(rig.leader().await, 3_600_000).await;
+    let shared = &rig.core(0).shared;
+    assert_eq!(shared.snapshot_bytes.load(Relaxed), 0);
+    // Committing this many entries would take too long.
+    shared.entries_since_snapshot.store(SNAPSHOT_ENTRIES - 1, Relaxed);
+    rig.acquire(0, session, "k").await.unwrap();
+    wait_until_virtual("a snapshot", || shared.snapshot_bytes.load(Relaxed) > 0).await;
+    assert!(shared.entries_since_snapshot.load(Relaxed) < SNAPSHOT_ENTRIES);
 }
