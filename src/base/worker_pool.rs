@@ -13,6 +13,9 @@ pub type PoolJob = Box<dyn FnOnce() + Send>;
 
 /// Idle time after which a thread exits.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of idle threads in an unbounded pool. Idle threads take turns, so a trickle of
+/// jobs would otherwise keep all the threads of a burst alive.
+const IDLE_MAX: usize = 8;
 
 #[derive(Default)]
 struct PoolQueue {
@@ -101,7 +104,8 @@ impl WorkerPool {
                 queue = self.lock();
                 continue;
             }
-            if queue.stopped || queue.retired {
+            let is_surplus = self.max_threads == usize::MAX && queue.idle >= IDLE_MAX;
+            if queue.stopped || queue.retired || is_surplus {
                 break;
             }
             queue.idle += 1;
@@ -187,6 +191,19 @@ mod tests {
         let pool = WorkerPool::new("test", 1);
         pool.submit(Box::new(|| std::panic::resume_unwind(Box::new(())))).unwrap();
         assert_runs_job(&pool);
+    }
+
+    #[test]
+    fn unbounded_pool_sheds_the_threads_of_a_burst() {
+        let pool = WorkerPool::unbounded("test");
+        let barrier = Arc::new(std::sync::Barrier::new(4 * IDLE_MAX));
+        for barrier in std::iter::repeat_n(barrier, 4 * IDLE_MAX) {
+            pool.submit(Box::new(move || _ = barrier.wait())).unwrap();
+        }
+        wait_until("few threads", || {
+            assert_runs_job(&pool);
+            pool.lock().threads <= IDLE_MAX
+        });
     }
 
     #[test]
