@@ -149,9 +149,18 @@ pub trait Component: Send {
         Eligibility::Unrestricted
     }
 
+    /// Returns whether [`Component::lock_changed`] must be called for a reserved key.
+    fn tracks(&self, _lock: &Key) -> bool {
+        false
+    }
+
+    /// Handles a change of a lock that the component tracks. Must cause no [`LockEffect`].
+    fn lock_changed(&mut self, _lock: &Key, _change: LockChange, _cx: &mut ComponentContext<'_>) {}
+
     /// Returns the component's current revision and its watch key, a pseudo lock key that clients
     /// can watch. Watchers are notified of every change to the component, and receive the revision
-    /// in place of a fencing token. The key cannot be locked.
+    /// in place of a fencing token. The key cannot be locked. The key followed by `/` and a *topic*
+    /// fires only for the changes that name that topic.
     fn watch_revision(&self) -> Option<(&'static [u8], u64)> {
         None
     }
@@ -198,6 +207,17 @@ pub enum LockEffect {
     Recheck(Key),
     /// Forcibly revoke the lock's grants.
     Revoke(Key),
+}
+
+/// What has happened to a lock.
+#[derive(Clone, Copy, Debug)]
+pub enum LockChange {
+    /// The lock is now held under this token, or is free.
+    Holder(Option<Token>),
+    /// The lock has been released by force. It may have been free already.
+    Revoked,
+    /// A lock-delay lasts until this time.
+    Delayed(LedgerTime),
 }
 
 /// The holder of a lock.
@@ -273,6 +293,8 @@ pub struct ComponentContext<'a> {
     pub(super) to_wake: Vec<SessionId>,
     /// Changes to locks, which are applied after the operation.
     pub(super) lock_effects: Vec<LockEffect>,
+    /// The topics whose watchers to notify; see [`Component::watch_revision`].
+    pub(super) changed_topics: Vec<String>,
     /// Events to append to the history after the operation.
     pub(super) history_events: Vec<HistoryEvent>,
     /// The session to which the operation issued a switchover command.

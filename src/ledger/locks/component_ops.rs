@@ -8,7 +8,7 @@ use crate::base::{Key, LedgerTime, SessionId, Token};
 
 use super::super::acl::{Acl, Caller, ClientUsage};
 use super::super::component::{
-    Component, ComponentContext, LedgerAccess, LockHolder, QueryContext,
+    Component, ComponentContext, LedgerAccess, LockChange, LockHolder, QueryContext,
 };
 use super::super::components::{ComponentOp, ComponentQuery, ComponentResult, ComponentRunner};
 use super::super::event::Event;
@@ -96,6 +96,7 @@ impl OpContext<'_> {
             ledger: common,
             to_wake: Vec::new(),
             lock_effects: Vec::new(),
+            changed_topics: Vec::new(),
             history_events: Vec::new(),
             switchover_session: None,
         };
@@ -107,6 +108,10 @@ impl OpContext<'_> {
         );
         if let Some((key, revision)) = state.watch_revision().filter(|now| Some(*now) != before) {
             self.events.extend(common.component_change(key, revision));
+            for topic in &cx.changed_topics {
+                let key = [key, b"/", topic.as_bytes()].concat();
+                self.events.extend(common.component_change(&key, revision));
+            }
         }
         if let Some(at) = state.deadline() {
             self.has_earlier_deadline |= common.register_deadline(at);
@@ -165,6 +170,22 @@ impl OpContext<'_> {
                 });
             }
         }
+    }
+
+    /// Notifies the components that track a reserved lock. Returns whether one of them has changed.
+    #[cold]
+    pub(super) fn report_lock_change(&mut self, key: &Key, change: LockChange) -> bool {
+        let mut has_changed = false;
+        for component in self.common.components.all() {
+            if lock(component).tracks(key) {
+                self.with_component(component, SessionId(0), None, LockReads::NONE, |state, cx| {
+                    let before = state.watch_revision();
+                    state.lock_changed(key, change, cx);
+                    has_changed |= state.watch_revision() != before;
+                });
+            }
+        }
+        has_changed
     }
 
     /// Calls [`Component::recover`] on every component.

@@ -2,6 +2,7 @@
 //!
 //! To *escalate* is to abandon an operation, so that the caller retries it with all stripes held.
 
+use super::super::component::LockChange;
 use crate::base::mutant::mutant;
 use hashbrown::hash_table::Entry as Bucket;
 
@@ -277,7 +278,9 @@ impl Stripe {
         let entry = *bucket.get();
         let KeyEntry { first_holder: first, details, .. } = self.entries[entry];
         // Fast path: a sole holder with no waiters, lock-delay or watchers. It needs no clock read.
-        if details == NONE && first != NONE && !common.watch_registry.any() {
+        // A component may track a reserved lock.
+        if details == NONE && first != NONE && !common.watch_registry.any() && !hashed.is_reserved()
+        {
             let r = &self.records[first];
             if r.delay() == 0 && r.amount() == 1 {
                 if (r.id != token.0 && !mutant!("release-without-token"))
@@ -358,7 +361,13 @@ impl Stripe {
         if delay.is_some_and(|d| d > cx.common.params.max_ttl_ms) {
             return reject(Rejection::Invalid(InvalidField::LockDelay));
         }
-        let Some(entry) = self.find(hashed) else { return Outcome::ReleasedMany { count: 0 } };
+        // The primary of a replica group keeps its role while its lock is free.
+        let has_deposed = token.is_none()
+            && hashed.is_reserved()
+            && cx.report_lock_change(&hashed.key.to_key(), LockChange::Revoked);
+        let Some(entry) = self.find(hashed) else {
+            return Outcome::ReleasedMany { count: has_deposed.into() };
+        };
         if !cx.has_all_stripes && self.has_waiting_groups(entry) {
             return cx.escalate();
         }
@@ -369,7 +378,7 @@ impl Stripe {
         }
         self.grant_waiters(cx, entry);
         self.remove_if_unused(cx, entry);
-        Outcome::ReleasedMany { count: holders.len() as _ }
+        Outcome::ReleasedMany { count: holders.len().max(has_deposed.into()) as _ }
     }
 
     /// Requests that the holders release the key. `by` is the requesting session's name.

@@ -2,11 +2,11 @@
 //!
 //! In identifiers, `group` means a multi-key request.
 
-use crate::base::Token;
 use crate::base::mutant::mutant;
+use crate::base::{LedgerTime, Token};
 
 use super::super::clock::ROUNDING_MARGIN_MS;
-use super::super::component::Eligibility;
+use super::super::component::{Eligibility, LockChange};
 use super::super::event::Event;
 use super::super::outcome::{Outcome, TerminationReason, WaitAbortReason};
 use super::common::{NEVER, OpContext, granted};
@@ -349,6 +349,7 @@ impl Stripe {
             (details.delay_until, details.delay_id) = (until, token);
             let target = ExpiryTarget::Delay(self.entries[entry].details);
             self.arm(cx, target, until);
+            self.notify_components(cx, entry, LockChange::Delayed(LedgerTime::from_millis(until)));
         }
     }
 

@@ -17,6 +17,7 @@
 //! TTL to the lock-delay of that session's gate leases. No renewal succeeds once the session is
 //! superseded, so the lease expires for the holder before the lock-delay ends.
 
+use super::super::component::LockChange;
 use crate::base::Token;
 use crate::base::mutant::mutant;
 
@@ -38,6 +39,7 @@ impl Stripe {
     ) {
         let now = cx.now();
         let r = &self.records[record];
+        self.notify_components(cx, r.entry, LockChange::Revoked);
         if !r.is(GATE) || mutant!("revoked-gate-lease-reassigned") {
             return self.terminate_grant(cx, record, now, reason, delay);
         }

@@ -2,6 +2,7 @@
 //!
 //! A component can have a *watch key*, whose watchers are notified whenever the component changes.
 
+use super::super::component::LockChange;
 use crate::base::sync::lock;
 use crate::base::{Key, KeyRef, SessionId, Token};
 
@@ -19,7 +20,9 @@ impl CommonState {
     fn component_holder(&self, key: KeyRef<'_>) -> Option<FirstHolder> {
         let mut watched =
             self.components.all().filter_map(|component| lock(component).watch_revision());
-        let (_, revision) = watched.find(|(name, _)| key.as_bytes() == *name)?;
+        let (_, revision) = watched.find(|(name, _)| {
+            matches!(key.as_bytes().strip_prefix(*name), Some([] | [b'/', ..]))
+        })?;
         Some(revision_holder(revision))
     }
 
@@ -50,6 +53,18 @@ impl Stripe {
     pub(crate) fn notify(&self, cx: &mut OpContext<'_>, entry: u32) {
         if cx.common.watch_registry.any() {
             self.notify_watchers(cx, entry);
+        }
+        if self.entries[entry].name.is_reserved() {
+            let first = self.entries[entry].first_holder;
+            let token = (first != NONE).then(|| Token(self.records[first].id));
+            self.notify_components(cx, entry, LockChange::Holder(token));
+        }
+    }
+
+    #[cold]
+    pub(super) fn notify_components(&self, cx: &mut OpContext<'_>, entry: u32, change: LockChange) {
+        if let Some(key) = self.entries[entry].name.key().filter(Key::is_reserved) {
+            cx.report_lock_change(&key, change);
         }
     }
 

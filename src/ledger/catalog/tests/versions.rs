@@ -104,6 +104,7 @@ impl ModelState {
             ledger: &ledger,
             to_wake: Vec::new(),
             lock_effects: Vec::new(),
+            changed_topics: Vec::new(),
             history_events: Vec::new(),
             switchover_session: None,
         };
