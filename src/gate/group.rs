@@ -157,7 +157,7 @@ impl GroupPermit {
 
     /// Like [`GroupPermit::finish_at`], but returns immediately and passes the verdict to `done`;
     /// see [`WriteCallback`]. A timeout is normally detected within one reporting interval (250 ms
-    /// by default). Detection can take longer while the cluster has no quorum.
+    /// by default).
     #[inline]
     pub fn finish_at_async(
         self,

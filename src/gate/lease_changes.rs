@@ -223,6 +223,30 @@ impl Publisher {
         Ok(())
     }
 
+    /// Takes back every renewal of `epoch` that goes beyond an earlier grant with these arguments.
+    /// Returns false, and changes nothing, if nothing of the lease would be left.
+    pub fn shorten(
+        &mut self,
+        epoch: u64,
+        ttl_ns: u64,
+        sent: Moment,
+        now: &ClockReading,
+        events: &mut Vec<GateEvent>,
+    ) -> bool {
+        let Some(mut lease) = self.lease.filter(|lease| lease.epoch == epoch) else { return false };
+        let limit = Publisher::lease_expiry(sent, ttl_ns);
+        lease.expiry.boottime_ns = lease.expiry.boottime_ns.min(limit.boottime_ns);
+        lease.expiry.raw_ns = lease.expiry.raw_ns.min(limit.raw_ns);
+        if lease.remaining_ns(now.moment) == 0 {
+            return false;
+        }
+        self.lease = Some(lease);
+        self.refresh(now, events);
+        // The caller releases the lock next, so the writers must see the earlier deadlines first.
+        fence(SeqCst);
+        true
+    }
+
     /// Drops the lease and invalidates all nonces after an event that breaks the lease's
     /// assumptions, such as a suspend or a snapshot restore. A new grant reopens the gate. After
     /// [`DenialReason::Restored`], that grant needs an epoch above the highest seen, because

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use super::campaign::{ElectedCallback, OnGrant};
+use super::campaign::{ElectedCallback, OnGrant, PromisedLease};
 use super::state::GateState;
 use super::{Gate, GateRegistry};
-use crate::base::{Config, Error, Key, Result, Status, Token};
+use crate::base::{Config, Error, Key, Moment, Result, Status, Token};
 use crate::gate::GatePhase;
 use crate::node::session::Session;
 use crate::node::wake::Deadline;
@@ -69,7 +69,33 @@ impl Gate {
             // draining. Cancel that drain so that the gate can open.
             self.cancel_drain()?;
         }
-        self.state.activate(token)
+        self.state.activate(token, token)
+    }
+
+    /// Continues `epoch` under a later grant of the lock. A gate that is draining stays closed.
+    ///
+    /// # Errors
+    /// As [`Gate::activate_lease`].
+    pub(crate) fn resume_lease(&self, token: Token, epoch: Token) -> Result<()> {
+        if !self.step(|publisher, _, _| Ok(publisher.is_stored(epoch.0)))? {
+            GateState::store_epochs(&self.context, [(&*self.state, epoch.0)])?;
+        }
+        self.state.activate(token, epoch)
+    }
+
+    /// Keeps the gate open in `epoch` for `ttl` after `sent`, with the margins of any other lease.
+    /// All other replicas must have answered a request for a promise that was sent no earlier.
+    ///
+    /// # Errors
+    /// As [`Gate::activate_lease`].
+    pub(crate) fn extend_on_promises(
+        &self,
+        epoch: Token,
+        ttl: Duration,
+        sent: Moment,
+    ) -> Result<()> {
+        self.context.check()?;
+        self.state.extend_on_promises(PromisedLease { epoch, ttl_ns: ttl.as_nanos() as u64, sent })
     }
 
     /// Stops admitting writes, without blocking. [`Gate::cancel_drain`] admits writes again.

@@ -50,8 +50,9 @@ enum CampaignPhase {
     /// The request is queued for the lock. The request ID is `None` until the call that submits the
     /// request returns.
     Waiting(Option<AcquireId>),
-    /// The lock is granted. `activated` is set once the gate has opened under this grant.
-    Held { lease: GateLeaseEntry, activated: bool },
+    /// The lock is granted. `epoch` is set once the gate has opened under this grant. It is the
+    /// grant's token, unless the primary of a replica group has resumed.
+    Held { lease: GateLeaseEntry, epoch: Option<Token> },
 }
 
 /// Identifies a campaign; IDs are compared by pointer. Each request carries a campaign ID, because
@@ -59,8 +60,18 @@ enum CampaignPhase {
 #[derive(Clone, Debug, Default)]
 pub(super) struct CampaignId(Arc<()>);
 
+/// A lease that rests on the promises of a group's replicas instead of the lock.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PromisedLease {
+    pub(super) epoch: Token,
+    pub(super) ttl_ns: u64,
+    pub(super) sent: Moment,
+}
+
 pub(super) struct GateCampaign {
     pub(super) key: Key,
+    /// What is left of the gate's lease if the lock is lost.
+    pub(super) promised: Option<PromisedLease>,
     id: CampaignId,
     options: LockOptions,
     phase: CampaignPhase,
@@ -78,6 +89,7 @@ impl GateCampaign {
         options.terms().check()?;
         Ok(GateCampaign {
             key,
+            promised: None,
             id: CampaignId::default(),
             options,
             phase: CampaignPhase::Idle { retry_ns: 0 },
@@ -116,7 +128,7 @@ impl GateCampaign {
     /// Records a grant. Returns what to do with it.
     pub(super) fn record_grant(&mut self, lease: GateLeaseEntry) -> OnGrant {
         debug_assert!(self.held_token().is_none(), "a replaced grant would have no owner");
-        self.phase = CampaignPhase::Held { lease, activated: false };
+        self.phase = CampaignPhase::Held { lease, epoch: None };
         self.on_grant.clone()
     }
 
@@ -127,13 +139,13 @@ impl GateCampaign {
 
     /// Returns the grant's token if the gate has not opened under it yet.
     pub(super) fn pending_token(&self) -> Option<Token> {
-        self.held_token().filter(|_| self.active_token().is_none())
+        self.held_token().filter(|_| self.active_lease().is_none())
     }
 
     /// Records that the gate has opened under the grant.
-    pub(super) fn activate(&mut self) {
-        if let CampaignPhase::Held { activated, .. } = &mut self.phase {
-            *activated = true;
+    pub(super) fn activate(&mut self, opened_in: Token) {
+        if let CampaignPhase::Held { epoch, .. } = &mut self.phase {
+            *epoch = Some(opened_in);
         }
     }
 
@@ -154,6 +166,7 @@ impl GateCampaign {
     pub(super) fn detach(&mut self, token: Token) -> Option<GateCampaign> {
         (self.held_token() == Some(token)).then(|| GateCampaign {
             key: self.key.clone(),
+            promised: None,
             id: CampaignId::default(),
             options: self.options.clone(),
             phase: std::mem::replace(&mut self.phase, CampaignPhase::Idle { retry_ns: 0 }),
@@ -168,10 +181,10 @@ impl GateCampaign {
         }
     }
 
-    /// Returns the grant's token if the gate has opened under it.
-    pub(super) fn active_token(&self) -> Option<Token> {
+    /// Returns the grant's token and the gate's epoch, if the gate has opened under the grant.
+    pub(super) fn active_lease(&self) -> Option<(Token, Token)> {
         match &self.phase {
-            CampaignPhase::Held { lease, activated: true } => Some(lease.token),
+            CampaignPhase::Held { lease, epoch: Some(epoch) } => Some((lease.token, *epoch)),
             _ => None,
         }
     }

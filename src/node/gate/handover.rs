@@ -229,11 +229,11 @@ impl Gate {
     pub(super) fn needs_final_record(&self) -> bool {
         let slot = lock(&self.state.campaign);
         slot.as_ref()
-            .is_some_and(|campaign| campaign.requires_accept() && campaign.active_token().is_some())
+            .is_some_and(|campaign| campaign.requires_accept() && campaign.active_lease().is_some())
     }
 
     fn check_not_accepted(&self, slot: &Option<GateCampaign>, epoch: u64) -> Result<()> {
-        if self.host_campaign(slot)?.active_token() != Some(Token(epoch)) {
+        if self.host_campaign(slot)?.active_lease().is_none_or(|(_, active)| active.0 != epoch) {
             return Ok(());
         }
         let message = format!("cannot accept or decline epoch {epoch}: it was accepted already");

@@ -64,7 +64,7 @@ impl GateState {
         let mut slot = lock(&self.campaign);
         // If the gate has opened, a later read has found that the record was deleted.
         let rejected =
-            slot.take_if(|campaign| campaign.has_id(id) && campaign.active_token().is_none());
+            slot.take_if(|campaign| campaign.has_id(id) && campaign.active_lease().is_none());
         let Some(campaign) = rejected else { return };
         let message = format!(
             "cannot hold the lease of gate {}: it has a handover record; call `campaign` instead, \

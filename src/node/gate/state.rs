@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::Duration;
 
-use super::campaign::{CampaignId, GateCampaign, OnGrant};
+use super::campaign::{CampaignId, GateCampaign, OnGrant, PromisedLease};
 use super::epoch_writer::EpochWriter;
 use super::grace::GracePeriods;
 use super::registry::{GateLeaseIndex, GateRegistry};
@@ -24,8 +24,8 @@ use crate::base::mutant::mutant;
 use crate::base::sync::{Condvar, lock};
 use crate::base::{Error, Key, Moment, Result, SessionId, Status, Token};
 use crate::gate::{
-    ClockReading, DenialReason, GateEvent, GateOptions, GatePhase, GateRef, GateStatus, OnExpiry,
-    Publisher,
+    ClockReading, DenialReason, GateEvent, GateOptions, GatePhase, GateRef, GateStatus,
+    HeartbeatRejection, OnExpiry, Publisher,
 };
 use crate::ledger::{ComponentOp, GateOp, Op, Outcome, Request};
 use crate::node::context::NodeContext;
@@ -513,8 +513,8 @@ impl GateState {
         if let Err(error) = stored {
             tracing::warn!(gate = self.name, %error, "cannot open the gate");
         }
-        if stored.is_ok() && !self.is_watchdog_expired() && self.extend(token) {
-            return campaign.activate();
+        if stored.is_ok() && !self.is_watchdog_expired() && self.extend(token, token) {
+            return campaign.activate(token);
         }
         let key = campaign.key.clone();
         campaign.back_off(self.context.now());
@@ -531,14 +531,14 @@ impl GateState {
     /// Passes the current start and duration of the lease to the publisher, which opens the gate or
     /// extends its deadline. Does nothing if the lease is lost or predates a clock anomaly. Returns
     /// false if the publisher rejects the epoch, and true in all other cases.
-    fn extend(&self, token: Token) -> bool {
+    fn extend(&self, token: Token, epoch: Token) -> bool {
         let Some((ttl_ns, sent)) = self.lease_of(token) else { return true };
         if sent.boottime_ns < self.clock_anomaly_ns.load(SeqCst) {
             // A lease that started before the clock anomaly may already have expired in the ledger.
             return true;
         }
         let granted =
-            self.step(|publisher, now, events| publisher.grant(token.0, ttl_ns, sent, now, events));
+            self.step(|publisher, now, events| publisher.grant(epoch.0, ttl_ns, sent, now, events));
         if let Err(error) = &granted {
             tracing::warn!(gate = self.name, %error, "the gate rejected the lease's epoch");
         }
@@ -556,7 +556,7 @@ impl GateState {
 
     /// Opens the gate under a lease that the gate already holds but has not yet used to admit
     /// writes.
-    pub(super) fn activate(&self, token: Token) -> Result<()> {
+    pub(super) fn activate(&self, token: Token, epoch: Token) -> Result<()> {
         let not_held = || {
             let message =
                 format!("cannot open gate {}: it holds no lease with token {token}", self.name);
@@ -567,6 +567,38 @@ impl GateState {
         let campaign =
             slot.as_mut().filter(|o| o.held_token() == Some(token)).ok_or_else(not_held)?;
         let (ttl_ns, sent) = self.lease_of(token).ok_or_else(not_held)?;
+        self.check_may_open(sent)?;
+        let (reply, phase) = self.step(|publisher, now, events| {
+            (publisher.grant(epoch.0, ttl_ns, sent, now, events), publisher.phase())
+        });
+        match reply?.rejection {
+            None => {}
+            // The first renewal after the drain has been cancelled opens the gate.
+            Some(HeartbeatRejection::Draining) if phase == GatePhase::Draining => {}
+            Some(HeartbeatRejection::Expired) => return Err(not_held()),
+            Some(rejection) => {
+                let message = format!("cannot open gate {}: {}", self.name, rejection.name());
+                return Err(Error::new(Status::Denied, message));
+            }
+        }
+        campaign.activate(epoch);
+        Ok(())
+    }
+
+    /// Opens the gate, or extends its deadline, whether or not it holds its lock.
+    pub(super) fn extend_on_promises(&self, lease: PromisedLease) -> Result<()> {
+        // Hold the mutex, so that the campaign cannot be withdrawn concurrently.
+        let mut slot = lock(&self.campaign);
+        let campaign = slot.as_mut().ok_or(Status::NotHolder)?;
+        self.check_may_open(lease.sent)?;
+        campaign.promised = Some(lease);
+        let PromisedLease { epoch, ttl_ns, sent } = lease;
+        self.step(|publisher, now, events| publisher.grant(epoch.0, ttl_ns, sent, now, events))
+            .map(drop)
+    }
+
+    /// Checks that the node can rely on a lease that was requested at `sent`.
+    fn check_may_open(&self, sent: Moment) -> Result<()> {
         let blockers = [
             (self.is_watchdog_expired(), "the host has missed its watchdog ping"),
             (!self.session.state.clock_trusted(), "the local clock is unreliable"),
@@ -579,13 +611,6 @@ impl GateState {
             let message = format!("cannot open gate {}: {reason}", self.name);
             return Err(Error::new(Status::Denied, message));
         }
-        let reply = self
-            .step(|publisher, now, events| publisher.grant(token.0, ttl_ns, sent, now, events))?;
-        if let Some(rejection) = reply.rejection {
-            let message = format!("cannot open gate {}: {}", self.name, rejection.name());
-            return Err(Error::new(Status::Denied, message));
-        }
-        campaign.activate();
         Ok(())
     }
 
@@ -595,8 +620,8 @@ impl GateState {
             return;
         }
         let campaign = lock(&self.campaign);
-        if let Some(token) = campaign.as_ref().and_then(GateCampaign::active_token) {
-            self.extend(token);
+        if let Some((token, epoch)) = campaign.as_ref().and_then(GateCampaign::active_lease) {
+            self.extend(token, epoch);
         }
     }
 
@@ -604,37 +629,44 @@ impl GateState {
     /// through its session.
     pub(in crate::node) fn lease_renewed(&self, token: Token) {
         let campaign = lock(&self.campaign);
-        if campaign.as_ref().and_then(GateCampaign::active_token) == Some(token) {
-            self.extend(token);
+        if let Some((active, epoch)) = campaign.as_ref().and_then(GateCampaign::active_lease)
+            && active == token
+        {
+            self.extend(token, epoch);
         }
     }
 
     /// Closes the gate if the lost grant was its lease.
     pub(in crate::node) fn handle_lease_loss(&self, token: Token) {
-        let is_own =
-            lock(&self.campaign).as_mut().is_some_and(|campaign| campaign.record_loss(token));
-        if is_own
-            && let Err(error) =
-                self.step(|publisher, _, events| publisher.revoke(DenialReason::Expired, events))
+        if let Some(campaign) = lock(&self.campaign).as_mut()
+            && campaign.record_loss(token)
         {
-            tracing::debug!(gate = self.name, %error, "cannot drop the gate's lease");
+            self.end_lock_lease(campaign);
         }
+    }
+
+    /// Closes the gate, unless promises keep it open. Returns when the lease would have expired
+    /// (BOOTTIME ns).
+    fn end_lock_lease(&self, campaign: &GateCampaign) -> u64 {
+        self.step(|publisher, now, events| {
+            let remaining_ns = publisher.remaining_ns(now.moment);
+            let is_promised = campaign.promised.is_some_and(|lease| {
+                publisher.shorten(lease.epoch.0, lease.ttl_ns, lease.sent, now, events)
+            });
+            if !is_promised && let Err(error) = publisher.revoke(DenialReason::Expired, events) {
+                tracing::debug!(gate = self.name, %error, "cannot drop the gate's lease");
+            }
+            now.moment.boottime_ns.saturating_add(remaining_ns)
+        })
     }
 
     /// Closes the gate if the revoked grant is its lease. [`GateState::release_idle_leases`]
     /// releases the lease.
     pub(super) fn close_revoked(&self, token: Token) {
         let mut slot = lock(&self.campaign);
-        let Some(revoked) = slot.as_mut().and_then(|campaign| campaign.detach(token)) else {
-            return;
-        };
-        let until_ns = self.step(|publisher, now, events| {
-            let remaining_ns = publisher.remaining_ns(now.moment);
-            if let Err(error) = publisher.revoke(DenialReason::Expired, events) {
-                tracing::debug!(gate = self.name, %error, "the revoked gate was already closed");
-            }
-            now.moment.boottime_ns.saturating_add(remaining_ns)
-        });
+        let Some(campaign) = slot.as_mut() else { return };
+        let Some(revoked) = campaign.detach(token) else { return };
+        let until_ns = self.end_lock_lease(campaign);
         lock(&self.pending_releases).push((revoked, until_ns));
     }
 
