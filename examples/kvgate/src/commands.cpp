@@ -361,6 +361,7 @@ Lane lane_of(const Connection& connection, const Args& args) {
            equals_ignoring_case(args[1], subcommand);
   };
   // These commands can block for a long time, and must not delay other clients.
+  if (is("info", "migrations")) return Lane::kAdmin;
   if (is("clusterx", "drain") || (spec->flags & kAdminLane) != 0) return Lane::kAdmin;
   if (is("debug", "stall")) return Lane::kStall;
   if ((spec->flags & (kReads | kWrites | kWorkerLane)) != 0) return Lane::kWorker;

@@ -67,7 +67,7 @@ std::string shards_section(Server& server) {
   if (server.group() == nullptr) return enabled;
   return enabled + line("group", server.failover()->group()) +
          line("is_primary", server.group()->is_primary() ? 1 : 0) + server.parking().describe() +
-         (server.sharded() ? server.sharding().describe() : "") +
+         (server.sharded() ? server.migrator().describe() : "") +
          (server.indexed() ? server.indexes().describe() : "");
 }
 
@@ -90,6 +90,10 @@ constexpr Section kSections[] = {
 }  // namespace
 
 std::string describe(Server& server, const std::string& section) {
+  // This section queries the ledger, which blocks while Tenure is down. So it is returned only on
+  // request, and that request runs on the admin lane.
+  if (server.sharded() && equals_ignoring_case(section, "migrations"))
+    return "# Migrations\r\n" + server.sharding().describe_migrations();
   const bool all = section.empty() || section == "all" || section == "default" ||
                    section == "everything";
   std::string text;

@@ -140,12 +140,11 @@ Topology Sharding::topology() {
   return topology;
 }
 
-std::string Sharding::describe() {
-  const std::string text = server_.migrator().describe();
+std::string Sharding::describe_migrations() {
   // A query would block until the routing table has been loaded.
-  if (shards_->routing_version() == 0) return text;
+  if (shards_->routing_version() == 0) return "";
   const tenure::Result<std::string> json = shards_->migrations();
-  if (!json) return text;
+  if (!json) return "migrations_error:" + std::string(json.error().message()) + "\r\n";
   const Json migrations = Json::parse(*json);
   uint64_t done = 0;
   uint64_t longest_us = 0;
@@ -154,7 +153,7 @@ std::string Sharding::describe() {
     longest_us = std::max(longest_us, migration["pause_us"].number());
   }
   const size_t finished = migrations["ended"].items().size();
-  return text + "migrations_in_progress:" + std::to_string(migrations["open"].items().size()) +
+  return "migrations_in_progress:" + std::to_string(migrations["open"].items().size()) +
          "\r\nmigrations_done:" + std::to_string(done) +
          "\r\nmigrations_aborted:" + std::to_string(finished - done) +
          "\r\nmigrations_longest_pause_us:" + std::to_string(longest_us) + "\r\n";

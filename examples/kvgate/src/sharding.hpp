@@ -35,8 +35,8 @@ class Sharding final : public Group {
   tenure::Result<tenure::CopyPermit> enter_copy(uint64_t migration, uint64_t epoch);
   // Returns the slots of this server's group.
   std::vector<SlotRange> slots();
-  // Lines for INFO.
-  std::string describe();
+  // Lines for INFO. Blocks on the ledger.
+  std::string describe_migrations();
 
  private:
   Server& server_;
