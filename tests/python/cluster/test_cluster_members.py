@@ -131,7 +131,7 @@ def test_nodes_started_concurrently_with_the_same_seeds_form_one_cluster(tmp_pat
             lambda: all(sum(m["voter"] for m in member.admin.members()) == 4 for member in cluster),
             "all four members are voters",
         )
-        token = acquired(cluster[3], "k")
+        token = acquired(cluster[3], "k", ttl=600)
         assert all(member.holder("k")["token"] == token for member in cluster)
         # Joining is idempotent, so a member can restart with the same seeds.
         cluster.kill(3)
